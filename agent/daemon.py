@@ -23,6 +23,7 @@ from typing import Protocol
 from swarm.audit.queue import LAST_SEND_TIMEOUT, AuditQueue
 from swarm.clock import Clock
 from swarm.errors import FailedPrecondition, InternalError
+from swarm.feature_levels import LIMITED_GARBAGE
 from swarm.host import footprint
 from swarm.monitoring.service import MetricsService
 from swarm.rpc import reads
@@ -48,7 +49,6 @@ from agent.host.layout import Directories, Owner
 from agent.images.build.interface import BuildingStore
 from agent.images.interface import StoredImage
 from agent.images.peers.peers import Peers
-from agent.images.storage.eviction import EvictingStore, evict_when_full
 from agent.logs.archive import LogArchive
 from agent.metrics import AgentMetrics
 from agent.network import drift
@@ -57,6 +57,7 @@ from agent.network.firewall.keeper import Firewall
 from agent.network.host.notifications import Change
 from agent.network.plane import LinuxDataPlane
 from agent.node import children, shutdown, updates
+from agent.node.cleanup import CleanedStore, Cleanup
 from agent.node.docker_socket import DockerSocket
 from agent.node.host_usage import host_usage
 from agent.node.member import Member
@@ -85,6 +86,7 @@ from agent.services.volumes import NodeVolumesService
 from agent.session.reads import Handlers
 from agent.standalone.containers import StandaloneContainers
 from agent.standalone.records import Records
+from agent.tasks.worker import TaskWorker
 from agent.volumes.plugins.drivers import Drivers
 from agent.volumes.replication.freezing import Freezer
 from agent.volumes.store import SCRATCH, VolumeStore
@@ -98,7 +100,7 @@ _TEMPORARY = ("uploads", "images-temporary", f"volumes/{SCRATCH}")
 _NAMING, _WITH_REGISTRY = ("tag", "load", "import"), ("pull", "push")
 
 
-class _Images(BuildingStore, EvictingStore, Protocol):
+class _Images(BuildingStore, CleanedStore, Protocol):
     pass
 
 
@@ -123,7 +125,6 @@ class Daemon:
         self._supervisor = supervisor
         self._data_plane = data_plane
         self._repair_builds = images.builder.repair_networks
-        self._evict = partial(evict_when_full, images, options.image_high_threshold, options.image_low_threshold)
         self._image_peers = ImagePeersService(peers) if peers else None
         directories = Directories(options.state, options.run)
         volumes = VolumeStore(
@@ -152,6 +153,7 @@ class Daemon:
         networks = StandaloneNetworks(directories.local_networks, data_plane, clock, random.Random(rng.getrandbits(64)))
         by_owner: dict[Owner, Networks] = {Owner.TASK: data_plane, Owner.STANDALONE: networks}
         archive = LogArchive(directories.log_archive, options.log_retention, clock)
+        self._cleanup = Cleanup(options, images, archive, self._limited_tasks, clock)
         cdi = CdiFiles(options.cdi_directories)
         self._engine = Engine(
             Backends(
@@ -280,7 +282,7 @@ class Daemon:
             "orphan reaper": partial(self._reap, abandoned),
             "Docker's socket": DockerSocket(self._options).run,
             "network repair": partial(drift.watch_host, self._keepers, self._repaired, self._engine.backends.clock),
-            "image eviction": self._evict,
+            "clean-up": self._cleanup.run,
             "audit log": self._audit.run,
             "IPv6 relay": self._data_plane.watch_ipv6,
             "version checks": self._versions.watch,
@@ -292,6 +294,12 @@ class Daemon:
             "volumes of plugins": self._engine.backends.volumes.plugins.run,
             "log archive": self._engine.backends.log_archive.run,
         }
+
+    def _limited_tasks(self) -> list[TaskWorker] | None:
+        member = self.membership.member
+        if member is None or not member.has_defaults(LIMITED_GARBAGE):
+            return None
+        return list(member.tasks.workers.values())
 
     def _add_services(self, server: RpcServer) -> None:
         """Adds the services that both the local socket and the agent port offer."""

@@ -143,7 +143,8 @@ def _commands() -> Iterator[str]:
 
 def _limits() -> Iterator[str]:
     yield "# Limits\n"
-    yield "The most that the swarm accepts. [Certificates and rights](identity.md#limits) has the limits of connections.\n"
+    yield "The most that the swarm accepts. [Certificates and rights](identity.md#limits) has the limits of connections."
+    yield "`swarmctl status` [warns](observing.md#limits) before objects that accumulate reach their limit.\n"
     for title, rows in LIMITS.items():
         yield f"| {title} | at most |\n| --- | --- |"
         yield from (f"| {what} | {f'{value:,}' if isinstance(value, int) else value} |" for what, value in rows)

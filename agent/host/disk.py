@@ -25,6 +25,7 @@ SIZE_TIMEOUT = 60.0
 # Uploads, builds and pulls leave this share of a disk to the host's daemons, but at most MAX_RESERVE bytes.
 RESERVE = 0.02
 MAX_RESERVE = 1 << 30
+FILE_RESERVE, MAX_FILE_RESERVE = 0.01, 100_000  # the same for its inodes
 ROOM_CHECK_INTERVAL = 0.1  # seconds; a program can write a GiB in a second
 _AT_FDCWD, _RENAME_EXCHANGE = -100, 2  # from linux/fcntl.h, linux/fs.h
 
@@ -47,7 +48,7 @@ def disk_error(error: Exception, place: object, otherwise: SwarmError | None = N
 def check_room(place: Path, coming: int = 0) -> None:
     """Raises ResourceExhausted if `coming` more bytes would use the reserve of the disk of `place`."""
     disk = os.statvfs(place)
-    if disk.f_bavail * disk.f_frsize - coming < reserve(disk):
+    if disk.f_bavail * disk.f_frsize - coming < reserve(disk) or disk.f_favail < file_reserve(disk):
         raise ResourceExhausted(f"there is not enough space on the disk of this node; {MAKE_ROOM}")
 
 
@@ -68,6 +69,17 @@ async def within_room(place: Path, work: Coroutine[Any, Any, T]) -> T:
 def reserve(disk: os.statvfs_result) -> float:
     """Bytes of a disk that stay free for the host's daemons. A disk with less free space counts as full."""
     return min(disk.f_blocks * disk.f_frsize * RESERVE, MAX_RESERVE)
+
+
+def file_reserve(disk: os.statvfs_result) -> float:
+    """Like `reserve`, for inodes. 0 if the file system does not count them."""
+    return min(disk.f_files * FILE_RESERVE, MAX_FILE_RESERVE)
+
+
+def used_percent(disk: os.statvfs_result) -> float:
+    """The share of the bytes or of the inodes in use, whichever is larger. As in `df`, root's reserve does not count."""
+    used = disk.f_blocks - disk.f_bfree
+    return 100 * max(used / max(1, used + disk.f_bavail), (disk.f_files - disk.f_favail) / max(1, disk.f_files))
 
 
 async def tree_sizes(paths: Sequence[Path], *, timeout: float = SIZE_TIMEOUT) -> list[int]:

@@ -266,6 +266,10 @@ class ImageStore(Protocol):
         """Whether the images of its repository came here with a team's own credentials."""
         ...
 
+    def stamp(self) -> object:
+        """A value that changes when images come or go. While it is the same, `keep` need not be repeated."""
+        ...
+
     async def keep(
         self, *, used: Collection[str], published: Collection[str], expendable: Collection[str] = ()
     ) -> set[str]:

@@ -24,7 +24,7 @@ from agent.images.interface import ImageStore
 
 log = logging.getLogger(__name__)
 
-CHECK_INTERVAL = 5.0  # seconds between two checks that the images are still there
+CHECK_INTERVAL = 5.0  # seconds between two checks whether the store has changed
 _BACKOFF = Backoff(first=1.0, maximum=60.0)
 
 
@@ -60,7 +60,7 @@ class ImageKeeper:
         self._changed, self._checked = Pulse(), Pulse()
 
     def assigned(self) -> None:
-        """Call this when the mirror has changed. Most changes concern only tasks, and a check reads the whole store's lists."""
+        """Call this when the mirror has changed. Most changes concern only tasks."""
         if list(self._duties()) != self._handled:
             self.changed()
 
@@ -85,14 +85,16 @@ class ImageKeeper:
                 upcoming, duties = self._changed.upcoming, list(self._duties())
                 self._handled = duties
                 try:
+                    stamp = self._images.stamp()
                     await self._check(duties)
+                    while not await _is_set(upcoming, CHECK_INTERVAL if duties else None):
+                        if self._images.stamp() != stamp:
+                            break
                 except SwarmError as error:
                     raise_if_cancelled()
                     self._handled = None
                     log.warning("cannot check the images that this node keeps for the swarm: %s", error)
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(CHECK_INTERVAL if duties else None):
-                        await upcoming.wait()
+                    await _is_set(upcoming, CHECK_INTERVAL if duties else None)
 
     def _duties(self) -> Iterator[_Duty]:
         for image in self._assigned():
@@ -145,3 +147,10 @@ class ImageKeeper:
         else:
             self._missing.pop(image_id, None)
             self._changed.beat()
+
+
+async def _is_set(event: asyncio.Event, timeout: float | None) -> bool:
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(timeout):
+            await event.wait()
+    return event.is_set()

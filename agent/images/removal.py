@@ -1,8 +1,14 @@
-"""Removes images and their names: for users, after builds, and when the disk is full."""
+"""Removes images and their names: for users, after builds, beyond the limits for garbage, and when the disk is full.
+
+Many images go in small steps. A step holds the store's locks only while it moves their files aside, so tasks start
+between two steps, and while the files are deleted.
+"""
 
 from __future__ import annotations
 
+import asyncio
 import logging
+import math
 import time
 from collections.abc import Callable, Collection
 from dataclasses import replace
@@ -10,8 +16,9 @@ from functools import partial
 
 from swarm.errors import InUse, SwarmError
 
+from agent.host.disk import scratch
 from agent.images.build.builder import Builder
-from agent.images.interface import MayPrune, Pruned
+from agent.images.interface import MayPrune, Pruned, StoredImage
 from agent.images.storage import lookup, pruning
 from agent.images.storage.directory import Storage, disk_error
 from agent.images.storage.layers import KEPT, Layers, Record
@@ -21,6 +28,7 @@ from agent.images.storage.rootfs import RootFilesystems
 log = logging.getLogger(__name__)
 
 PASSING_ON = 30.0  # seconds after its build in which a deployment publishes an image, or begins to push it
+STEP = 25  # images or names that go at once
 
 
 class Removal:
@@ -38,7 +46,7 @@ class Removal:
         image.
         """
         layers, filesystems = await self._storage.open()
-        async with self._in_use_lock:
+        async with scratch(self._buildah.temporary) as aside, self._in_use_lock:
             record, names = lookup.names_to_remove(layers, reference, self._storage.reference, force=force)
             users = filesystems.image_users().get(record.id, set())
             last = set(record.visible_names) <= set(names)
@@ -64,7 +72,7 @@ class Removal:
                 last = False
             # Remove the image if these are its last names, else only the names.
             if last:
-                await self._storage.remove_image(record, f"image {reference}")
+                await self._storage.remove_images([record.id], aside)
             else:
                 await self._remove_names(layers, record, names)
             return f"sha256:{record.id}"
@@ -80,28 +88,24 @@ class Removal:
 
     async def remove_kept(self, layers: Layers, filesystems: RootFilesystems, record: Record) -> None:
         """Deletes an image that was removed while containers used it, if no container uses it any more."""
-        async with self._in_use_lock:
-            try:
-                if filesystems.image_users().get(record.id) or layers.by_id(record.id) is None:
-                    return
-                if record.id in self._storage.holds.used:
-                    return
-                await self._storage.remove_image(record)
-            except SwarmError as error:
-                log.warning("cannot delete the layers of a removed image: %s", error)
+        try:
+            async with scratch(self._buildah.temporary) as aside, self._in_use_lock:
+                if not filesystems.image_users().get(record.id) and record.id not in self._storage.holds.used:
+                    await self._storage.remove_images([record.id], aside)
+        except SwarmError as error:
+            log.warning("cannot delete the layers of a removed image: %s", error)
 
     async def prune(self, *, every: bool, allowed: MayPrune = lambda _created_at, _labels: True) -> Pruned:
-        """See `ImageStore`. If an image cannot be removed, it is skipped."""
+        """See `ImageStore`."""
         layers, _ = await self._storage.open()
 
         def choose(used: Collection[str]) -> list[Record]:
-            held = self._storage.holds.used if every else self._storage.holds.published
-            chosen = unneeded(layers.records(), {*used, *held}, layers.parents(), every=every)
+            chosen = unneeded(layers.records(), used, layers.parents(), every=every)
             return [record for record in chosen if allowed(record.created_at, layers.labels(record))]
 
         # Shared layers return to the cache before they go. They still count for the images, as in `disk_usage`.
         lent = {record.id for record in await self._builder.records() if record.is_lent}
-        pruned = await self._prune(choose)
+        pruned = await self._prune(choose, lambda: self._storage.holds.used if every else self._storage.holds.published)
         cache = await self._builder.prune(lambda record: not record.shared and allowed(record.used_at, {}))
         reclaimed = pruned.reclaimed_bytes + sum(record.size_bytes for record in cache if record.id in lent)
         cache = [replace(record, size_bytes=0) if record.id in lent else record for record in cache]
@@ -109,47 +113,73 @@ class Removal:
 
     async def remove_superseded(self) -> None:
         """Removes the older ones of the images whose tags newer builds have taken. Raises InUse like `prune`."""
-        layers, filesystems = await self._storage.open()
+        layers, _ = await self._storage.open()
+        await self._prune(
+            lambda used: pruning.superseded(layers.records(), used, layers.superseded_at),
+            lambda: self._storage.holds.published,
+        )
 
-        def choose(used: Collection[str]) -> list[Record]:
-            return pruning.superseded(layers.records(), {*used, *self._storage.holds.published}, layers.superseded_at)
+    async def remove_surplus(self, of_tasks: Collection[str], now: float) -> Pruned:
+        """Removes the images and tags that deployments and tasks have left, beyond their limits. Raises InUse like `prune`.
 
-        if choose(filesystems.image_users()):
-            await self._prune(choose)
-
-    async def evict(self, is_enough: Callable[[], bool]) -> Pruned:
-        """Removes the build cache, and then unused images that can be pulled again or that deployments left, each least
-        recently used first, until `is_enough()` is true.
-
-        Raises InUse if pulls, builds or pushes do not finish in time.
-        """
+        `of_tasks` are the digests of the images of this node's tasks, also of exited ones."""
         layers, _ = await self._storage.open()
 
         def choose(used: Collection[str]) -> list[Record]:
-            kept = {*used, *self._storage.holds.needed}
-            deployed = partial(layers.deployed_names, until=time.time() - PASSING_ON)
-            return replaceable(layers.records(), kept, layers.parents(), layers.last_used, deployed)
+            ours = [one for one in _replaceable(layers, used) if one.pins or layers.is_deployed(one.id)]
+            return pruning.surplus(ours, set(filter(None, map(layers.by_digest, of_tasks))), layers.last_used, now)
 
+        for image_id in [record.id for record in layers.records() if len(record.names) > pruning.KEPT_TAGS]:
+            async with self._in_use_lock:
+                if (record := layers.by_id(image_id)) is not None:
+                    names = pruning.surplus_tags(record, layers.deployed_names(record, math.inf))[-STEP:]
+                    await self._remove_names(layers, record, names)
+                    layers.mark_deployed(record.id, names, by_deployment=False)
+        return await self._prune(choose, lambda: self._storage.holds.published)
+
+    async def evict(self, is_enough: Callable[[], bool]) -> Pruned:
+        """Removes the build cache, and then unused images that can be pulled again or that deployments left, each least
+        recently used first, until `is_enough()` is true. Raises InUse like `prune`."""
+        layers, _ = await self._storage.open()
         cache = await self._builder.prune(is_enough=is_enough)
-        return replace(await self._prune(choose, is_enough), cache=tuple(cache))
+        pruned = await self._prune(partial(_replaceable, layers), lambda: self._storage.holds.needed, is_enough, step=1)
+        return replace(pruned, cache=tuple(cache))
 
     async def _prune(
-        self, choose: Callable[[Collection[str]], list[Record]], is_enough: Callable[[], bool] = lambda: False
+        self,
+        choose: Callable[[Collection[str]], list[Record]],
+        held: Callable[[], Collection[str]],
+        is_enough: Callable[[], bool] = lambda: False,
+        step: int = STEP,
     ) -> Pruned:
-        """Removes the images that `choose` returns until `is_enough()`. `choose` gets the ids of used images."""
+        """Removes the images that `choose` returns until `is_enough()`. It runs in a thread, with the ids that must stay.
+
+        An image stays if it gets used, held or named before its step."""
         layers, filesystems = await self._storage.open()
-        async with self._storage.prune_lock.exclusive(), self._in_use_lock:
-            before = layers.bytes_of_layers()
-            stored = {image.id: image for image in layers.stored()}
-            chosen = choose(filesystems.image_users().keys())
-            for record in chosen:
-                if is_enough():
-                    break
-                if layers.by_id(record.id) is None:
-                    continue  # it was removed together with an image that was built on it
-                try:
-                    before -= await self._storage.remove_image(record)
-                except SwarmError as error:
-                    log.warning("cannot remove an unused image: %s", error)
-            gone = tuple(stored[f"sha256:{record.id}"] for record in chosen if layers.by_id(record.id) is None)
-            return Pruned(gone, max(0, before - layers.bytes_of_layers()))
+        needed = {*filesystems.image_users(), *held()}
+        chosen = await asyncio.to_thread(lambda: [(record, layers.last_used(record)) for record in choose(needed)])
+        gone, freed = list[StoredImage](), 0
+        for first in range(0, len(chosen), step):
+            if is_enough():
+                break
+            async with (
+                scratch(self._buildah.temporary) as aside,
+                self._storage.prune_lock.exclusive(),
+                self._in_use_lock,
+            ):
+                needed = {*filesystems.image_users(), *held()}
+                going = [
+                    record
+                    for record, used_at in chosen[first : first + step]
+                    if record.id not in needed
+                    and (layers.by_id(record.id), layers.last_used(record)) == (record, used_at)
+                ]
+                gone += layers.stored(going)
+                freed += await self._storage.remove_images([record.id for record in going], aside)
+        return Pruned(tuple(gone), freed)
+
+
+def _replaceable(layers: Layers, used: Collection[str]) -> list[Record]:
+    deployed = partial(layers.deployed_names, until=time.time() - PASSING_ON)
+    found = replaceable(layers.records(), used, layers.parents(), layers.last_used, deployed)
+    return [record for record in found if not layers.is_pulled(record.id)]

@@ -1,6 +1,6 @@
 """The image store of a node.
 
-buildah pulls, pushes, unpacks and removes images. Everything else works without it, because starting buildah is slow.
+buildah pulls, pushes and unpacks images. Everything else works without it, because starting buildah is slow.
 `layers` reads the store's files, `rootfs` mounts the root filesystems of containers, `build` builds images, and `registry`
 queries registries.
 
@@ -29,7 +29,6 @@ from swarm.identity.peers import TlsFiles
 from swarm.images.documents import digest_of
 from swarm.rpc.cancellation import carried_through
 from swarm.specs.images.platforms import also_runs
-from swarm.specs.images.references import parse_image_reference
 from swarm.v1 import system_pb2 as system
 from swarm.v1.types_pb2 import LoginSpec
 
@@ -203,6 +202,8 @@ class BuildahImages:
                 name = image.reference if image is not None else image_id[:12]
                 raise NotFound(f"image {name} is not on this node any more; it will be pulled again")
             layers.record_use(record.id)
+            if owner is Owner.TASK and any("@" in name for name in record.names) and not layers.is_deployed(record.id):
+                layers.mark_deployed(record.id, (), by_deployment=True)
             if image is None:
                 return await filesystems.remount(container_id, record)
             return await filesystems.mount(container_id, record, owner=owner, brief=brief)
@@ -330,6 +331,9 @@ class BuildahImages:
                 return
             if not may_repeat or await integrity.check_image(record, earlier):
                 await integrity.require_genuine(record, str(wanted))
+                layers.mark_deployed(record.id, [wanted.pullable], by_deployment=False)
+                if wanted.digest:
+                    layers.mark_pulled(record.id)
                 yield f"sha256:{record.id}"
                 return
             yield f"The stored files of {wanted.familiar} were damaged; getting them again"
@@ -476,8 +480,14 @@ class BuildahImages:
     async def prune(self, *, every: bool, allowed: MayPrune = lambda _created_at, _labels: True) -> Pruned:
         return await self._removal.prune(every=every, allowed=allowed)
 
+    async def remove_surplus(self, of_tasks: Collection[str], now: float) -> Pruned:
+        return await self._removal.remove_surplus(of_tasks, now)
+
     async def evict(self, is_enough: Callable[[], bool]) -> Pruned:
         return await self._removal.evict(is_enough)
+
+    def stamp(self) -> object:
+        return self.storage.stamp()
 
     async def keep(
         self, *, used: Collection[str], published: Collection[str], expendable: Collection[str] = ()
@@ -521,54 +531,10 @@ class BuildahImages:
         return await import_root(self.storage, [archive], reference, changes)
 
     async def load(self, archive: Path) -> list[str]:
-        """Loads the images of an archive from `save`, docker or podman. Returns their names, or the ids of images without a
-        name. Raises InvalidArgument."""
-        from agent.images import confined  # most hosts never load an archive
+        """See `loading.load`."""
+        from agent.images import loading  # costs 1 MB, and most hosts never load an archive
 
-        with self.storage.scratch() as scratch:
-            try:
-                images, plain = await confined.image_names(archive, scratch)
-            except OSError as error:
-                raise InvalidArgument(f"the archive {archive} cannot be read: {error.strerror}") from error
-            return await self._load(plain, images)
-
-    async def _load(self, archive: Path, images: list[list[str]] | None) -> list[str]:
-        from agent.images import archives  # costs 1 MB, and few nodes need it
-
-        if images is None:
-            sources = {f"oci-archive:{archive}": ""}
-        else:
-            sources = {
-                f"docker-archive:{archive}:{name or f'@{place}'}": name
-                for place, names in enumerate(images)
-                for name in names or [""]
-            }
-        loaded: list[str] = []
-        layers = await self.storage.intact_layers()
-        async with self.storage.prune_lock.shared():
-            for source, name in sources.items():
-                local = f"localhost/{name}"  # buildah's name for an image without a registry
-                owner = layers.by_name(local)
-                words = ["pull", *self._buildah.policy_options(), source]
-                subject = f"the archive {archive.name}"
-                printed = await self._buildah.run(
-                    layers.driver, words, subject, timeout=PULL_TIMEOUT, to_error=archives.unreadable
-                )
-                record = layers.by_id(printed.strip().rpartition("\n")[2])
-                if name:
-                    if record is not None and local in record.names and not parse_image_reference(name).domain:
-                        await self._rename(layers, record, name, owner)
-                    loaded.append(name)
-                elif record is not None:
-                    loaded += record.names or (f"sha256:{record.id}",)
-            await self.storage.sync()
-        return loaded
-
-    async def _rename(self, layers: Layers, record: Record, name: str, owner: Record | None) -> None:
-        """Gives a loaded image the name that the short `name` means here. Its `localhost/` name returns to its `owner`."""
-        await self.tag(record.id, name)
-        words = ["tag", owner.id] if owner is not None else ["rmi"]
-        await self._buildah.run(layers.driver, [*words, f"localhost/{name}"], f"image {name}")
+        return await loading.load(self.storage, archive, self.tag)
 
     async def missing_layers(self, diff_ids: Sequence[str]) -> list[str]:
         """See `ImageStore`."""
@@ -579,7 +545,11 @@ class BuildahImages:
     async def add(self, config: bytes, archives: Mapping[str, Path]) -> str:
         """See `ImageStore`."""
         async with self.storage.prune_lock.shared():
-            return await add_image(self.storage, config, archives)
+            image_id = await add_image(self.storage, config, archives)
+            layers, _ = await self.storage.open()
+            layers.mark_deployed(image_id.removeprefix("sha256:"), (), by_deployment=True)
+            layers.record_use(image_id.removeprefix("sha256:"))
+            return image_id
 
     async def save(self, references: list[str], archive: Path) -> None:
         """Writes the images to one archive in Docker's format."""

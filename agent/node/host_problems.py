@@ -17,7 +17,7 @@ from swarm.identity.peers import Peer
 from swarm.names import DISK_FILLING, DISK_FULL
 from swarm.v1.types_pb2 import HostProblem
 
-from agent.host.disk import reserve
+from agent.host.disk import file_reserve, reserve, used_percent
 from agent.host.kernel_limits import Table
 from agent.network.firewall.problems import FIREWALL
 from agent.node.manager_process import ManagerProcess
@@ -32,6 +32,7 @@ MANAGER_ENDED = "manager-ended"
 # A disk is filling up if its free space is below both of these.
 FILLING_SHARE = 0.1
 FILLING_BYTES = 20 << 30
+FILLING_FILES = 1_000_000  # instead of the bytes, for its inodes
 WAITING_SHARE = 10.0  # percent of a minute in which all processes waited for memory
 FILLED_SHARE = 0.8  # of a table of the kernel
 MAX_SKEW = 5.0  # seconds
@@ -54,16 +55,18 @@ def disks(state: Path) -> Collection[Path]:
 
 def _of_disk(place: Path, disk: os.statvfs_result, known: Collection[str]) -> Iterator[HostProblem]:
     size, free = disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize
-    used = (disk.f_blocks - disk.f_bfree) * disk.f_frsize
-    percent = int(100 * used / max(1, used + free))  # as `df` does: space reserved for root does not count
+    percent = int(used_percent(disk))
     full, filling = (HYSTERESIS if kind in known else 1.0 for kind in (DISK_FULL, DISK_FILLING))
     if free < reserve(disk) * full:
         yield HostProblem(kind=DISK_FULL, problem=f"has a full disk ({place}, {percent} %)", advice=_FREE_SPACE)
-    elif disk.f_files and disk.f_favail < disk.f_files * 0.01 * full:
+    elif disk.f_favail < file_reserve(disk) * full:
         text = f"has a full disk ({place} has room for only {disk.f_favail} more files)"
         yield HostProblem(kind=DISK_FULL, problem=text, advice=_FREE_SPACE)
     elif free < min(FILLING_BYTES, size * FILLING_SHARE) * filling:
         text = f"has little room on its disk ({place} is {percent} % full)"
+        yield HostProblem(kind=DISK_FILLING, problem=text, advice=_FREE_SPACE)
+    elif disk.f_favail < min(FILLING_FILES, disk.f_files * FILLING_SHARE) * filling:
+        text = f"has little room on its disk ({place} has used {percent} % of its inodes)"
         yield HostProblem(kind=DISK_FILLING, problem=text, advice=_FREE_SPACE)
 
 

@@ -30,7 +30,6 @@ log = logging.getLogger(__name__)
 PID_FILE = "manager.pid"
 READY_TIMEOUT = 240.0  # seconds until a started manager has opened its sockets, on a slow host
 STOP_TIMEOUT = 10.0
-LOG_LIMIT = 32 << 20  # bytes; at a start, a larger manager.log is renamed to manager.log.1
 BACKOFF_RESET_AFTER = 60.0  # seconds of running after which the restart delay is reset
 BACKOFF = Backoff(first=0.2, maximum=15.0)
 
@@ -176,8 +175,6 @@ class ManagerProcess:
     async def _start(self) -> processes.Handle:
         """Starts the process. Raises OSError, or SwarmError if it exits or times out before it is ready."""
         self._options.run.mkdir(parents=True, exist_ok=True)
-        if self.log_path.exists() and self.log_path.stat().st_size > LOG_LIMIT:
-            self.log_path.replace(self.log_path.with_suffix(".log.1"))
         program = [*self._program, *self._arguments()]
         try:
             process = await processes.start(program, self.log_path, timeout=self._ready_timeout)

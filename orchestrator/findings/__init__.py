@@ -19,6 +19,7 @@ from orchestrator.findings.fitness import fitness_findings
 from orchestrator.findings.floating import floating_findings
 from orchestrator.findings.images import image_findings
 from orchestrator.findings.leaderless import leaderless_findings
+from orchestrator.findings.limits import limit_findings
 from orchestrator.findings.listeners import listener_findings
 from orchestrator.findings.managers import manager_findings
 from orchestrator.findings.memory import memory_findings
@@ -73,6 +74,7 @@ def all_findings(snapshot: Snapshot, observed: Observed, now: float) -> list[Fin
         *set_findings(snapshot),
         *restore_findings(snapshot),
         *team_limit_findings(snapshot),
+        *limit_findings(snapshot, now),
         *subnet_findings(snapshot),
         *unfinished_findings(snapshot),
         *swarm_findings(snapshot, observed, now),

@@ -31,7 +31,7 @@ Kind = Literal[
     "egress-refused",
     "few-managers", "firewall", "held", "hides-host-network", "holds-release", "home-lost", "image-failed", "image-lost",
     "image-one-holder", "image-refused", "image-unreachable", "ipv6-unencrypted", "job-failed", "key-rotation",
-    "lacks-tasks", "left", "maintenance", "mixed-versions", "moving", "needs-approval", "new-image", "no-console",
+    "lacks-tasks", "left", "maintenance", "mixed-versions", "moving", "near-limit", "needs-approval", "new-image", "no-console",
     "no-leader", "no-proxy", "no-relay", "no-team-limits", "not-listening", "not-ready", "not-removed", "notifications",
     "other-contents", "others-ahead",
     "paused", "plain-ingress", "plugin-failed", "pools-exhausted", "proxy-dns", "rehearsal", "restarting",

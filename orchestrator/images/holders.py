@@ -5,7 +5,7 @@ holder fetches the image and confirms it. A holder is released only when enough 
 full node keeps its copy until then.
 
 An image that only deployments named becomes expendable when nothing needs it any more. It keeps its names and its holder,
-but that removes it if its disk fills.
+but that removes it if its disk fills. Expendable images lose their names beyond a limit in number and age.
 
 A node reports an image only if its copy has arrived or is missing (`ImageReport`), so descriptions stay small. A change of a
 node touches only the images that it holds, and those that lack holders.
@@ -13,18 +13,21 @@ node touches only the images that it holds, and those that lack holders.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from itertools import chain, islice
 
 from swarm.clock import seconds_of, timestamp
+from swarm.feature_levels import LIMITED_GARBAGE, has_defaults
 from swarm.names import DISK_FULL
 from swarm.specs.containers.task_parts import image_users
 from swarm.v1.stacks_pb2 import Release
 from swarm.v1.types_pb2 import (
     AVAILABILITY_DRAIN,
     TASK_STATE_RUNNING,
+    Cluster,
     Image,
     ImageHolder,
     ImageVariant,
@@ -53,6 +56,9 @@ FETCH_TIMEOUT = 120.0  # seconds after which one more node is asked; the slow on
 SETTLE_DELAY = 20.0  # seconds in which a node that came back reports the images that it lost
 REMOVAL_DELAY = 60.0  # seconds that an image stays without a name, for requests that have just resolved it
 DEPLOY_TIMEOUT = 3600.0  # seconds in which a deployment uses an image that it has built; it may build others first
+KEPT_EXPENDABLE, EXPENDABLE_AGE = 50, 7 * 86400.0  # images, and seconds
+KEPT_WITHOUT_DEFAULTS = 5_000  # in an upgraded swarm, so that deployments never reach `publishing.MAX_IMAGES`
+MAX_EXPIRING = 100  # images in one round
 CANDIDATES = 20  # of each kind, for one choice
 
 
@@ -76,8 +82,14 @@ class ImageHolders:
         elif isinstance(obj, ServiceRevision | Release):
             for digest in (*_digests(change.old), *_digests(change.new)):
                 self._touched.update(each.id for each in (images.get(digest), *images.with_variant(digest)) if each)
-        elif isinstance(obj, Node) and images and _traits(change.old) != _traits(change.new):
-            self._touched.update(self._short, (each.id for each in images.held_by(obj.id)))
+        elif isinstance(obj, Node) and images:
+            if _traits(change.old) != _traits(change.new):
+                self._touched.update(self._short, (each.id for each in images.held_by(obj.id)))
+            elif isinstance(change.old, Node) and change.old.description.images != obj.description.images:
+                reported = (images.with_variant(report.image_id) for report in obj.description.images)
+                self._touched.update(each.id for found in reported for each in found)
+        elif isinstance(obj, Cluster) and _has_limits(obj) != _has_limits(change.old):
+            self._touched.update(each.id for each in images.expendable())
 
     def wake_at(self) -> float | None:
         return earliest(self._wakes.values())
@@ -90,11 +102,12 @@ class ImageHolders:
         self._touched = set()
         nodes = _Nodes(snapshot)
         changes: list[Change] = []
-        for id_ in sorted(due):
+        expired = _expired(snapshot, now) if due else set()
+        for id_ in sorted(due | expired):
             self._short.discard(id_)
             self._wakes.pop(id_, None)
             if (image := images.get(id_)) is not None:
-                decision = _decide(nodes, image, now)
+                decision = _decide(nodes, image, now, is_expired=id_ in expired)
                 changes += decision.changes
                 if decision.wake_at is not None:
                     self._wakes[id_] = decision.wake_at
@@ -161,7 +174,7 @@ class _Nodes:
         return list({node.id: node for node in islice(fitting, CANDIDATES)}.values())
 
 
-def _decide(nodes: _Nodes, stored: Image, now: float) -> Decision:
+def _decide(nodes: _Nodes, stored: Image, now: float, *, is_expired: bool) -> Decision:
     image = copy_of(stored)
     image.used = catalog.is_used(nodes.snapshot, image)
     for variant in image.variants:
@@ -170,14 +183,37 @@ def _decide(nodes: _Nodes, stored: Image, now: float) -> Decision:
         return Decision((Remove(kinds.IMAGE, image.id),))  # users removed the last copy, or its node
     expendable_at = _expendable_at(nodes.snapshot, image, was_needed=stored.used or stored.expendable)
     image.expendable = expendable_at is not None and expendable_at <= now
+    if image.expendable and is_expired:
+        image.expendable = False
+        del image.names[:]
     if image.used or image.names:
         wakes = [_arrange(nodes, image, variant, now) for variant in image.variants]
-        wake_at = earliest([*wakes, None if image.expendable else expendable_at])
+        wake_at = earliest([*wakes, _expires_at(nodes.snapshot, image) if image.expendable else expendable_at])
     else:
         wake_at = seconds_of(image.meta.updated_at) + REMOVAL_DELAY
         if wake_at <= now and image == stored:
             return Decision((Remove(kinds.IMAGE, image.id),))
     return Decision((Update(image),)) if image != stored else Decision((), wake_at)
+
+
+def _has_limits(obj: object) -> bool:
+    return isinstance(obj, Cluster) and has_defaults(obj, LIMITED_GARBAGE)
+
+
+def _expired(snapshot: Snapshot, now: float) -> set[str]:
+    """The oldest of the expendable images that exceed the limit in number or age."""
+    images = catalog.table(snapshot).expendable()
+    kept = KEPT_EXPENDABLE if _has_limits(snapshot.cluster) else KEPT_WITHOUT_DEFAULTS
+    if len(images) <= kept and not _has_limits(snapshot.cluster):
+        return set()
+    oldest = sorted(images, key=lambda image: (seconds_of(image.meta.updated_at), image.id))[:MAX_EXPIRING]
+    too_old = (each for each in oldest if (_expires_at(snapshot, each) or math.inf) <= now)
+    return {each.id for each in chain(oldest[: max(0, len(images) - kept)], too_old)}
+
+
+def _expires_at(snapshot: Snapshot, image: Image) -> float | None:
+    """For an expendable image. Its last change is usually that it became expendable."""
+    return seconds_of(image.meta.updated_at) + EXPENDABLE_AGE if _has_limits(snapshot.cluster) else None
 
 
 def _expendable_at(snapshot: Snapshot, image: Image, *, was_needed: bool) -> float | None:
@@ -264,7 +300,7 @@ def _digests(obj: object) -> list[str]:
 
 
 def _traits(obj: object) -> object:
-    """What can change a decision about the images of a node."""
+    """What can change a decision about all images of a node."""
     if not isinstance(obj, Node):
         return None
-    return can_hold(obj), catalog.can_send(obj), obj.role, list(obj.description.images)
+    return can_hold(obj), catalog.can_send(obj), obj.role

@@ -7,6 +7,7 @@ from collections.abc import Collection, Sequence
 
 from swarm.clock import timestamp
 from swarm.errors import FailedPrecondition, InUse, InvalidArgument, NotFound, ResourceExhausted
+from swarm.feature_levels import LIMITED_GARBAGE, has_defaults
 from swarm.images.documents import CONFIG, INDEX, digest_of
 from swarm.names import some_of
 from swarm.specs.images.platforms import show_platform
@@ -18,6 +19,7 @@ from orchestrator.store import Change, Create, Snapshot, Update, copy_of, featur
 
 MAX_IMAGES = 10_000
 MAX_NAMES = 1_000  # of one image
+KEPT_NAMES, KEPT_NAMES_WITHOUT_DEFAULTS = 100, 500  # that deployments gave one image, which did not change
 MAX_VARIANTS = 16
 
 
@@ -80,6 +82,7 @@ def publish(
         image.bases[:] = offered.bases
     for name in names:
         image.names.add(name=name, published_at=timestamp(now), last_build=build)
+    image = _without(image, _surplus_names(snapshot, image) - set(names))
     if len(image.names) > MAX_NAMES:
         raise ResourceExhausted(f"an image has at most {MAX_NAMES} names; remove some with `swarmctl image rm`")
     for variant, source in zip(image.variants, offered.variants, strict=True):
@@ -96,15 +99,27 @@ def publish(
     ]
 
 
+def _surplus_names(snapshot: Snapshot, image: Image) -> set[str]:
+    """The oldest names from deployments that no service uses."""
+    kept = KEPT_NAMES if has_defaults(snapshot.cluster, LIMITED_GARBAGE) else KEPT_NAMES_WITHOUT_DEFAULTS
+    deployed = [each.name for each in image.names if each.HasField("last_build")]
+    return {name for name in deployed[:-kept] if not users_of_name(snapshot, name)}
+
+
 def publish_build(snapshot: Snapshot, offered: Image, names: Sequence[str], inputs: str, now: float) -> list[Change]:
     """Like `publish`, but keeps an available image that another node has built from the same `inputs`.
 
     Each node has its own build cache. Without this, a deploy through another node would restart all services."""
-    if not inputs or not names or offered.index or features.level_of(snapshot.cluster) < features.BUILD_INPUTS:
+    if not inputs or not names or features.level_of(snapshot.cluster) < features.BUILD_INPUTS:
         return publish(snapshot, offered, names, now)
     build = LastBuild(inputs=inputs, node_id=offered.variants[0].holders[0].node_id, image_id=offered.id)
     current = catalog.table(snapshot).by_name(names[0])
-    if current is not None and current.id != offered.id and catalog.holders_of(snapshot, current.id):
+    if (
+        current is not None
+        and current.id != offered.id
+        and not offered.index
+        and catalog.holders_of(snapshot, current.id)
+    ):
         last = next(each.last_build for each in current.names if each.name == names[0])
         is_rebuilt = last.node_id == build.node_id and last.image_id != build.image_id  # as after `--no-cache`
         if last.inputs == inputs and not is_rebuilt:

@@ -34,6 +34,8 @@ from orchestrator.lab.layout import LabHost
 
 SOCKET_TIMEOUT = 300.0  # seconds in which a started daemon must respond; it is slow if many hosts share few cores
 KILL_ROUNDS = 50
+# Other programs fill the machine's disk. A host without a disk of its own would keep emptying its build cache in vain.
+_ON_SHARED_DISK = ("--image-gc-high-threshold", "99", "--image-gc-low-threshold", "98")
 WIREGUARD_SOCKETS = Path("/run/wireguard")  # of wireguard-go; all hosts share the directory
 
 
@@ -74,7 +76,7 @@ async def start_daemon(host: LabHost, *options: str, log_level: str = "info") ->
         "--state-dir", str(host.state_directory),
         "--run-dir", str(host.run_directory),
         "--cgroup-parent", host.cgroup,
-        "--image-gc-high-threshold", "100",  # the hosts share a disk that other programs fill
+        *(() if host.state_directory.is_mount() else _ON_SHARED_DISK),
         "--hostname", host.name,
         "--log-level", log_level,
         "--metrics-token", str(host.metrics_token),

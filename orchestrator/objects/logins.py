@@ -10,8 +10,8 @@ from swarm.specs.syntax.checks import check_text, refuse
 from swarm.v1 import types_pb2
 
 from orchestrator.store import Change, Create, Snapshot, Update, copy_of, kinds
+from orchestrator.validation.capacity import MAX_LOGINS
 
-MAX_LOGINS = 128
 MAX_OF_SERVICE = 8  # registries for which a service has a login of its own
 MAX_USERNAME = 1 << 10  # characters
 MAX_PASSWORD = 16 << 10  # characters; tokens of cloud providers have up to 4,000

@@ -9,8 +9,7 @@ from orchestrator.images.tags import followed
 from orchestrator.store import Snapshot, kinds
 from orchestrator.teams.builds import limited_memory
 from orchestrator.teams.sources import owner_id
-
-MAX_SOURCES = 100  # of each team, and outside the teams
+from orchestrator.validation.capacity import MAX_SOURCES
 
 
 def complete(snapshot: Snapshot, source: Source) -> None:

@@ -333,6 +333,9 @@ class ImageTable(Table[Image]):
     def held_by(self, node_id: str) -> tuple[Image, ...]:
         return self._find("holder", node_id)
 
+    def expendable(self) -> tuple[Image, ...]:
+        return self._find("expendable", True)
+
     def count_held_by(self, node_id: str) -> int:
         return len(self._index.get(("holder", node_id), ()))
 
@@ -340,6 +343,8 @@ class ImageTable(Table[Image]):
     def index_keys(obj: Image) -> Iterable[IndexKey]:
         keys: list[IndexKey] = [("name", each.name) for each in obj.names]
         keys += [("base", digest) for digest in obj.bases]
+        if obj.expendable:
+            keys.append(("expendable", True))
         for variant in obj.variants:
             keys += [("variant", variant.image_id), *(("holder", holder.node_id) for holder in variant.holders)]
         return keys

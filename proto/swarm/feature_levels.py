@@ -43,6 +43,7 @@ STOP_RULE = 8  # as a default: updates and drains stop no serving task while oth
 IGNORED_FILE_TIMES = 8  # as a default: `BuildOptions.ignore_times`
 WHOLE_CHECKOUTS = 8  # as a default: sources fetch submodules and the files of Git LFS
 DATA_UPGRADES = 8  # `Task.upgrade`, `Task.hostname` and `ReleasedService.role`
+LIMITED_GARBAGE = 9  # as defaults: old images and logs go by number and age, and a near limit is a problem
 RELEASE_RULES = 9  # requests store their state; as defaults: see the five rules in the reference on releases
 KEPT_REPLICAS = 9  # as a default: a deployment keeps a replica count that its files do not state
 COPY_SETS = 9  # `Volume.copy_set` and `rewind`; as a default: the volumes of a set are promoted at one time

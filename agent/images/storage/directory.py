@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import shutil
 import tempfile
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
+from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Iterator
 from contextlib import aclosing, contextmanager, suppress
 from pathlib import Path
 from weakref import WeakValueDictionary
@@ -18,10 +18,10 @@ from swarm.rpc.cancellation import carried_through
 from agent.host import disk
 from agent.images.reference import Reference, parse
 from agent.images.registry.credentials import Logins
-from agent.images.storage import dropping, loans
+from agent.images.storage import dropping
 from agent.images.storage.buildah import Buildah
 from agent.images.storage.integrity import Integrity
-from agent.images.storage.layers import Layers, Record, chain
+from agent.images.storage.layers import Layers
 from agent.images.storage.marks import GivenNames, Holds, PrivateRepositories
 from agent.images.storage.pruning import PruneLock
 from agent.images.storage.rootfs import RootFilesystems, choose_driver
@@ -122,17 +122,17 @@ class Storage:
         """Call this before a new image is acknowledged."""
         await (await self.integrity()).sync()
 
-    async def remove_image(self, record: Record, subject: str = "") -> int:
-        """Deletes an image and the layers that only it needs. Returns the bytes of those that the build cache keeps."""
+    async def remove_images(self, image_ids: Collection[str], aside: Path) -> int:
+        """Moves images and the layers that only they need into `aside`. Returns the bytes that deleting it frees."""
         layers, _ = await self.open()
-        if not any(loans.lender(layers.own_files(layer)) for layer in chain(record.layer, layers.sizes())):
-            await self.buildah.run(layers.driver, ["rmi", "--force", record.id], subject or f"image {record.id[:12]}")
-            return 0
-        async with disk.scratch(self.buildah.temporary) as aside:
-            try:
-                return await carried_through(asyncio.to_thread(dropping.remove, layers, record.id, aside))
-            except OSError as error:
-                raise disk_error(error, self.directory) from error
+        try:
+            return await carried_through(asyncio.to_thread(dropping.remove, layers, image_ids, aside))
+        except OSError as error:
+            raise disk_error(error, self.directory) from error
+
+    def stamp(self) -> object:
+        """See `ImageStore`."""
+        return (self._store and self._store[0].images.stamp()) if self.holds.is_saved else object()
 
     async def stream(
         self,

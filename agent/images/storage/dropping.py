@@ -6,10 +6,13 @@ or the build cache still use. The functions block, and raise OSError and Interna
 
 from __future__ import annotations
 
+import json
+import os
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from pathlib import Path
 
+from agent.host.disk import text_or_empty
 from agent.images.storage import lists, loans
 from agent.images.storage.layers import Layers, Record, chain
 
@@ -18,39 +21,42 @@ def affected(
     damaged: Collection[str], records: Collection[Record], sizes: Mapping[str, tuple[str, int]]
 ) -> tuple[set[str], set[str]]:
     """The images and the layers that go with the `damaged` ones: all above them, and the layers that only those need."""
-    layers = {layer for layer in sizes if any(each in damaged for each in chain(layer, sizes))}
+    layers = sizes.keys() & damaged
+    if layers:
+        layers = {layer for layer in sizes if not layers.isdisjoint(chain(layer, sizes))}
     images = {record.id for record in records if record.id in damaged or record.layer in layers}
     layers.update(each for record in records if record.id in images for each in chain(record.layer, sizes))
-    staying = (sizes.keys() - layers) | {record.layer for record in records if record.id not in images}
-    return images, layers.difference(each for layer in staying for each in chain(layer, sizes))
+    needed = {parent for layer, (parent, _) in sizes.items() if layer not in layers}
+    needed.update([record.layer for record in records if record.id not in images])
+    return images, layers.difference([each for layer in needed & layers for each in chain(layer, sizes)])
 
 
 def drop(layers: Layers, damaged: Collection[str], aside: Path) -> set[str]:
     """Returns the ids of the dropped images. Their files move into `aside`, which does not disturb mounted overlays."""
     with lists.locked(layers):
         images, dropped = affected(damaged, layers.records(), layers.sizes())
-        lists.remove(layers.image_list, images)
+        layers.images.write(removed=images)
         _move_aside(layers, images, dropped, aside)
-        lists.remove(layers.layer_list, dropped)
+        layers.layers.write(removed=dropped)
     return images
 
 
-def remove(layers: Layers, image_id: str, aside: Path) -> int:
-    """Like `drop` for an intact image, but lent layers return to the build cache. Returns their bytes."""
+def remove(layers: Layers, image_ids: Collection[str], aside: Path) -> int:
+    """Like `drop` for intact images, but lent layers return to the build cache. Returns the bytes of the other layers."""
     with lists.locked(layers):
         sizes = layers.sizes()
-        images, dropped = affected([image_id], layers.records(), sizes)
-        lists.remove(layers.image_list, images)
-        lists.remove(layers.layer_list, dropped)
-        returned = [layer for layer in dropped if loans.give_back(layers.own_files(layer))]
+        images, dropped = affected(set(image_ids), layers.records(), sizes)
+        layers.images.write(removed=images)
+        layers.layers.write(removed=dropped)
+        freed = [layer for layer in dropped if not loans.give_back(layers.own_files(layer))]
         _move_aside(layers, images, dropped, aside)
-    return sum(sizes[layer][1] for layer in returned)
+    return sum(sizes[layer][1] for layer in freed)
 
 
 def unlisted(layers: Layers) -> tuple[set[str], set[str]]:
     """The images and layers that have files but are in no list: a power cut interrupted their removal or their arrival."""
     listings = [layers.image_list, *layers.layer_list.parent.glob("*layers.json")]  # newer buildahs have two
-    listed = {entry["id"] for path in listings for entry in lists.read(path)}
+    listed = {entry["id"] for path in listings if path.exists() for entry in json.loads(path.read_bytes() or b"[]")}
     return _ids_beside(layers.image_list) - listed, _ids_beside(layers.layer_directory("any")) - listed
 
 
@@ -68,6 +74,11 @@ def remove_unlisted(layers: Layers, aside: Path) -> None:
 
 
 def _move_aside(layers: Layers, images: Collection[str], dropped: Collection[str], aside: Path) -> None:
+    short_names = layers.root / "overlay" / "l"
+    links = [short_names / text_or_empty(layers.layer_directory(layer) / "link").strip() for layer in dropped]
+    for link in links if all(map(os.path.islink, links)) else short_names.glob("*"):  # a damaged layer names no link
+        if link.readlink().parent.name in dropped:
+            link.unlink()
     for path in (
         *map(layers.directory_of, images),
         *map(layers.layer_directory, dropped),
@@ -75,6 +86,3 @@ def _move_aside(layers: Layers, images: Collection[str], dropped: Collection[str
     ):
         with suppress(FileNotFoundError):
             path.rename(aside / path.name)
-    for link in layers.root.glob("overlay/l/*"):
-        if link.readlink().parent.name in dropped:
-            link.unlink()

@@ -98,13 +98,18 @@ class Integrity:
         await self.recover()
         layers = self._layers
         async with self._syncing:
-            trees = {record.id: [layers.directory_of(record.id)] for record in layers.records()}
-            trees |= {one.key: [layers.layer_directory(one.id), layers.tar_split(one.id)] for one in layers.complete()}
-            if new := [path for key in trees.keys() - self._synced for path in trees[key]]:
+            images, stored = layers.images.current().items, layers.complete()
+            trees = [layers.directory_of(id_) for id_ in images.keys() - self._synced]
+            for one in [layer for layer in stored if layer.key not in self._synced]:
+                trees += [layers.layer_directory(one.id), layers.tar_split(one.id)]
+            if trees:
                 with self._disk_errors():
-                    await durable.sync_trees(*new, layers.root / "overlay" / "l", layers.layer_list, layers.image_list)
-                self._intact |= trees.keys() - self._synced
-                await self._note_synced(set(trees))
+                    await durable.sync_trees(
+                        *trees, layers.root / "overlay" / "l", layers.layer_list, layers.image_list
+                    )
+                keys = {*images, *[layer.key for layer in stored]}
+                self._intact = (self._intact | (keys - self._synced)) & keys
+                await self._note_synced(keys)
 
     async def remove_dropped(self) -> None:
         """Deletes the files of dropped images that no container uses any more."""

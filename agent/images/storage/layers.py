@@ -29,6 +29,7 @@ from swarm.rpc.cancellation import carried_through
 
 from agent.images.interface import Image, ImageConfig, ImageDetails, StoredImage
 from agent.images.storage import pins
+from agent.images.storage.listing import Listing
 
 # An image that a user removed while containers use it is kept under a name with this prefix. Users do not see
 # these names.
@@ -39,6 +40,7 @@ NAMELESS = "swarm-nameless"
 BUILDER_COMMENT = "buildkit.dockerfile.v0"
 # Before `created_by` of a layer that has only the changes of a step since the layer below (`flattening`).
 PATCH = "(changes) "
+ID_LENGTH = 64
 
 
 @dataclass(frozen=True)
@@ -57,6 +59,11 @@ class Record:
     def visible_names(self) -> tuple[str, ...]:
         """The names that users gave the image."""
         return tuple(name for name in self.names if not name.startswith(KEPT))
+
+    @property
+    def repositories(self) -> set[str]:
+        """The REGISTRY/PATH of its names."""
+        return {name.partition("@")[0] if "@" in name else name.rpartition(":")[0] for name in self.visible_names}
 
     def is_of(self, repository: str) -> bool:
         """Whether it has a name in REGISTRY/PATH."""
@@ -77,6 +84,7 @@ class Layer:
     diff_id: str
     size: int  # of its uncompressed archive
     key: str  # unlike the id, it changes if the layer is removed and stored again
+    is_complete: bool = True  # buildah has finished it
 
 
 class Layers:
@@ -87,30 +95,16 @@ class Layers:
         self.driver = driver
         self.image_list = self._images_directory / "images.json"
         self.layer_list = root / f"{driver}-layers" / "layers.json"
-        self._images: tuple[tuple[int, int, int], list[Record]] | None = None
+        self.images = Listing(self.image_list, lambda entry: _record(entry, pins.names(self.directory_of(entry["id"]))))
+        self.layers = Listing(self.layer_list, _layer)
 
     @property
     def _images_directory(self) -> Path:
         return self.root / f"{self.driver}-images"
 
     def records(self) -> list[Record]:
-        """Returns all images, in the order in which they were stored. They are cached until the file changes."""
-        path = self.image_list
-        try:
-            status = path.stat()
-            stamp = (status.st_ino, status.st_mtime_ns, status.st_size)
-            known = self._images  # other threads replace it
-            if known is None or known[0] != stamp:
-                entries: list[dict[str, Any]] = json.loads(path.read_bytes() or b"[]")
-                self._images = known = (
-                    stamp,
-                    [_record(entry, pins.names(self.directory_of(entry["id"]))) for entry in entries],
-                )
-        except FileNotFoundError:
-            return []
-        except (OSError, ValueError, KeyError) as error:
-            raise _unreadable(path, error) from error
-        return known[1]
+        """Returns all images, in the order in which they were stored."""
+        return list(self.images.current().items.values())
 
     def directory_of(self, image_id: str) -> Path:
         return self._images_directory / image_id
@@ -124,7 +118,7 @@ class Layers:
         try:
             await carried_through(asyncio.to_thread(pins.write, self.directory_of(image_id), names, documents))
         finally:
-            self._images = None
+            self.images.parse_again(image_id)
 
     def last_used(self, record: Record) -> float:
         """Returns when a container last started or stopped using the image, or else when the image was stored.
@@ -161,6 +155,18 @@ class Layers:
             return set(path.read_text(errors="replace").split()), path.stat().st_mtime
         except OSError:
             return set(), 0.0
+
+    def is_deployed(self, image_id: str) -> bool:
+        """Whether a deployment, an upload or a task has brought the image here, with or without a name."""
+        return (self._images_directory / image_id / "deployed").exists()
+
+    def mark_pulled(self, image_id: str) -> None:
+        """Records that a user has pulled the image by its digest. Tasks give such names too."""
+        with suppress(OSError):
+            (self._images_directory / image_id / "pulled").touch()
+
+    def is_pulled(self, image_id: str) -> bool:
+        return (self._images_directory / image_id / "pulled").exists()
 
     def mark_superseded(self, image_id: str) -> None:
         """Records that a build has just taken a tag from the image."""
@@ -199,10 +205,13 @@ class Layers:
         return next((record for record in self.records() if name in record.names), None)
 
     def by_digest(self, digest: str) -> Record | None:
-        return next((record for record in self.records() if record.has_digest(digest)), None)
+        own = self.images.current().items.get(digest.removeprefix("sha256:")) if ":" in digest else None
+        return own or next((record for record in self.records() if record.has_digest(digest)), None)
 
     def by_id(self, prefix: str) -> Record | None:
         """Finds an image by its id or by a unique prefix."""
+        if len(prefix) == ID_LENGTH:
+            return self.images.current().items.get(prefix)
         found = [record for record in self.records() if record.id.startswith(prefix)]
         return found[0] if len(found) == 1 else None
 
@@ -263,7 +272,7 @@ class Layers:
         sizes = self.sizes()
         return [self._stored(record, sizes) for record in records]
 
-    def _stored(self, record: Record, sizes: dict[str, tuple[str, int]]) -> StoredImage:
+    def _stored(self, record: Record, sizes: Mapping[str, tuple[str, int]]) -> StoredImage:
         size = self._size(record.layer, sizes)
         return StoredImage(f"sha256:{record.id}", record.visible_names, record.digest, size, record.created_at)
 
@@ -271,20 +280,13 @@ class Layers:
         """Returns a map from each layer to the layer below it."""
         return {layer: parent for layer, (parent, _) in self.sizes().items()}
 
-    def bytes_of_layers(self) -> int:
-        """Returns the total size of all layers."""
-        return sum(own for _, own in self.sizes().values())
-
-    def sizes(self) -> dict[str, tuple[str, int]]:
+    def sizes(self) -> Mapping[str, tuple[str, int]]:
         """Returns a map from each layer to (layer below it, own size in bytes)."""
-        return {
-            entry["id"]: (entry.get("parent", ""), int(entry.get("diff-size", 0))) for entry in self._layer_entries()
-        }
+        return self.layers.view(_sizes)
 
-    def sizes_by_digest(self) -> dict[str, int]:
+    def sizes_by_digest(self) -> Mapping[str, int]:
         """Returns the size of each layer's uncompressed archive, by the digest of that archive (the diff id)."""
-        entries = self._layer_entries()
-        return {entry["diff-digest"]: int(entry.get("diff-size", 0)) for entry in entries if "diff-digest" in entry}
+        return self.layers.view(_sizes_by_digest)
 
     def of_images(self, records: Iterable[Record]) -> list[Layer]:
         """Returns their complete layers."""
@@ -311,7 +313,7 @@ class Layers:
 
     def complete(self) -> list[Layer]:
         """Returns the layers that buildah has finished."""
-        return [_layer(entry) for entry in self._layer_entries() if not entry.get("flags", {}).get("incomplete")]
+        return [layer for layer in self.layers.current().items.values() if layer.is_complete]
 
     def layer_directory(self, layer: str) -> Path:
         """Returns the directory with all that the driver stores for the layer."""
@@ -324,17 +326,8 @@ class Layers:
         """Returns a directory with the files of the layer's archive."""
         return self.root / "overlay" / layer / "diff" if self.driver == "overlay" else self.tree(layer)
 
-    def _layer_entries(self) -> list[dict[str, Any]]:
-        path = self.layer_list
-        try:
-            return [entry for entry in json.loads(path.read_bytes() or b"[]") if entry["id"]]
-        except FileNotFoundError:
-            return []
-        except (OSError, ValueError, KeyError) as error:
-            raise _unreadable(path, error) from error
-
     @staticmethod
-    def _size(layer: str, sizes: dict[str, tuple[str, int]]) -> int:
+    def _size(layer: str, sizes: Mapping[str, tuple[str, int]]) -> int:
         return sum(sizes[each][1] for each in chain(layer, sizes))
 
     def lower_directories(self, layer: str) -> list[str]:
@@ -364,10 +357,12 @@ def chain(layer: str, sizes: Mapping[str, tuple[str, int]]) -> Iterator[str]:
         layer = sizes[layer][0]
 
 
-def _unreadable(path: Path, error: Exception) -> InternalError:
-    if isinstance(error, OSError):
-        return InternalError(f"the image store's file {path} cannot be read: {error.strerror}")
-    return InternalError(f"the image store's file {path} cannot be parsed: {error!r}")
+def _sizes(layers: Mapping[str, Layer]) -> dict[str, tuple[str, int]]:
+    return {layer.id: (layer.parent, layer.size) for layer in layers.values()}
+
+
+def _sizes_by_digest(layers: Mapping[str, Layer]) -> dict[str, int]:
+    return {layer.diff_id: layer.size for layer in layers.values() if layer.diff_id}
 
 
 def _damaged(image_id: str, reason: object) -> InternalError:
@@ -376,7 +371,8 @@ def _damaged(image_id: str, reason: object) -> InternalError:
 
 def _layer(entry: dict[str, Any]) -> Layer:
     size, key = int(entry.get("diff-size", 0)), f"{entry['id']}@{entry.get('created')}"
-    return Layer(entry["id"], entry.get("parent", ""), entry.get("diff-digest", ""), size, key)
+    is_complete = not entry.get("flags", {}).get("incomplete")
+    return Layer(entry["id"], entry.get("parent", ""), entry.get("diff-digest", ""), size, key, is_complete)
 
 
 def _record(entry: dict[str, Any], pinned: tuple[str, ...]) -> Record:

@@ -1,15 +1,13 @@
-"""Changes the store's lists of layers and images, under the locks that buildah uses. All functions block."""
+"""Takes the locks that buildah uses for the store's lists of layers and images. This blocks."""
 
 from __future__ import annotations
 
 import fcntl
-import json
 import os
 import threading
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
 
 from swarm.host import durable
 
@@ -23,19 +21,6 @@ _THREADS = threading.Lock()  # a lock on a file excludes only other processes
 def locked(layers: Layers) -> Iterator[None]:
     with _THREADS, _locked(layers.layer_list), _locked(layers.image_list):
         yield
-
-
-def read(listing: Path) -> list[dict[str, Any]]:
-    return list(json.loads(listing.read_bytes() or b"[]")) if listing.exists() else []
-
-
-def write(listing: Path, entries: list[dict[str, Any]]) -> None:
-    durable.write_atomically(listing, json.dumps(entries).encode())
-
-
-def remove(listing: Path, ids: Collection[str]) -> None:
-    if ids:
-        write(listing, [entry for entry in read(listing) if entry["id"] not in ids])
 
 
 @contextmanager

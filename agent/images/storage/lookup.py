@@ -11,9 +11,8 @@ from collections.abc import Callable, Sequence
 from swarm.errors import InUse, NotFound
 
 from agent.images.reference import Reference, image_id
-from agent.images.storage.layers import Layers, Record
+from agent.images.storage.layers import ID_LENGTH, Layers, Record
 
-_ID_LENGTH = 64
 _SHORT_ID = re.compile(r"(?:sha256:)?([0-9a-f]{3,11})")  # two digits would make `db` an id
 
 Parse = Callable[[str], Reference]
@@ -91,7 +90,7 @@ def _by_id(layers: Layers, text: str) -> Record | None:
     record = layers.by_id(prefix) if prefix else None
     if record is not None and (record.visible_names or not record.names):
         return record
-    if prefix and (text != prefix or len(prefix) == _ID_LENGTH):
+    if prefix and (text != prefix or len(prefix) == ID_LENGTH):
         raise unknown_id(text)
     return None
 

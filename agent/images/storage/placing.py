@@ -62,16 +62,18 @@ def add_names(layers: Layers, image_id: str, names: Sequence[str]) -> None:
     with lists.locked(layers):
         if layers.by_id(image_id) is None:
             raise NotFound(f"the image {image_id[:12]} was removed before it got its name; try again")
-        entries = lists.read(layers.image_list)
+        moving = set(names)
+        earlier = [record.id for record in layers.records() if not moving.isdisjoint(record.names)]
+        entries = [layers.images.entry(id_) for id_ in {image_id, *earlier}]
         for entry in entries:
             others = [name for name in entry.get("names") or () if name not in names]
             entry["names"] = [*dict.fromkeys(names), *others] if entry["id"] == image_id else others
-        lists.write(layers.image_list, entries)
+        layers.images.write(entries)
 
 
 def _place_layers(layers: Layers, diff_ids: Sequence[str], unpacked: Mapping[int, UnpackedLayer]) -> list[str]:
     """Returns the ids of the image's layers that are now stored."""
-    chain, listed, added = layers.stored_chain(diff_ids), layers.parents(), []
+    chain, listed, added = layers.stored_chain(diff_ids), layers.sizes(), []
     with ExitStack() as undo:
         for diff_id in diff_ids[len(chain) :]:
             parent = chain[-1] if chain else ""
@@ -83,8 +85,7 @@ def _place_layers(layers: Layers, diff_ids: Sequence[str], unpacked: Mapping[int
             _move_in(layers, layer, id_, parent)
             chain.append(id_)
             added.append(_layer_entry(id_, parent, diff_id, layer.size))
-        if added:
-            lists.write(layers.layer_list, [*lists.read(layers.layer_list), *added])
+        layers.layers.write(added)
         undo.pop_all()
     return chain
 
@@ -135,7 +136,7 @@ def _move_in(layers: Layers, layer: UnpackedLayer, id_: str, parent: str) -> Non
 def _take_out(layers: Layers, id_: str) -> None:
     """Removes the files of a layer, unless it is listed."""
     directory = layers.layer_directory(id_)
-    if directory.exists() and id_ not in layers.parents():
+    if directory.exists() and id_ not in layers.sizes():
         loans.give_back(layers.own_files(id_))
         with suppress(OSError, ValueError):
             (directory.parent / "l" / (directory / "link").read_text()).unlink()
@@ -174,7 +175,7 @@ def _add_record(layers: Layers, config: bytes, manifest: bytes, top_layer: str) 
         "big-data-digests": {key: digest_of(data) for key, data in documents.items()},
         "created": _created(config).isoformat(),
     }
-    lists.write(layers.image_list, [*lists.read(layers.image_list), entry])
+    layers.images.write([entry])
 
 
 def _created(config: bytes) -> datetime:

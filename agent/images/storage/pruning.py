@@ -1,6 +1,6 @@
 """Chooses unused images, and makes sure that none is removed while it is needed.
 
-Images are pruned by `swarmctl image prune` and when the disk fills up (`eviction`). Two rules protect images:
+Images are pruned by `swarmctl image prune`, and by the node itself (`agent.node.cleanup`). Two rules protect images:
 
 * Images that containers use are never chosen (`unneeded`).
 * Pruning and other image operations exclude each other (`PruneLock`). Other operations are pulls, loads, saves, pushes,
@@ -10,7 +10,7 @@ Images are pruned by `swarmctl image prune` and when the disk fills up (`evictio
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Collection, Mapping
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager
 
 from swarm.errors import InUse
@@ -19,6 +19,9 @@ from agent.images.storage.layers import KEPT, Record
 
 WAIT = 30.0  # seconds that pruning waits for other image operations
 KEPT_SUPERSEDED = 10  # users can still go back to these by their ids
+KEPT_FOR_ROLLBACKS = 10  # of each repository that a task uses; a service keeps as many revisions
+KEPT_UNUSED, UNUSED_AGE = 50, 7 * 86400.0  # the number of the others, and seconds since their last use
+KEPT_TAGS = 100  # that deployments gave one image
 
 
 def unneeded(
@@ -65,15 +68,35 @@ def replaceable(
 ) -> list[Record]:
     """Returns the unused images that can be removed automatically, least recently used first.
 
-    It leaves out images that have only tags, because they may have been built here and exist nowhere else. Tags from
-    deployments do not count, because those pass their images on to the swarm or a registry.
+    It leaves out images with a tag, because a user has pulled, built or named them. Tags from deployments do not count,
+    because those pass their images on to the swarm or a registry.
     """
-    only_here = {
-        record.id
-        for record in records
-        if all(map(_is_tag, record.visible_names)) and set(record.visible_names).difference(deployed_names(record))
-    }
-    return sorted(unneeded(records, {*used, *only_here}, parents, every=True), key=last_used)
+    tags = {record: set(filter(_is_tag, record.names)) for record in records if record.id not in used}
+    named = {record.id for record, own in tags.items() if own and own.difference(deployed_names(record))}
+    return sorted(unneeded(records, {*used, *named}, parents, every=True), key=last_used)
+
+
+def surplus(
+    unused: Sequence[Record], of_tasks: Collection[Record], last_used: Callable[[Record], float], now: float
+) -> list[Record]:
+    """Returns those of the `replaceable` images that exceed the limits in number and age.
+
+    The images of tasks stay, also of exited ones. So do the latest other ones of their repositories."""
+    room = dict.fromkeys((each for record in of_tasks for each in record.repositories), KEPT_FOR_ROLLBACKS)
+    others = []
+    for record in reversed(unused):
+        if record in of_tasks:
+            continue
+        if repository := next(filter(room.get, record.repositories), ""):
+            room[repository] -= 1
+        else:
+            others.append(record)
+    return [each for place, each in enumerate(others) if place >= KEPT_UNUSED or now - last_used(each) > UNUSED_AGE]
+
+
+def surplus_tags(record: Record, deployed: Collection[str]) -> list[str]:
+    """An image that does not change gets a tag from each deployment. The newest names come first."""
+    return [name for name in record.names if name in deployed][KEPT_TAGS:]
 
 
 def superseded(
@@ -123,7 +146,7 @@ class PruneLock:
                         await self._idle.wait()
             except TimeoutError:
                 raise InUse(
-                    "images are being pulled, built or pushed on this host, so none can be removed now; try again later"
+                    "images are being pulled, built or pushed on this host, so no more can be removed now; try again later"
                 ) from None
             self._not_pruning.clear()
             try:

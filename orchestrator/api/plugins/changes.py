@@ -17,9 +17,9 @@ from swarm.v1.control_pb2 import VolumeSummary
 from orchestrator.queries.lookup import find
 from orchestrator.queries.plugins import on_nodes, plugins_of
 from orchestrator.store import Change, Create, Remove, Snapshot, Update, copy_of, kinds
+from orchestrator.validation.capacity import MAX_PLUGINS
 
 # All plugins together must fit into one message to a node.
-MAX_PLUGINS = 16
 MAX_BYTES = 64 << 10
 
 

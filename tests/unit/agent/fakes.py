@@ -275,6 +275,9 @@ class FakeImages:
     def is_private(self, reference: str) -> bool:
         return False
 
+    def stamp(self) -> object:
+        return frozenset(self.stored)
+
     async def keep(
         self, *, used: Collection[str], published: Collection[str], expendable: Collection[str] = ()
     ) -> set[str]:

@@ -63,7 +63,9 @@ def build_images(made: Session, stack: Stack, cluster: types.Cluster, *, quiet: 
         )
         placements = [spec.task.placement for spec in stack.services if spec.task.container.image in names]
         if parts := plan_parts(made, wanted, publish=publishes and not push, placements=placements):
-            result = build_parts(made, wanted, parts, progress)
+            result = build_parts(
+                made, wanted, parts, progress, for_deployment=cluster.feature_level >= DEPLOYMENT_HINTS
+            )
             _note_recipe(recipes, names, result.parts)
             built |= _pushed(names, result) if push else dict.fromkeys(names, Built(result.digest, in_swarm=True))
             continue

@@ -36,6 +36,9 @@ class Node:
         store: Any = self
         self.keeper = ImageKeeper(store, "me", lambda: self.mirror, self._report, random.Random(1))
 
+    def stamp(self) -> object:
+        return frozenset(self.stored)
+
     async def keep(self, *, used: set[str], published: set[str], expendable: set[str]) -> set[str]:
         self.used, self.expendable = used, expendable
         return self.stored & published
@@ -92,6 +95,19 @@ async def test_assignments_with_the_same_images_do_not_read_the_store(node: Node
     node.assign(image("web", used=False, me=True))
     await asyncio.sleep(1)
     assert node.used == set()
+
+
+async def test_an_idle_holder_checks_its_images_only_after_the_store_has_changed(node: Node) -> None:
+    node.session.set()
+    node.stored = {"web"}
+    node.assign(image("web", me=True))
+    await until(lambda: node.used)
+    node.used = None
+    await asyncio.sleep(600)
+    assert node.used is None
+    node.stored = set()
+    await asyncio.sleep(6)
+    assert node.reports() == [("web", False)]
 
 
 async def test_a_failed_fetch_is_repeated(node: Node) -> None:

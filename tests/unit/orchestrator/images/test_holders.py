@@ -6,14 +6,16 @@ from collections import Counter
 from collections.abc import Callable
 
 import pytest
+from swarm.feature_levels import LIMITED_GARBAGE
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.api.nodes.changes import lost_with
 from orchestrator.findings.images import image_findings
-from orchestrator.images import catalog, holders
+from orchestrator.findings.limits import NEAR
+from orchestrator.images import catalog, holders, publishing
 from orchestrator.images.holders import DEPLOY_TIMEOUT, FETCH_TIMEOUT, REMOVAL_DELAY, SETTLE_DELAY
-from orchestrator.store import Remove, features, kinds
-from tests.unit.orchestrator.images.swarm import Swarm
+from orchestrator.store import Remove, Update, copy_of, features, kinds
+from tests.unit.orchestrator.images.swarm import Swarm, image_id, variant
 
 
 def deployed(*nodes: str) -> tuple[Swarm, str]:
@@ -258,3 +260,72 @@ def test_a_full_node_does_not_pass_an_expendable_image_on_and_the_name_goes_with
     swarm.disks["a"].remove(digest)
     swarm.settle()
     assert catalog.by_name(swarm.snapshot, "shop:1") is None
+
+
+def opt_in(swarm: Swarm) -> Swarm:
+    cluster = copy_of(swarm.snapshot.cluster)
+    cluster.spec.defaults_level = LIMITED_GARBAGE
+    swarm.commit([Update(cluster)])
+    return swarm
+
+
+def deploy_many(swarm: Swarm, numbers: range) -> None:
+    """Each deployment has a new tag. The image of `shop` changes, and that of `worker` never does."""
+    for number in numbers:
+        for service, content in ("shop", f"{number}"), ("worker", "worker"):
+            swarm.build(f"{service}:{number}", content, "a")
+            swarm.deploy(service, f"{service}:{number}")
+        swarm.settle(REMOVAL_DELAY)
+
+
+def names(swarm: Swarm, repository: str) -> set[str]:
+    found = (name.name.partition(":") for image in catalog.table(swarm.snapshot) for name in image.names)
+    return {tag for name, _, tag in found if name == repository}
+
+
+def test_deployments_leave_a_limited_number_of_images_and_names_for_a_week() -> None:
+    swarm = opt_in(Swarm("a", "b", level=features.SUPPORTED))
+    deploy_many(swarm, range(1))
+    swarm.publish("shop:good", "0", "a")
+    swarm.deploy("old", "worker:0")
+    deploy_many(swarm, range(1, 120))
+    assert names(swarm, "shop") == {"good", "0", *map(str, range(110 - holders.KEPT_EXPENDABLE, 120))}
+    assert names(swarm, "worker") == {"0", *map(str, range(120 - publishing.KEPT_NAMES, 120))}
+    swarm.settle(holders.EXPENDABLE_AGE + 2 * REMOVAL_DELAY)
+    assert (
+        names(swarm, "shop") == {"good", "0", *map(str, range(110, 120))} and len(catalog.table(swarm.snapshot)) == 12
+    )
+
+
+def test_an_upgraded_swarm_keeps_old_images_until_it_opts_in_or_nears_its_limit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    assert holders.KEPT_WITHOUT_DEFAULTS < NEAR * publishing.MAX_IMAGES
+    monkeypatch.setattr(holders, "KEPT_WITHOUT_DEFAULTS", 5)
+    swarm = Swarm("a", "b", level=features.SUPPORTED)
+    deploy_many(swarm, range(20))
+    swarm.settle(2 * holders.EXPENDABLE_AGE)
+    assert len(expendable(swarm)) == 5
+    opt_in(swarm).settle()
+    assert not expendable(swarm)
+
+
+def test_a_deployed_image_with_several_platforms_becomes_expendable() -> None:
+    swarm = Swarm("a", "b", level=features.SUPPORTED)
+    swarm.disks["a"], swarm.disks["b"] = {image_id("amd")}, {image_id("arm")}
+    image = publishing.image_of([variant("amd", "a"), variant("arm", "b", "arm64")])
+    swarm.commit(publishing.publish_build(swarm.snapshot, image, ["shop:1"], "inputs", swarm.now))
+    swarm.settle(DEPLOY_TIMEOUT + 1)
+    assert expendable(swarm) == ["shop:1"]
+
+
+@pytest.mark.slow
+def test_deployments_and_previews_leave_nothing_that_grows() -> None:
+    swarm, sizes = opt_in(Swarm("a", "b", level=features.SUPPORTED)), []
+    for number in range(0, 320, 4):
+        swarm.build(f"preview-{number}:latest", f"preview {number}", "b")
+        swarm.deploy("preview", f"preview-{number}:latest")
+        deploy_many(swarm, range(number, number + 4))
+        swarm.remove_service("preview")
+        sizes.append(sum(each.ByteSize() for each in (*catalog.table(swarm.snapshot), *swarm.snapshot.nodes)))
+    assert max(sizes[60:]) < 1.05 * max(sizes[30:40]) and len(swarm.controller._wakes) < 100

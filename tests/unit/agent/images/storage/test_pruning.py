@@ -3,19 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 from swarm.errors import InUse
 
-from agent.images.interface import Pruned
-from agent.images.storage import eviction
-from agent.images.storage.eviction import evict_once
 from agent.images.storage.layers import KEPT, Layers, Record
 from agent.images.storage.pruning import PruneLock, nameless, replaceable, unneeded
 from agent.images.storage.usage import disk_usage
-from agent.images.store import BuildahImages
 from tests.support.effort import at_most_lines
 
 pytestmark = pytest.mark.virtual_time
@@ -89,11 +84,11 @@ def test_layers_that_images_share_take_their_space_once() -> None:
     assert (cache.total, cache.active, cache.size_bytes, cache.reclaimable_bytes) == (2, 0, 1, 1)
 
 
-def test_under_disk_pressure_the_least_recently_used_image_goes_first_and_nothing_that_is_only_here() -> None:
+def test_under_disk_pressure_the_least_recently_used_image_goes_first_and_nothing_that_a_user_named() -> None:
     built = record("built", "r:5000/web:3")
     ages = {"tagged": 3.0, "old": 1.0, "bare": 2.0, "removed": 0.0, "built": 0.0}
     chosen = replaceable([*ALL, built], {"removed"}, {}, lambda one: ages[one.id])
-    assert chosen == [OLD, BARE, TAGGED]
+    assert chosen == [OLD, BARE]
 
 
 def test_the_tags_of_deployments_do_not_keep_an_image_but_those_of_users_do(tmp_path: Path) -> None:
@@ -112,39 +107,6 @@ def test_the_tags_of_deployments_do_not_keep_an_image_but_those_of_users_do(tmp_
 
     assert chosen(float("inf")) == records[:1]
     assert not chosen(0.0), "its deployment may not have published it yet"
-
-
-class FullDisk:
-    """An image store on a disk that is `used` percent full; each of its images takes five."""
-
-    def __init__(self, used: float) -> None:
-        self.used = used
-        self.asked = 0
-
-    async def evict(self, is_enough: Callable[[], bool]) -> Pruned:
-        self.asked += 1
-        while not is_enough():
-            self.used -= 5
-        return Pruned((), 0)
-
-
-@pytest.mark.parametrize(("used", "left"), [(84, 84), (85, 80), (97, 77)])
-async def test_images_go_from_the_high_threshold_down_to_the_low_one(used: float, left: float) -> None:
-    disk = FullDisk(used)
-    await evict_once(disk, lambda: disk.used, 85, 80)
-    assert (disk.used, disk.asked) == (left, used != left)
-
-
-async def test_the_disk_of_the_images_counts_also_if_it_is_not_that_of_the_state(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
-    asked = list[Path]()
-    monkeypatch.setattr(eviction, "used_percent", lambda directory: asked.append(directory) or 0.0)
-    images = BuildahImages(tmp_path, tmp_path / "run", tmp_path)
-    watching = asyncio.create_task(eviction.evict_when_full(images, 85, 80))
-    await asyncio.sleep(1)
-    watching.cancel()
-    assert asked == [tmp_path / "images"]
 
 
 async def test_pruning_waits_for_what_moves_and_what_would_move_waits_for_pruning() -> None:

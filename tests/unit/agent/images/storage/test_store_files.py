@@ -149,7 +149,7 @@ async def test_the_name_that_keeps_a_removed_image_is_not_seen(tmp_path: Path, m
     assert [image.names for image in await images.images()] == [("reg/web:1",)]
     assert (await images.inspect(IMAGE)).image.names == ("reg/web:1",)
     assert await images.remove(IMAGE, force=False) == f"sha256:{IMAGE}"
-    assert ran == [["rmi", "--force", IMAGE]]
+    assert not ran and Layers(tmp_path, "overlay").records() == []
     fill(tmp_path, [kept])
     assert await images.images() == []
     with pytest.raises(NotFound):
@@ -188,7 +188,7 @@ async def test_a_digest_that_is_no_name_removes_no_image_under_a_container(
     assert ran == []
     (container / "image").unlink()
     await images.remove(f"reg.test/web@{MANIFEST}", force=False)
-    assert ran.pop() == ["rmi", "--force", IMAGE]
+    assert Layers(tmp_path, "overlay").records() == []
     fill(tmp_path, ["reg.test/web:1", "reg.test/web:2", "reg.test/other:1"])
     with pytest.raises(InUse, match=r"several names: reg\.test/web:1, reg\.test/web:2; remove"):
         await images.remove(f"reg.test/web@{MANIFEST}", force=False)

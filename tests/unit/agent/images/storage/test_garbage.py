@@ -1,0 +1,146 @@
+"""Old images go by number and age, in steps. The store is real, but its lists are generated and nothing runs buildah."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import time
+from collections.abc import Iterable
+from hashlib import sha256
+from pathlib import Path
+from unittest.mock import AsyncMock
+
+import pytest
+
+from agent.host import disk
+from agent.images.removal import STEP
+from agent.images.storage import layers as layers_module
+from agent.images.storage import placing
+from agent.images.storage.layers import Layers
+from agent.images.storage.pruning import KEPT_FOR_ROLLBACKS, KEPT_TAGS, KEPT_UNUSED, UNUSED_AGE
+from agent.images.storage.rootfs import RootFilesystems
+from agent.images.store import BuildahImages
+
+NOW = time.time()
+
+
+def id_of(number: int) -> str:
+    return sha256(f"image {number}".encode()).hexdigest()
+
+
+def digests(numbers: Iterable[int]) -> list[str]:
+    return [f"sha256:{id_of(number)}" for number in numbers]
+
+
+def generate(root: Path, count: int) -> Layers:
+    """Images that tasks have fetched from other nodes, the oldest first. Each has a layer of its own on a common one."""
+    layers = Layers(root, "overlay")
+    (root / "overlay" / "l").mkdir(parents=True)
+    images, entries = [], [{"id": "base", "diff-size": 1000}]
+    for number in range(count):
+        id_, layer = id_of(number), sha256(f"layer {number}".encode()).hexdigest()
+        images.append({"id": id_, "layer": layer, "digest": f"sha256:{layer}", "created": "2026-01-01T00:00:00Z"})
+        entries.append({"id": layer, "parent": "base", "diff-size": 10, "diff-digest": f"sha256:{layer}"})
+        layers.own_files(layer).mkdir(parents=True)
+        (layers.layer_directory(layer) / "link").write_text(f"L{number}")
+        (root / "overlay" / "l" / f"L{number}").symlink_to(Path("..", layer, "diff"))
+        (layers.directory_of(id_) / "swarm").mkdir(parents=True)
+        (layers.directory_of(id_) / "swarm" / "names").write_text(f"docker.io/library/web@sha256:{id_}")
+        os.utime(layers.directory_of(id_), (NOW - count + number,) * 2)
+    layers.layer_list.parent.mkdir()
+    layers.image_list.write_text(json.dumps(images))
+    layers.layer_list.write_text(json.dumps(entries))
+    return layers
+
+
+def store(tmp_path: Path, count: int) -> tuple[BuildahImages, Layers]:
+    images, layers = BuildahImages(tmp_path, tmp_path / "run", tmp_path), generate(tmp_path / "images", count)
+    images.storage._store = layers, RootFilesystems(tmp_path / "rootfs", layers)
+    return images, layers
+
+
+def left(layers: Layers, count: int) -> list[int]:
+    """As another process reads them."""
+    ids = {record.id for record in Layers(layers.root, "overlay").records()}
+    return [number for number in range(count) if id_of(number) in ids]
+
+
+async def test_the_latest_unused_images_stay_for_a_week_and_the_others_leave_no_files(tmp_path: Path) -> None:
+    images, layers = store(tmp_path, 80)
+    assert (await images.remove_surplus((), NOW)).reclaimed_bytes == 10 * (80 - KEPT_UNUSED)
+    assert left(layers, 80) == list(range(80 - KEPT_UNUSED, 80))
+    assert "base" in Layers(layers.root, "overlay").sizes()
+    await images.remove_surplus((), NOW + UNUSED_AGE)
+    assert not left(layers, 80) and json.loads(layers.layer_list.read_text()) == []
+    directories = {"l", "images.json", "images.lock", "layers.json", "layers.lock"}
+    assert {path.name for path in layers.root.glob("overlay*/**/*")} == directories
+    assert not list(images.storage.buildah.temporary.iterdir())
+
+
+async def test_what_rollbacks_need_and_what_users_pulled_or_named_stays(tmp_path: Path) -> None:
+    images, layers = store(tmp_path, 30)
+    images.storage.holds.replace([id_of(0)], [id_of(0), id_of(1)])
+    await asyncio.to_thread(placing.add_names, layers, id_of(2), ["docker.io/library/web:good"])
+    layers.mark_pulled(id_of(3))
+    await layers.set_pins(id_of(4), [])  # a user has built it without a name
+    await images.remove_surplus(digests([5]), NOW + 2 * UNUSED_AGE)
+    assert left(layers, 30) == [0, 1, 2, 3, 4, 5, *range(30 - KEPT_FOR_ROLLBACKS, 30)]
+    await images.evict(lambda: False)
+    assert left(layers, 30) == [0, 1, 2, 3]
+
+
+async def test_tasks_start_between_two_steps_and_keep_their_images(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    count = 3 * STEP
+    images, layers = store(tmp_path, count)
+    deleting, may_delete, remove_tree = asyncio.Event(), asyncio.Event(), disk.remove_tree
+
+    async def slowly(directory: Path) -> None:
+        deleting.set()
+        await may_delete.wait()
+        await remove_tree(directory)
+
+    monkeypatch.setattr(disk, "remove_tree", slowly)
+    pruning = asyncio.create_task(images.prune(every=True))
+    await deleting.wait()
+    async with asyncio.timeout(20), images.storage.prune_lock.shared():
+        assert len(left(layers, count)) == 2 * STEP
+        assert await images.reserve("task", id_of(count - 1))
+        await asyncio.to_thread(placing.add_names, layers, id_of(count - 2), ["docker.io/library/web:good"])
+    may_delete.set()
+    assert len((await pruning).images) == count - 2 and left(layers, count) == [count - 2, count - 1]
+
+
+async def test_an_image_that_never_changes_loses_the_oldest_tags_of_deployments(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    images, layers = store(tmp_path, 1)
+    tags = [f"docker.io/library/web:{number}" for number in range(KEPT_TAGS + 3)]
+    await asyncio.to_thread(placing.add_names, layers, id_of(0), tags[::-1])
+    layers.mark_deployed(id_of(0), tags[1:], by_deployment=True)
+    monkeypatch.setattr(images.storage.buildah, "run", buildah := AsyncMock())
+    await images.remove_surplus((), NOW)
+    assert buildah.call_args.args[1] == ["rmi", tags[2], tags[1]]
+
+
+async def test_a_change_parses_only_its_own_entries(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    images, layers = store(tmp_path, 200)
+    layers.stored()
+    parsed: list[str] = []
+    for name in ("_record", "_layer"):
+        parse = getattr(layers_module, name)
+        monkeypatch.setattr(
+            layers_module, name, lambda one, *more, parse=parse: parsed.append(one["id"]) or parse(one, *more)
+        )
+    monkeypatch.setattr(layers.layers, "_parse", layers_module._layer)
+    stamp, config = images.stamp(), b'{"rootfs": {}}'
+    await images.remove(id_of(7), force=False)
+    assert not parsed and images.stamp() != stamp
+    assert await asyncio.to_thread(placing.place_image, layers, config, {})
+    listed = json.loads(layers.image_list.read_text())
+    listed[0]["names"] = ["docker.io/library/web:1"]
+    layers.image_list.write_text(json.dumps(listed))  # as buildah does
+    assert layers.by_name("docker.io/library/web:1").id == id_of(0) and len(layers.stored()) == 200
+    assert parsed == [sha256(config).hexdigest(), id_of(0)]
