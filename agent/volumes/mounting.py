@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import logging
 import os
 import socket
 from collections.abc import Mapping
@@ -15,6 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from swarm.errors import DeadlineExceeded, FailedPrecondition
+from swarm.feature_levels import CHECKED_OPTIONS
 from swarm.host.process import run
 from swarm.specs.storage.volumes import differences, plugin_of
 from swarm.v1.types_pb2 import VolumeSpec
@@ -26,15 +28,24 @@ CHECK_TIMEOUT = 10.0
 COPY_TIMEOUT = 600.0
 _WINDOWS_SHARES = ("cifs", "smb3")
 
+log = logging.getLogger(__name__)
 
-def check_same(wanted: VolumeSpec, existing: VolumeSpec) -> None:
-    """Another volume of this name must not stand in for the wanted one. Raises FailedPrecondition."""
-    if found := differences(wanted, existing):
-        what = "that keeps the files of its device" if existing.options and not plugin_of(existing) else ""
-        raise FailedPrecondition(
-            f"the volume {wanted.name} exists on this node with {found}; choose another name, or remove its services "
-            f"and containers, and then the volume ({what or 'that deletes its files'})"
-        )
+
+def check_same(wanted: VolumeSpec, existing: VolumeSpec, defaults_level: int) -> None:
+    """Another volume of this name must not stand in for the wanted one. Raises FailedPrecondition.
+
+    Without the defaults it only warns about options. A service may have run like that for months, and must start again."""
+    if not (found := differences(wanted, existing)):
+        return
+    problem = f"the volume {wanted.name} exists on this node with {found}"
+    if defaults_level < CHECKED_OPTIONS and plugin_of(wanted) in ("", plugin_of(existing)):
+        log.warning("%s, and is used as it is", problem)
+        return
+    what = "that keeps the files of its device" if existing.options and not plugin_of(existing) else ""
+    raise FailedPrecondition(
+        f"{problem}; choose another name, or remove its services and containers, and then the volume "
+        f"({what or 'that deletes its files'})"
+    )
 
 
 async def mount_volume(spec: VolumeSpec, target: Path, image: Path | None) -> None:

@@ -135,7 +135,7 @@ class VolumeStore:
                 elif is_single_writer(spec) and not is_single_writer(stored := self._spec(spec.name)):
                     stored.labels[SINGLE_WRITER_LABEL] = "true"  # standalone containers must find it here
                     await carried_through(asyncio.to_thread(self._write_spec, stored))
-                check_same(spec, self._spec(spec.name))
+                check_same(spec, self._spec(spec.name), self.swarm.defaults_level())
                 await self._mount(container_id, spec.name, image)
                 if writes and self._has_version(spec.name):
                     await asyncio.to_thread(self.history.before_writes, spec.name)
@@ -294,7 +294,7 @@ class VolumeStore:
                     self.swarm.changed()
             except OSError as error:
                 raise ResourceExhausted(f"the volume {spec.name} cannot be created: {error}") from error
-            check_same(spec, self._spec(spec.name))
+            check_same(spec, self._spec(spec.name), self.swarm.defaults_level())
             made = containers.LocalVolume(spec=self._spec(spec.name), mountpoint=str(self.path(spec.name)))
             made.created_at.CopyFrom(timestamp(self._spec_file(spec.name).stat().st_mtime))
             made.users.extend(self.users(spec.name))

@@ -31,6 +31,6 @@ def mount_warnings(old: ServiceSpec, new: ServiceSpec) -> Iterator[str]:
         if name not in kept and binds(before):
             yield f"{new.name} no longer gets the volume {name} at {mount.target}; the data stays in that volume"
         elif name in kept and differences(kept[name], before):
-            yield f"the volume {name} gets other options, so nodes that have it reject the tasks; choose another name"
+            yield f"the volume {name} gets other options, which nodes that have it cannot apply; choose another name"
         elif name in kept and before.options and not kept[name].options and not mount.declared.id:
             yield f"the volume {name} keeps its options on nodes that have it, and is empty on others; choose another name"

@@ -50,6 +50,7 @@ COPY_SETS = 9  # `Volume.copy_set` and `rewind`; as a default: the volumes of a 
 MEMORY_KILLS = 9  # as a default: repeated kills for memory are a problem, and not only a note
 LIBRARY_RESTARTS = 9  # as a default: `swarmd` restarts after an update of its libraries
 DEFAULT_PIDS = 9  # `TaskLimits.pids_by_default`
+CHECKED_OPTIONS = 9  # as a default: a node refuses a volume that it has with other options
 EXPECTED_PATHS = 9  # as a default: a task waits for a directory of the host that was removed after its first use
 SAFE_PARALLELISM = 9  # as a default: a service keeps its safe updates if it sets their parallelism
 BACKUP_SETS = 9  # volumes are backed up together, and stacks restored; as a default: a release backs up the state

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 from swarm.errors import FailedPrecondition
+from swarm.feature_levels import CHECKED_OPTIONS
 from swarm.names import FRESH_LABEL, STACK_LABEL, superseded_volume
 from swarm.specs.storage.volumes import differences
 from swarm.v1.types_pb2 import VolumeSpec
@@ -45,6 +47,8 @@ def test_the_node_refuses_other_options_until_the_volume_is_removed(
 ) -> None:
     node, wanted = swarm.nodes["w1"], VolumeSpec(name="data", options=NEW)
     swarm.api.run(node.create(VolumeSpec(name="data", options=options)))
+    assert swarm.api.run(node.create(wanted)).spec.options == options, "an upgraded swarm must opt in"
+    node.swarm = replace(node.swarm, defaults_level=lambda: CHECKED_OPTIONS)
     for attempt in (node.create(wanted), node.provide("t1", wanted, None)):
         with pytest.raises(FailedPrecondition, match=f"data exists on this node with other options .*{removal}"):
             swarm.api.run(attempt)
@@ -59,7 +63,7 @@ def test_the_node_refuses_other_options_until_the_volume_is_removed(
         ("source=data,target=/data", "--mount-rm /data", "db no longer gets the volume data at /data"),
         ("source=data,target=/data", "--mount-add source=date,target=/data", "db no longer gets the volume data at"),
         ("source=data,target=/data", "--env-add A=1", ""),
-        (f"{TMPFS}a", f"--mount-add {TMPFS}b", "nodes that have it reject the tasks"),
+        (f"{TMPFS}a", f"--mount-add {TMPFS}b", "nodes that have it cannot apply"),
         (f"{TMPFS}a", "--mount-add source=data,target=/data", "keeps its options on nodes that have it"),
     ],
 )
