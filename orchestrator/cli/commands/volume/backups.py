@@ -246,7 +246,7 @@ def restore(
         service = get_service(managers, summary.services[0]).spec
         if most_replicas(service) == 1:  # the constraint would take other slots from their data
             constraint = f"node.hostname=={get_node(managers, node_id).description.hostname}"
-            output.note(f"To use them: swarmctl service update --constraint-add {constraint} {service.name}")
+            output.note(f"To use them: {swarmctl('service update --constraint-add {} {}', constraint, service.name)}")
     output.line(volume)
 
 
