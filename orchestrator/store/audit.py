@@ -13,6 +13,7 @@ from copy import deepcopy
 from itertools import takewhile
 from typing import Any
 
+from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.audit.methods import CHANGE
 from swarm.audit.queue import cut, share_of, shortened
 from swarm.names import some_of
