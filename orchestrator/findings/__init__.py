@@ -13,7 +13,7 @@ from orchestrator.findings.backups import backup_findings
 from orchestrator.findings.clones import clone_findings, without_alerts_of_clones
 from orchestrator.findings.data import anonymous_data_findings
 from orchestrator.findings.encryption import encryption_findings
-from orchestrator.findings.faults import fault_findings
+from orchestrator.findings.faults import fault_findings, state_findings
 from orchestrator.findings.finding import Observed, most_urgent_first
 from orchestrator.findings.fitness import fitness_findings
 from orchestrator.findings.floating import floating_findings
@@ -50,6 +50,7 @@ def all_findings(snapshot: Snapshot, observed: Observed, now: float) -> list[Fin
         *leaderless_findings(snapshot, observed.answers),
         *node_findings(snapshot, observed, now),
         *fault_findings(snapshot, observed.faults),
+        *state_findings(snapshot, observed),
         *plugin_findings(snapshot),
         *path_findings(snapshot, reported_paths(snapshot, now)),
         *encryption_findings(snapshot, now),

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Iterator
 
 from swarm.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.findings.finding import finding
+from orchestrator.findings.finding import NOTE, Observed, finding
+from orchestrator.queries.advice import reference
 from orchestrator.store import Snapshot, kinds
 from orchestrator.store.faults import Fault
+from orchestrator.store.hashes import Difference
 
 REPORT = f"This is a bug: please report it with the file of `{swarmctl('doctor --report FILE')}`"
+MISSES = 2  # comparisons in a row; a restart of a manager may cost one
 
 
 def fault_findings(snapshot: Snapshot, faults: Iterable[Fault]) -> Iterator[Finding]:
@@ -41,3 +45,34 @@ def _set_aside(snapshot: Snapshot, fault: Fault) -> Finding:
         else f"On the leader, {fault.step} fails ({fault.error})"
     )
     return finding("swarm", "", "set-aside", what, REPORT)
+
+
+def state_findings(snapshot: Snapshot, observed: Observed) -> Iterator[Finding]:
+    """The state of a majority counts as right. Without one, that of the leader does, because it is in force."""
+    members = observed.consensus.members
+    differences: dict[str, Difference] = {observed.consensus.leader_id: frozenset()}
+    for each in members:
+        if (compared := observed.compared.get(each.member)) is None:
+            continue
+        if compared.difference is not None:
+            differences[each.member.node_id] = compared.difference
+        if compared.misses >= MISSES and each.reachable:
+            name = snapshot.nodes.name_of(each.member.node_id)
+            problem = f"has a state that was not compared with the leader's: {compared.why}"
+            yield finding("manager", name, "not-compared", problem, "the leader tries each minute", severity=NOTE)
+    ((common, count),) = Counter(differences.values()).most_common(1)
+    has_majority = 2 * count > sum(not each.learner for each in members)
+    right: Difference = common if has_majority else frozenset()
+    for node_id, found in sorted(differences.items()):
+        if found != right and (node := snapshot.nodes.get(node_id)) is not None:
+            what = ", ".join(sorted({kind for kind, _ in found ^ right}))
+            others = "most managers" if has_majority else "the leader, and no majority shows which is right"
+            name = reference(snapshot, node)
+            rejoin = f"{swarmctl('node demote {}', name)} && {swarmctl('node promote {}', name)}"
+            yield finding(
+                "manager",
+                snapshot.nodes.name_of(node_id),
+                "state-differs",
+                f"has another state ({what}) than {others}",
+                f"give it a fresh copy; on another manager, run: {rejoin}. {REPORT}",
+            )

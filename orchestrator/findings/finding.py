@@ -12,8 +12,9 @@ from swarm.v1.site_certificates_pb2 import SiteProblem
 from swarm.v1.system_pb2 import Running
 from swarm.v1.types_pb2 import HostProblem
 
-from orchestrator.consensus import ConsensusStatus
+from orchestrator.consensus import ConsensusStatus, Member
 from orchestrator.store.faults import Fault
+from orchestrator.store.hashes import Difference
 
 # Severities, the most urgent first. A note is not a problem: the state is intended or temporary.
 CRITICAL = "critical"  # a service, data or the control of the swarm is lost, or will be after the next failure
@@ -37,7 +38,7 @@ Kind = Literal[
     "restore-unfinished", "rolled-back", "server-errors", "size-limit", "stalled", "standby", "starting", "stopped",
     "superseded", "team-constraint", "unconnected", "unfit", "unreachable", "unstable", "untrusted-image", "update-paused",
     "upgrade-running", "upgrade-unfinished", "waits-for-data", "wireguard-go", "without-vote",
-    "set-aside",
+    "not-compared", "set-aside", "state-differs",
 ]  # fmt: skip
 OpenKind = NewType("OpenKind", str)  # one that has a port or a role in it, or that an agent or an issuer reports
 
@@ -55,6 +56,14 @@ class Failing(NamedTuple):
     is_silent: bool  # the proxies made all these responses
 
 
+class Compared(NamedTuple):
+    """How the state of a follower compares with the leader's."""
+
+    difference: Difference | None = None  # of the last comparison; None if there was none
+    misses: int = 0  # attempts that have failed since
+    why: str = ""  # the last of them failed
+
+
 @dataclass(frozen=True)
 class Observed:
     """What a manager knows besides the store."""
@@ -70,6 +79,7 @@ class Observed:
     # Of this manager, by its node id. Its agent reports them too, but a failed loop may keep that report from the store.
     problems: Mapping[str, Sequence[HostProblem]] = field(default_factory=dict)
     faults: Sequence[Fault] = ()
+    compared: Mapping[Member, Compared] = field(default_factory=dict)  # only on the leader
 
 
 def most_urgent_first(findings: Iterable[Finding]) -> list[Finding]:

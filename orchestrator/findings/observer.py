@@ -14,9 +14,9 @@ from swarm.v1.site_certificates_pb2 import SiteProblem
 from swarm.v1.traffic_pb2 import Traffic
 from swarm.v1.types_pb2 import HostProblem
 
-from orchestrator.consensus import Consensus
+from orchestrator.consensus import Consensus, Member
 from orchestrator.findings import Observed, all_findings
-from orchestrator.findings.finding import Failing
+from orchestrator.findings.finding import Compared, Failing
 from orchestrator.findings.nodes import losses
 from orchestrator.findings.traffic import SHORT_WINDOW, failing_services, has_errors, newest_sufficient
 from orchestrator.store import Snapshot, Store
@@ -47,6 +47,7 @@ class Observer:
         self.undelivered: Mapping[str, str] = {}
         self.stale_records: dict[str, SiteProblem] = {}
         self.control_faults, self.assignment_faults = Faults(), Faults()
+        self.compared: dict[Member, Compared] = {}
         self._failing: dict[str, Failing] = {}
         self._reached_at: dict[str, float] = {}
 
@@ -62,6 +63,7 @@ class Observer:
             reached_at=self._reached_at,
             problems=self._problems(),
             faults=(*self.control_faults.found, *self.assignment_faults.found),
+            compared=dict(self.compared),
         )
 
     async def watch_traffic(self, read: Callable[[Snapshot, float], Awaitable[Traffic]]) -> None:

@@ -40,6 +40,8 @@ from swarm.v1.enrolment_pb2_grpc import add_CertificatesServicer_to_server, add_
 from swarm.v1.image_peers_pb2_grpc import add_ImageTrackerServicer_to_server
 from swarm.v1.inside_pb2_grpc import add_InsideServicer_to_server
 from swarm.v1.monitoring_pb2_grpc import add_MetricsServicer_to_server
+from swarm.v1.raft_pb2 import HashStateRequest, StateHashes
+from swarm.v1.raft_pb2_grpc import add_ManagerStateServicer_to_server
 from swarm.v1.system_pb2_grpc import add_SystemServicer_to_server
 from swarm.v1.types_pb2 import Node, RaftSettings, ServiceSpec
 from swarm.version import VERSION
@@ -77,6 +79,7 @@ from orchestrator.manager.autoscaler import Autoscaler
 from orchestrator.manager.backups import Backups
 from orchestrator.manager.bootstrap import ClusterLost, commit_bootstrap, is_bootstrapping
 from orchestrator.manager.clone_agents import Agents
+from orchestrator.manager.comparison import ManagerStateService, StateComparer, ask_hashes
 from orchestrator.manager.images import AgentImages
 from orchestrator.manager.joining import Joining
 from orchestrator.manager.judge import Judge
@@ -204,6 +207,9 @@ class Manager:
                 "leader event": self._record_leadership,
                 "roles": RoleKeeper(self.store, self._transactions, self.consensus, self._node_id).run,
                 "feature level": self._make_feature_keeper().run,
+                "comparison of states": StateComparer(
+                    self.store, self.consensus, self._ask_hashes, self._observer.compared
+                ).run,
                 "CA rotation": RotationKeeper(
                     self.store, self._transactions, clock=self._clock, new_secret=new_secret
                 ).run,
@@ -363,6 +369,7 @@ class Manager:
         self._dispatcher.register(cluster)
         add_SessionReadsServicer_to_server(self._reads, cluster.server)
         self.consensus.register(cluster)
+        add_ManagerStateServicer_to_server(ManagerStateService(self.store), cluster.server)
         add_ManagerLockServicer_to_server(NotLocked(), local.server)
         return cluster, enrolment, local
 
@@ -372,6 +379,9 @@ class Manager:
     def _other_managers(self) -> list[grpc.aio.Channel]:
         others = (member for member in self.consensus.members() if member.node_id != self._node_id)
         return [self._channels.to(member.address, member.node_id) for member in others]
+
+    async def _ask_hashes(self, member: Member, request: HashStateRequest) -> StateHashes:
+        return await ask_hashes(self._channels.to(member.address, member.node_id), request)
 
     def _is_revoked(self, peer: Peer) -> bool:
         """Whether the peer is refused. Raises HistoryCut or Unauthenticated if there is a more specific reason."""

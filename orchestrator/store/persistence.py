@@ -1,8 +1,8 @@
 """Writes a snapshot as a stream of bytes and reads it back.
 
 A stream is a sequence of frames. Each frame has 4 bytes of length (big endian) and a `SnapshotFrame`. The last frame says
-how many objects there are. `load` accepts the stream in chunks of any size. Objects are ordered by id, so the same state
-gives the same bytes on every member.
+how many objects there are. `load` accepts the stream in chunks of any size. Objects are ordered by id. The entries of
+their maps are not, so equal states may give different bytes; `hashes` compares states.
 """
 
 from __future__ import annotations

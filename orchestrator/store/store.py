@@ -12,7 +12,8 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any
 
 from swarm.errors import InternalError, SwarmError
@@ -33,6 +34,7 @@ from orchestrator.store.watch import DEFAULT_WATCH_LIMIT, Watch
 
 REQUEST_WINDOW = 100_000  # entries for which a request id is remembered
 MAX_REQUESTS = 20_000  # request ids that are remembered; the oldest are forgotten first
+MAX_RECORDED = 500  # states in a recording; each keeps the objects that later entries have replaced
 
 
 class Store:
@@ -44,6 +46,7 @@ class Store:
         self._requests: dict[str, Request] = {}
         self._request_order: deque[str] = deque()
         self._watches: set[Watch] = set()
+        self._recordings: list[list[Snapshot]] = []
         self.history = History()
         self.audit = AuditLog()
         self._writes = WriteCounter()
@@ -69,6 +72,17 @@ class Store:
     def changes(self, *only: Kind[Any]) -> Watch:
         """A watch without the current state. A variable that holds a snapshot keeps all its objects in memory."""
         return self.watch(*only)[1]
+
+    @contextmanager
+    def recording(self) -> Iterator[Sequence[Snapshot]]:
+        """The current state, followed by the state after each entry that is applied during the block, up to MAX_RECORDED."""
+        with self._lock:
+            self._recordings.append(states := [self._snapshot])
+        try:
+            yield states
+        finally:
+            with self._lock:
+                self._recordings = [each for each in self._recordings if each is not states]
 
     def written_by(self, request_id: str) -> tuple[Key, ...] | None:
         """The objects that the command with this request id wrote. None if the store remembers no such command.
@@ -138,6 +152,9 @@ class Store:
         changes = None if effects is None else tuple(effects)
         with self._lock:
             self._snapshot = snapshot
+            for states in self._recordings:
+                if len(states) < MAX_RECORDED:
+                    states.append(snapshot)
             if changes is None or changes:
                 for watch in tuple(self._watches):
                     watch.publish(snapshot, changes)

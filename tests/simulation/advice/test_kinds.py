@@ -20,13 +20,14 @@ NOT_RUN = {
         service:server-errors service:stalled service:starting volume:copy-in-use""",
     "it has no command: users wait, or repair their program, image or files": """
         certificate:ca-rotation image:image-lost image:image-one-holder service:anonymous-data service:not-listening
-        service:unreachable service:untrusted-image stack:not-removed volume:others-ahead""",
+        service:unreachable service:untrusted-image stack:not-removed manager:not-compared volume:others-ahead""",
     "it acts on a host, its network or its version": """
         manager:certificate-expired manager:no-leader manager:unreachable node:cannot-encrypt node:firewall node:no-console
         node:unconnected node:unfit swarm:address-doubled swarm:key-rotation swarm:mixed-versions swarm:no-relay
         swarm:upgrade-running swarm:upgrade-unfinished swarm:wireguard-go nodes:* paths:*""",
 }  # MODULE:* stands for the open kinds of that module
 IN_A_LAB = {  # these cluster tests run the printed advice, and see the finding end
+    "manager:state-differs": "test_own_faults.py::test_a_swarm_contains_its_own_faults",
     "service:egress-refused": "test_team_limits.py::test_a_task_reaches_only_what_its_team_may",
 }
 

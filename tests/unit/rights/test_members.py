@@ -68,7 +68,7 @@ CLOSED = {  # a refusal of the method
 BY_ROUTE = {"SiteLogin": "CreateSiteCode"}  # the option `login` decides; see test_site_cookies.py
 CLOSED_SERVICES = """Certificates Containers Dispatcher DispatcherRelay Enrolment ImagePeers ImageTracker Images LocalNode
     ManagerLock Metrics NodeAgent NodeContainers NodeCopies NodeInside NodeProxy NodeSystem NodeUsage NodeVolumes Raft
-    RaftMembership SessionReads System UserLogin"""
+    ManagerState RaftMembership SessionReads System UserLogin"""
 
 
 def paths(table: dict[str, str]) -> set[str]:

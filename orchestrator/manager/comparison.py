@@ -1,0 +1,102 @@
+"""Compares the state of each manager with the leader's. It only reports, and writes nothing to the log.
+
+The leader records its own states while it asks a follower. The follower hashes its newest state, and names that index. The
+leader then hashes the state that it had at the same index. So they agree on an index without stopping any write.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import Any
+
+import grpc
+from swarm.errors import SwarmError, Unavailable, from_rpc
+from swarm.rpc.cancellation import raise_if_cancelled
+from swarm.v1.raft_pb2 import HashStateRequest, StateHashes
+from swarm.v1.raft_pb2_grpc import ManagerStateServicer, ManagerStateStub
+
+from orchestrator.consensus import Consensus, Member
+from orchestrator.findings.finding import Compared
+from orchestrator.store import Store
+from orchestrator.store.hashes import METHOD, Difference, difference, hashes_of
+from orchestrator.store.store import MAX_RECORDED
+from orchestrator.store.threads import in_thread
+
+log = logging.getLogger(__name__)
+
+FIRST_DELAY = 10.0  # seconds in which a new leader has more urgent work
+PERIOD = 60.0  # seconds
+TIMEOUT = 10.0  # seconds for one manager
+CATCH_UP_POLL = 0.02  # seconds; an entry that changes nothing wakes no watch
+
+Ask = Callable[[Member, HashStateRequest], Awaitable[StateHashes]]
+
+
+class ManagerStateService(ManagerStateServicer):
+    def __init__(self, store: Store) -> None:
+        self._store = store
+
+    async def Hash(self, request: HashStateRequest, context: Any) -> StateHashes:
+        for _ in range(round(TIMEOUT / 2 / CATCH_UP_POLL)):
+            if (snapshot := self._store.snapshot()).index >= request.min_index:
+                return StateHashes(method=METHOD, index=snapshot.index, hashes=await in_thread(snapshot, hashes_of))
+            await asyncio.sleep(CATCH_UP_POLL)
+        raise Unavailable("it lags behind the leader")
+
+
+async def ask_hashes(channel: grpc.aio.Channel, request: HashStateRequest) -> StateHashes:
+    """An older manager gives an empty response. Raises SwarmError."""
+    try:
+        return await ManagerStateStub(channel).Hash(request, timeout=TIMEOUT)
+    except grpc.aio.AioRpcError as error:
+        raise_if_cancelled()
+        if error.code() is grpc.StatusCode.UNIMPLEMENTED:
+            return StateHashes()
+        raise from_rpc(error, "the manager") from error
+
+
+@dataclass(eq=False)
+class StateComparer:
+    """Runs on the leader, and keeps `results` up to date for the findings."""
+
+    store: Store
+    consensus: Consensus
+    ask: Ask
+    results: dict[Member, Compared]
+
+    async def run(self) -> None:
+        try:
+            await asyncio.sleep(FIRST_DELAY)
+            while True:
+                await self.compare_all()
+                await asyncio.sleep(PERIOD)
+        finally:
+            self.results.clear()
+
+    async def compare_all(self) -> None:
+        followers = [each.member for each in self.consensus.status().members if not each.leader and not each.learner]
+        for gone in self.results.keys() - set(followers):
+            del self.results[gone]
+        for member in followers:
+            before = self.results.get(member, Compared())
+            try:
+                self.results[member] = Compared(await self._compare(member))
+            except SwarmError as error:
+                self.results[member] = Compared(before.difference, before.misses + 1, str(error))
+            if (found := self.results[member].difference) and not before.difference:
+                log.error("the state of manager %s differs from the leader's: %s", member.node_id, sorted(dict(found)))
+
+    async def _compare(self, member: Member) -> Difference:
+        """Raises SwarmError if the states were not compared."""
+        with self.store.recording() as states:
+            theirs = await self.ask(member, HashStateRequest(min_index=states[0].index))
+            if theirs.method != METHOD:
+                raise Unavailable(f"it runs {theirs.method or 'an older version'}, and the leader {METHOD}")
+            await self.consensus.read_barrier(timeout=TIMEOUT)  # now this manager has applied that index too
+            own = [each for each in states if each.index <= theirs.index][-1]
+            if len(states) == MAX_RECORDED and states[-1].index < theirs.index:
+                raise Unavailable("the swarm changes too fast")
+        return difference(await in_thread(own, hashes_of), theirs.hashes)
