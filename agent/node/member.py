@@ -549,6 +549,9 @@ class Member:
     def status(self, task_id: str, status: types.TaskStatus, *, urgent: bool) -> None:
         self.session.status(task_id, status, urgent=urgent)
 
+    async def confirmed(self, task_id: str, timeout: float) -> bool:
+        return await self.session.confirmed(task_id, timeout)
+
     def forgotten(self, task_id: str) -> None:
         if not self.assigned.refusing:  # a leaving node still sends the last statuses
             self.session.forgotten(task_id)

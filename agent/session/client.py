@@ -31,6 +31,7 @@ from swarm.clock import Clock, seconds_of
 from swarm.errors import NodeRemoved, SwarmError, Unavailable, first_error, from_rpc
 from swarm.identity.peers import TlsMaterial
 from swarm.names import MANAGER_TLS_NAME
+from swarm.pulse import Pulse
 from swarm.reports import fit_description, fit_status
 from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.rpc.channels import open_session_channel
@@ -125,6 +126,7 @@ class SessionClient:
         self._outbox = Outbox()
         self._renewal = Renewal(self.lease_period, self.clock.monotonic())
         self._wake = asyncio.Event()
+        self._acknowledged = Pulse()
         self._reads = Reads(self.read_handlers, self._wake.set)
         self._applied_index = 0
         self._awaited_index = math.inf  # the managers need no acknowledgement of later ones
@@ -150,6 +152,10 @@ class SessionClient:
         self._outbox.put(task_id, fit_status(status), self.clock.monotonic(), urgent=urgent)
         if self._outbox.due_at() != due:
             self._wake.set()
+
+    async def confirmed(self, task_id: str, timeout: float) -> bool:
+        """Whether the managers commit the task's statuses within `timeout` seconds."""
+        return await self._acknowledged.wait_until(lambda: task_id not in self._outbox, timeout)
 
     def forgotten(self, task_id: str) -> None:
         self._outbox.drop(task_id)
@@ -390,8 +396,7 @@ class SessionClient:
                 case "assignments":
                     await self._take_assignments(message.assignments)
                 case "status_ack":
-                    self._outbox.acknowledged(message.status_ack.sequence)
-                    self._wake.set()
+                    self._take_ack(message.status_ack.sequence)
                 case "watermark":
                     self.handler.watermark(message.watermark.index)
                 case "leases":
@@ -404,12 +409,16 @@ class SessionClient:
                 case "end":
                     raise SessionEnded(message.end.reason, message.end.message)
 
+    def _take_ack(self, sequence: int) -> None:
+        self._outbox.acknowledged(sequence)
+        self._wake.set()
+        self._acknowledged.beat()
+
     async def _take_assignments(self, assignments: dispatcher.Assignments) -> None:
         if not assignments.same_endpoints:
             self._awaited_index = assignments.index
         if assignments.status_ack:
-            self._outbox.acknowledged(assignments.status_ack)
-            self._wake.set()
+            self._take_ack(assignments.status_ack)
         try:
             await self.handler.assignments(assignments)
         except StaleAssignments as error:

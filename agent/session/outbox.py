@@ -31,6 +31,9 @@ class Outbox:
         """Number of tasks whose status is not acknowledged yet."""
         return len(self._waiting.keys() | {task_id for batch in self._in_flight.values() for task_id in batch})
 
+    def __contains__(self, task_id: str) -> bool:
+        return task_id in self._waiting or any(task_id in batch for batch in self._in_flight.values())
+
     def put(self, task_id: str, status: types.TaskStatus, now: float, *, urgent: bool) -> None:
         """Replaces the waiting status of the task."""
         self._waiting[task_id] = status

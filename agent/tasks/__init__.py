@@ -3,6 +3,7 @@
 * `machine` decides, from the events and with the commands of `events`. It is pure.
 * `worker` carries out the commands for one task, and `supervisor` keeps one worker for each assigned task.
 * `failures` gives the errors of a worker's jobs their causes.
+* `restarts` starts a crashed task again while no leader is reachable.
 * `readiness` waits until a task can take requests; `ports` decides which ports it must open, and `route_checks` (with `h2c`)
   compares its responses with the old task's.
 * `closed_ports` finds running tasks that do not listen on their ports.

@@ -25,6 +25,7 @@ class Phase(enum.Enum):
     STARTING = "starting"  # the start has begun
     PROBING = "probing"  # the container runs; waiting until it is healthy and ready
     RUNNING = "running"
+    RESTARTING = "restarting"  # it has exited, and starts again unless a leader is reachable
     DRAINING = "draining"  # removed from DNS names and virtual IPs; open connections may finish
     STOPPING = "stopping"  # the stop signal was sent
     CLEANING = "cleaning"  # removing the container and its network
@@ -53,6 +54,7 @@ class Recovered:
     found: ContainerPhase | None
     has_health: bool
     has_readiness: bool = False
+    is_probing: bool = False  # it has not passed its checks since its last start
 
 
 @dataclass(frozen=True)
@@ -109,6 +111,12 @@ class Exited:
     reason: str = ""  # why it exited, if the exit code alone would mislead
     before_boot: bool = False  # the host has restarted since the container started
     by_host: bool = False  # the host or the agent ended it, or lost track of it
+    may_restart: bool = False  # in place, if no leader is reachable
+
+
+@dataclass(frozen=True)
+class NotRestarted:
+    """A leader is reachable, so the managers replace the task."""
 
 
 @dataclass(frozen=True)
@@ -162,6 +170,7 @@ Event = (
     | Started
     | StartFailed
     | Exited
+    | NotRestarted
     | BecameHealthy
     | BecameUnhealthy
     | BecameReady
@@ -199,6 +208,13 @@ class Prepare:
 @dataclass(frozen=True)
 class Start:
     """Start the container. Leads to Started or StartFailed."""
+
+
+@dataclass(frozen=True)
+class Restart:
+    """Leads to Started, StartFailed or NotRestarted. `outcome` is the report that is held back."""
+
+    outcome: Report
 
 
 @dataclass(frozen=True)
@@ -251,6 +267,7 @@ Command = (
     Report
     | Prepare
     | Start
+    | Restart
     | WatchExit
     | WatchHealth
     | WatchReadiness

@@ -55,6 +55,10 @@ class StatusSink(Protocol):
         """Takes a status that is already on disk."""
         ...
 
+    async def confirmed(self, task_id: str, timeout: float) -> bool:
+        """Whether the managers commit the task's statuses within `timeout` seconds."""
+        ...
+
     def forgotten(self, task_id: str) -> None: ...
 
 

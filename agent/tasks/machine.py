@@ -9,6 +9,8 @@ The order of report and cleanup matters. If a task exits by itself, the machine 
 so that DNS names and virtual IPs stop pointing to it. If the managers stop a task, the machine cleans up first. So after
 SHUTDOWN its container is gone and others can use its addresses.
 
+A task that has run may restart in place (`restarts`). Its outcome then waits, and its observed state stays RUNNING.
+
 A (phase, event) pair that is neither in the table nor in `_IGNORED` is a bug, and raises.
 """
 
@@ -38,6 +40,7 @@ from agent.tasks.events import (
     Forget,
     NeverReady,
     NotReady,
+    NotRestarted,
     Phase,
     Prepare,
     Prepared,
@@ -46,6 +49,7 @@ from agent.tasks.events import (
     Recovered,
     ReleaseRootfs,
     Report,
+    Restart,
     Start,
     Started,
     StartFailed,
@@ -89,6 +93,7 @@ class TaskMachine:
         self._has_health = self._has_readiness = False
         self._running = "running"  # the message of a task that runs; `service ps` shows what else it says
         self._outcome: _Outcome | None = None
+        self._restarts = 0
 
     @property
     def finished(self) -> bool:
@@ -110,7 +115,7 @@ class TaskMachine:
         return commands
 
     def _validate(self) -> None:
-        if self.phase in (Phase.STOPPING, Phase.CLEANING):
+        if self.phase in (Phase.RESTARTING, Phase.STOPPING, Phase.CLEANING):
             assert self._outcome is not None, f"a task that is {self.phase.value} has an outcome"
         if self.phase is Phase.DONE:
             assert is_final(self.state), "a task that is done was reported as finished"
@@ -145,7 +150,7 @@ class TaskMachine:
         # The container may exist before its network is ready. Only the record shows that everything was ready.
         if (
             event.found is ContainerPhase.CREATED
-            and event.state >= types.TASK_STATE_READY
+            and types.TASK_STATE_READY <= event.state < types.TASK_STATE_RUNNING  # else it was about to restart
             and not is_stop(event.desired)
         ):
             if event.state >= types.TASK_STATE_STARTING:
@@ -162,7 +167,7 @@ class TaskMachine:
 
     def _resume_running(self, event: Recovered) -> list[Command]:
         commands: list[Command]
-        if event.state >= types.TASK_STATE_RUNNING:
+        if event.state >= types.TASK_STATE_RUNNING and not event.is_probing:
             self.phase = Phase.RUNNING
             commands = [WatchExit()]
             if event.has_health:
@@ -210,7 +215,7 @@ class TaskMachine:
         if self._has_health or self._has_readiness:
             self.phase = Phase.PROBING
             probing = Report(
-                types.TASK_STATE_STARTING,
+                max(self.state, types.TASK_STATE_STARTING),
                 "waiting for the health check" if self._has_health else NOT_READY,
                 health=types.HEALTH_STATE_STARTING,
                 pid=event.pid,
@@ -265,7 +270,9 @@ class TaskMachine:
         if event.before_boot:  # whatever the exit code: a host that shuts down sends SIGTERM to all processes
             return self._stopped_with_host("the host restarted", event.exit_code)
         if event.exit_code == 0:
-            return self._report_first(Report(types.TASK_STATE_COMPLETE, "finished", exit_code=0, urgent=True))
+            return self._restart_or_report(
+                event, Report(types.TASK_STATE_COMPLETE, "finished", exit_code=0, urgent=True)
+            )
         reason = f"exit code {event.exit_code}"
         if event.out_of_memory or event.reason:
             reason += f" ({event.reason or 'out of memory'})"
@@ -273,7 +280,8 @@ class TaskMachine:
             reason += " (the script has Windows line endings, or the image lacks the command's interpreter or loader)"
         if event.last_output:
             reason += f": {event.last_output}"
-        return self._report_first(
+        return self._restart_or_report(
+            event,
             Report(
                 types.TASK_STATE_FAILED,
                 "failed",
@@ -283,7 +291,7 @@ class TaskMachine:
                 urgent=True,
                 out_of_memory=event.out_of_memory,
                 cause=types.TASK_CAUSE_HOST_RESTARTED if event.by_host else types.TASK_CAUSE_UNSPECIFIED,
-            )
+            ),
         )
 
     def _stopped_with_host(self, error: str, exit_code: int | None = None) -> list[Command]:
@@ -302,6 +310,33 @@ class TaskMachine:
         self._outcome = _Outcome(report, reported=True)
         self.phase = Phase.CLEANING
         return [report, CleanUp()]
+
+    # ---------------------------------------------------------------------------------------------------- restarting
+
+    def _restart_or_report(self, event: Exited, report: Report) -> list[Command]:
+        is_wanted = self.state == types.TASK_STATE_RUNNING and not is_stop(self.desired)
+        if not (event.may_restart and is_wanted) or event.by_host or event.before_boot:
+            return self._report_first(report)
+        self.phase, self._outcome = Phase.RESTARTING, _Outcome(report)
+        return [Restart(report)]
+
+    def _on_restarted(self, event: Started) -> list[Command]:
+        assert self._outcome is not None
+        last, self._outcome = self._outcome.report, None
+        self._restarts += 1
+        times = "once" if self._restarts == 1 else f"{self._restarts} times"
+        why = "unhealthy" if last.health == types.HEALTH_STATE_UNHEALTHY else f"exit code {last.exit_code}"
+        self._running = f"running; restarted {times} while no leader was reachable ({why})"
+        return self._on_started(event)
+
+    def _on_not_restarted(self, event: NotRestarted | StartFailed) -> list[Command]:
+        assert self._outcome is not None
+        return self._report_first(self._outcome.report)
+
+    def _on_desired_while_restarting(self, event: DesiredChanged) -> list[Command]:
+        assert self._outcome is not None
+        self.desired = event.desired
+        return self._clean_up_first(self._outcome.report) if is_stop(event.desired) else []
 
     # ------------------------------------------------------------------------------------------------------ stopping
 
@@ -345,7 +380,11 @@ class TaskMachine:
         report = self._outcome.report
         last_output = _short(event.last_output) if report.error else ""
         final = replace(report, exit_code=event.exit_code, last_output=last_output)
-        return self._clean_up_first(final) if final.state == types.TASK_STATE_SHUTDOWN else self._report_first(final)
+        return (
+            self._clean_up_first(final)
+            if final.state == types.TASK_STATE_SHUTDOWN
+            else self._restart_or_report(event, final)
+        )
 
     def _on_unassigned(self, event: Unassigned) -> list[Command]:
         self._assigned = False
@@ -358,6 +397,8 @@ class TaskMachine:
                 return self._abandon()
             case Phase.PROBING | Phase.RUNNING | Phase.DRAINING:
                 return self._stop_now()
+            case Phase.RESTARTING:
+                return self._on_desired_while_restarting(DesiredChanged(self.desired))
             case _:  # STARTING stops after the start; the other phases are already stopping
                 return []
 
@@ -400,6 +441,10 @@ _TABLE: dict[tuple[Phase, type], Callable[..., list[Command]]] = {
     (Phase.RUNNING, BecameReady): _M._on_ready,
     (Phase.RUNNING, NotReady): _M._on_not_ready,
     (Phase.RUNNING, Exited): _M._on_exited,
+    (Phase.RESTARTING, DesiredChanged): _M._on_desired_while_restarting,
+    (Phase.RESTARTING, Started): _M._on_restarted,
+    (Phase.RESTARTING, StartFailed): _M._on_not_restarted,
+    (Phase.RESTARTING, NotRestarted): _M._on_not_restarted,
     (Phase.DRAINING, DesiredChanged): _M._on_desired,
     (Phase.DRAINING, Drained): _M._on_drained,
     (Phase.DRAINING, BecameUnhealthy): _M._on_drained,
@@ -421,6 +466,10 @@ _IGNORED: frozenset[tuple[Phase, type]] = frozenset(
         (Phase.STOPPING, BecameUnhealthy),
         (Phase.STOPPING, Drained),
         *(
+            (Phase.RESTARTING, kind)
+            for kind in (Exited, BecameHealthy, BecameUnhealthy, BecameReady, NotReady, NeverReady)
+        ),
+        *(
             (phase, kind)
             for phase in (Phase.CLEANING, Phase.DONE, Phase.FORGOTTEN)
             for kind in (
@@ -430,6 +479,7 @@ _IGNORED: frozenset[tuple[Phase, type]] = frozenset(
                 Started,
                 StartFailed,
                 Exited,
+                NotRestarted,
                 BecameHealthy,
                 BecameUnhealthy,
                 Drained,

@@ -1,21 +1,28 @@
-"""Runs the `pre_stop` hook of a task. It counts against the grace period, and its failure does not prevent the stop."""
+"""What a task does before its stop signal: it runs its `pre_stop` hook, and drains its connections.
+
+The hook counts against the grace period, and its failure does not prevent the stop.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import random
 
 from swarm.clock import seconds_of
 from swarm.errors import SwarmError
+from swarm.rpc.retry import Backoff
 from swarm.v1 import types_pb2 as types
 
 from agent.containers.backends import Backends
 from agent.containers.container import Container
 from agent.containers.url_checks import check_url
+from agent.tasks.host import TaskHost
 
 log = logging.getLogger(__name__)
 
 LAST_CHANCE = 2.0  # seconds between the stop signal and SIGKILL if the hook has used up the grace period
+DRAIN_POLLS = Backoff(first=0.05, maximum=0.5)
 
 
 async def run_pre_stop(hook: types.PreStop, container: Container, backends: Backends, grace_period: float) -> float:
@@ -37,3 +44,19 @@ async def run_pre_stop(hook: types.PreStop, container: Container, backends: Back
     except (SwarmError, OSError) as error:
         log.warning("%s: its pre-stop hook failed: %s", container, error)
     return max(LAST_CHANCE, grace_period - (backends.clock.monotonic() - began))
+
+
+async def drain_connections(task_id: str, host: TaskHost, grace_period: float, rng: random.Random) -> None:
+    clock = host.backends.clock
+    deadline = clock.monotonic() + grace_period
+    for wait in DRAIN_POLLS.delays(rng):
+        try:
+            if await host.data_plane.connections(task_id) == 0:
+                return
+        except SwarmError as error:
+            log.warning("task %s is stopped without waiting for its connections: %s", task_id, error)
+            return
+        left = deadline - clock.monotonic()
+        if left <= 0 or host.is_unfit():  # its connections would never finish, and a successor may wait
+            return
+        await host.backends.sleep(min(wait, left))

@@ -69,6 +69,11 @@ def next_status(before: types.TaskStatus, report: Report, now: float, container_
     return status
 
 
+def differs(old: types.TaskStatus, new: types.TaskStatus) -> bool:
+    """Whether a restarted agent must know of the change."""
+    return (old.state, old.health, old.container.pid) != (new.state, new.health, new.container.pid)
+
+
 class TaskRecords:
     """The directory of records."""
 

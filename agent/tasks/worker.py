@@ -22,7 +22,6 @@ from swarm.clock import seconds_of
 from swarm.errors import FailedPrecondition, InternalError, SwarmError
 from swarm.names import AWAITS_CLIENT, STACK_LABEL, task_name
 from swarm.rpc.cancellation import cancelled, carried_through
-from swarm.rpc.retry import Backoff
 from swarm.specs.containers.health import has_check, start_timeout
 from swarm.specs.networking.networks import partner_of
 from swarm.specs.templates import Values, values_of
@@ -49,16 +48,16 @@ from agent.tasks.one_off import AwaitedClient
 from agent.tasks.pods import PodReadiness, sidecar_problem
 from agent.tasks.ports import AwaitedPorts
 from agent.tasks.pre_start import StepLaunch, Steps, step_spec, wait_for_turn
-from agent.tasks.pre_stop import run_pre_stop
+from agent.tasks.pre_stop import drain_connections, run_pre_stop
 from agent.tasks.readiness import Readiness
-from agent.tasks.records import TaskRecord, next_status
+from agent.tasks.records import TaskRecord, differs, next_status
+from agent.tasks.restarts import InPlaceRestarts
 from agent.tasks.route_checks import RouteChecks
 from agent.volumes import guard
 
 log = logging.getLogger(__name__)
 
 WITHDRAWAL_TIMEOUT = 2.0  # seconds that a stop waits until all nodes have removed the task from DNS and virtual IPs
-DRAIN_POLLS = Backoff(first=0.05, maximum=0.5)
 LEASE_EXPIRED = "killed because the lease of its volume expired: the node did not reach the managers in time"
 SIDECAR_MARGIN = 5.0  # seconds that a stopped task keeps its network after the grace period of its sidecars
 _PAST_DRAINING = (events.Phase.STOPPING, events.Phase.CLEANING, events.Phase.DONE, events.Phase.FORGOTTEN)
@@ -104,6 +103,7 @@ class TaskWorker:
         self.pod = PodReadiness(self._sidecar_problem, self._post)
         self._networks: dict[str, types.Network] = {}
         self._upgrade: DataUpgrade | None = None
+        self._restarts = InPlaceRestarts(host, self.container)
         self._may_start = asyncio.Event()
         self._stops_with_host = False
         self._pre_stop_lock = asyncio.Lock()
@@ -158,9 +158,8 @@ class TaskWorker:
         self.container.adopt(self._view(), found)
         desired = self.task.desired_state or types.TASK_STATE_REMOVE
         phase = found.phase if found is not None else None
-        self._post(
-            events.Recovered(self.status.state, desired, phase, self.record.health is not None, self._has_readiness)
-        )
+        has_health, is_probing = self.record.health is not None, self.status.health == types.HEALTH_STATE_STARTING
+        self._post(events.Recovered(self.status.state, desired, phase, has_health, self._has_readiness, is_probing))
 
     def _post(self, event: Event) -> None:
         self._events.put_nowait(event)
@@ -185,8 +184,8 @@ class TaskWorker:
     def grace_period(self) -> float:
         return settings.grace_period(self._container_spec)
 
-    def _view(self) -> LocalContainer:
-        view = views.container_view(self.task, self.status, self.spec, self._networks)
+    def _view(self, status: types.TaskStatus | None = None) -> LocalContainer:
+        view = views.container_view(self.task, status or self.status, self.spec, self._networks)
         view.log_path = str(self.container.log_path)
         views.locate_volumes(view, self._placeholders, self._backends.volumes.path)
         return view
@@ -218,6 +217,9 @@ class TaskWorker:
                 self._spawn(self._prepare, failures.not_prepared)
             case events.Start():
                 self._spawn(self._start, failures.not_started)
+            case events.Restart():
+                await cancelled(*self._jobs)
+                self._spawn(partial(self._restart, command.outcome), failures.not_started)
             case events.WatchExit():
                 self._spawn(self._watch_exit, failures.lost)
                 self._spawn(self._watch_partner, failures.unhealthy)
@@ -258,7 +260,7 @@ class TaskWorker:
         if not is_final(status.state) and (not before.state or status.container.pid):  # no steps of the start
             self.container.publish(self._view())
         try:
-            if is_final(status.state) or status.state != before.state or status.health != before.health:
+            if is_final(status.state) or differs(before, status):
                 await self._save()
         except SwarmError as error:
             # Report it anyway. A restarted agent can learn the rest from the container.
@@ -309,6 +311,18 @@ class TaskWorker:
             self._post(events.Started(await self.container.start()))
             self._started_at = self._backends.clock.monotonic()
 
+    async def _restart(self, outcome: events.Report) -> None:
+        assert self.spec is not None
+        clock = self._backends.clock
+        show_exit = partial(
+            self.container.publish, self._view(next_status(self.status, outcome, clock.wall(), self.task_id))
+        )
+        pid = await self._restarts.run(
+            self.task, self.spec, self.status, clock.monotonic() - self._started_at, show_exit
+        )
+        self._started_at, self._grace_left = clock.monotonic(), None
+        self._post(events.Started(pid) if pid else events.NotRestarted())
+
     async def _watch_exit(self) -> None:
         state = await self.container.wait()
         self._host.counters.oom_kills[self.service] += state.out_of_memory
@@ -317,7 +331,9 @@ class TaskWorker:
         is_guarded = exit_code == KILLED and guard.has_expired(self._backends.directories.run, self.task_id)
         reason = LEASE_EXPIRED if is_guarded else state.reason
         by_host = is_guarded or (bool(reason) and not state.out_of_memory)  # see `ContainerState.reason`
-        self._post(events.Exited(exit_code, last_line, state.out_of_memory, reason, state.before_boot, by_host))
+        has_failed = exit_code != 0 or self.machine.phase is events.Phase.STOPPING  # it was unhealthy
+        again = self._restarts.applies(self.task, self.spec, has_failed=has_failed)
+        self._post(events.Exited(exit_code, last_line, state.out_of_memory, reason, state.before_boot, by_host, again))
 
     async def _last_line(self) -> str:
         try:
@@ -443,24 +459,10 @@ class TaskWorker:
             if not withdrawn:
                 log.warning("task %s is stopped although not all nodes confirmed its withdrawal", self.task_id)
             await self._pre_stop()  # first, because it may be what makes the clients leave
-            await self._drain_connections()
+            await drain_connections(self.task_id, self._host, self.grace_period, self._rng)
         elif (partner := self._others.worker(self.task.partner_id)) is not None and partner.should_stop:
             await partner.drained.wait()  # this sidecar may be what serves those connections
         self._post(events.Drained())
-
-    async def _drain_connections(self) -> None:
-        deadline = self._backends.clock.monotonic() + self.grace_period
-        for wait in DRAIN_POLLS.delays(self._rng):
-            try:
-                if await self._host.data_plane.connections(self.task_id) == 0:
-                    return
-            except SwarmError as error:
-                log.warning("task %s is stopped without waiting for its connections: %s", self.task_id, error)
-                return
-            left = deadline - self._backends.clock.monotonic()
-            if left <= 0 or self._host.is_unfit():  # its connections would never finish, and a successor may wait
-                return
-            await self._backends.sleep(min(wait, left))
 
     async def _pre_stop(self) -> float:
         """Runs the hook once, also if the task stops before it has drained. Returns what is left of the grace period."""

@@ -47,6 +47,7 @@ RELEASE_RULES = 9  # requests store their state; as defaults: see the five rules
 KEPT_REPLICAS = 9  # as a default: a deployment keeps a replica count that its files do not state
 COPY_SETS = 9  # `Volume.copy_set` and `rewind`; as a default: the volumes of a set are promoted at one time
 EXPECTED_PATHS = 9  # as a default: a task waits for a directory of the host that was removed after its first use
+RESTARTS_IN_PLACE = 9  # as a default: a node restarts a crashed task while no leader is reachable
 SAFE_PARALLELISM = 9  # as a default: a service keeps its safe updates if it sets their parallelism
 
 # Labels of the swarm, because the managers of every release store those. `swarm upgrade` sets them.

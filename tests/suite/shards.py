@@ -106,7 +106,7 @@ SHARDS = (
         "nodes",
         "cluster/test_managers.py cluster/test_consensus.py cluster/test_autolock.py cluster/test_certificates.py "
         "cluster/test_failures.py cluster/test_leaving.py cluster/test_*join* cluster/test_large_swarm.py "
-        "cluster/test_*_hosts.py cluster/test_session*",
+        "cluster/test_*_hosts.py cluster/test_session* cluster/test_own_faults.py",
         "orchestrator/raft/* orchestrator/manager/* orchestrator/dispatcher/* orchestrator/identity/* agent/node/* "
         "agent/session/*",
     ),

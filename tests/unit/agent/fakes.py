@@ -428,10 +428,16 @@ class Sink:
         self.reported: list[tuple[str, types.TaskStatus]] = []
         self.gone: set[str] = set()
         self.changed = asyncio.Event()
+        self.has_leader = True
+        self.waited: list[float] = []  # for confirmations that did not come
 
     def status(self, task_id: str, status: types.TaskStatus, *, urgent: bool) -> None:
         self.reported.append((task_id, status))
         self.changed.set()
+
+    async def confirmed(self, task_id: str, timeout: float) -> bool:
+        self.waited += [] if self.has_leader else [timeout]
+        return self.has_leader
 
     def forgotten(self, task_id: str) -> None:
         self.gone.add(task_id)

@@ -1,0 +1,96 @@
+"""Restarts a crashed task in place while no leader is reachable. Normally the managers replace it with a new task.
+
+A reported failure cannot be taken back, because it frees the task's addresses. So the node first sends the running status once
+more. If the managers confirm that, they have a leader, and the failure is reported. Otherwise the same task gets a new process
+and root filesystem. It keeps its addresses and volumes, so the other nodes reach it without learning anything.
+
+A node cannot tell a lost quorum from a partition. In a partition, the managers may have replaced the task. So nothing restarts
+that a successor could share data with. The task stops as soon as the node learns of its successor.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from copy import deepcopy
+
+from swarm.clock import seconds_of, timestamp
+from swarm.feature_levels import RESTARTS_IN_PLACE
+from swarm.specs.networking.networks import partner_of
+from swarm.specs.scheduling.modes import is_job
+from swarm.v1 import types_pb2 as types
+
+from agent.containers.container import Container
+from agent.tasks.host import TaskHost
+from agent.tasks.launch import TaskLaunch
+from agent.volumes.leases import needs_lease
+from agent.volumes.store import VolumeStore
+
+log = logging.getLogger(__name__)
+
+LEADER_TIMEOUT = 5.0  # seconds; an election takes less. It is also the first delay, which then doubles
+MAXIMUM_DELAY = 60.0  # seconds; a run of this length resets the delay
+
+
+def is_restartable(task: types.Task, spec: types.ServiceSpec, *, has_failed: bool) -> bool:
+    """Only the managers can count attempts and completions, and restart a pod as a whole."""
+    policy = spec.task.restart
+    is_wanted = policy.condition != types.RESTART_CONDITION_NONE and (
+        has_failed or policy.condition != types.RESTART_CONDITION_ON_FAILURE
+    )
+    is_of_pod = bool(task.partner_id or task.sidecars or partner_of(spec.task))
+    binds = (types.MOUNT_TYPE_BIND, types.MOUNT_TYPE_UNSPECIFIED)  # a host's directory may be on a file server
+    writes_to_host = any(each.type in binds and not each.read_only for each in spec.task.container.mounts)
+    return is_wanted and not (policy.max_attempts or task.run or is_job(spec) or is_of_pod or writes_to_host)
+
+
+def _has_only_own_volumes(volumes: VolumeStore, task_id: str) -> bool:
+    """Whether no other node can use them meanwhile."""
+    names = volumes.used_by(task_id)
+    return all(map(volumes.is_directory, names)) and not any(
+        map(needs_lease, filter(None, map(volumes.swarm.declared, names)))
+    )
+
+
+class InPlaceRestarts:
+    """Those of one task."""
+
+    def __init__(self, host: TaskHost, container: Container) -> None:
+        self._host, self._backends, self._container = host, host.backends, container
+        self._backoff = 0.0
+
+    def applies(self, task: types.Task, spec: types.ServiceSpec | None, *, has_failed: bool) -> bool:
+        volumes = self._backends.volumes
+        return (
+            volumes.swarm.defaults_level() >= RESTARTS_IN_PLACE
+            and spec is not None
+            and is_restartable(task, spec, has_failed=has_failed)
+            and _has_only_own_volumes(volumes, task.id)
+        )
+
+    async def run(
+        self,
+        task: types.Task,
+        spec: types.ServiceSpec,
+        status: types.TaskStatus,
+        ran: float,
+        show_exit: Callable[[], None],
+    ) -> int:
+        """Returns the new pid, or 0 if a leader is reachable. `ran`: the seconds of the last run. Raises SwarmError."""
+        sink, again = self._host.sink, deepcopy(status)
+        again.at.CopyFrom(
+            timestamp(self._backends.clock.wall())
+        )  # the leader would confirm an equal one without a quorum
+        sink.status(task.id, again, urgent=True)
+        if await sink.confirmed(task.id, LEADER_TIMEOUT):
+            return 0
+        show_exit()
+        self._backoff = min(MAXIMUM_DELAY, max(LEADER_TIMEOUT, 2 * self._backoff if ran < MAXIMUM_DELAY else 0.0))
+        delay = max(self._backoff, seconds_of(spec.task.restart.delay))
+        log.warning("task %s has exited, and no leader is reachable; it restarts %g s after its exit", task.id, delay)
+        if await sink.confirmed(task.id, delay - LEADER_TIMEOUT):
+            return 0
+        await self._container.reset()
+        await self._container.create(TaskLaunch(task, spec, self._host, lambda *_: None, lambda _: None))
+        async with self._host.starts:
+            return await self._container.start()
