@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.findings.backups import backup_findings
+from orchestrator.findings.backups import backup_findings, restore_findings, set_findings
 from orchestrator.findings.clones import clone_findings, without_alerts_of_clones
 from orchestrator.findings.data import anonymous_data_findings
 from orchestrator.findings.encryption import encryption_findings
@@ -21,6 +21,7 @@ from orchestrator.findings.images import image_findings
 from orchestrator.findings.leaderless import leaderless_findings
 from orchestrator.findings.listeners import listener_findings
 from orchestrator.findings.managers import manager_findings
+from orchestrator.findings.memory import memory_findings
 from orchestrator.findings.nodes import node_findings
 from orchestrator.findings.paths import path_findings, reported_paths
 from orchestrator.findings.plugins import plugin_findings
@@ -55,6 +56,7 @@ def all_findings(snapshot: Snapshot, observed: Observed, now: float) -> list[Fin
         *path_findings(snapshot, reported_paths(snapshot, now)),
         *encryption_findings(snapshot, now),
         *service_findings(snapshot, now),
+        *memory_findings(snapshot, now),
         *release_findings(snapshot, now),
         *source_findings(snapshot),
         *clone_findings(snapshot, now),
@@ -69,6 +71,8 @@ def all_findings(snapshot: Snapshot, observed: Observed, now: float) -> list[Fin
         *volume_findings(snapshot, now),
         *anonymous_data_findings(snapshot),
         *backup_findings(snapshot, now),
+        *set_findings(snapshot),
+        *restore_findings(snapshot),
         *team_limit_findings(snapshot),
         *subnet_findings(snapshot),
         *unfinished_findings(snapshot),
