@@ -11,7 +11,6 @@ that a successor could share data with. The task stops as soon as the node learn
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
 from copy import deepcopy
 
 from swarm.clock import seconds_of, timestamp
@@ -19,6 +18,7 @@ from swarm.feature_levels import RESTARTS_IN_PLACE
 from swarm.specs.networking.networks import partner_of
 from swarm.specs.scheduling.modes import is_job
 from swarm.v1 import types_pb2 as types
+from swarm.v1.containers_pb2 import LocalContainer
 
 from agent.containers.container import Container
 from agent.tasks.host import TaskHost
@@ -58,6 +58,7 @@ class InPlaceRestarts:
     def __init__(self, host: TaskHost, container: Container) -> None:
         self._host, self._backends, self._container = host, host.backends, container
         self._backoff = 0.0
+        self.memory_kills = 0  # in earlier runs, because each has a new cgroup
 
     def applies(self, task: types.Task, spec: types.ServiceSpec | None, *, has_failed: bool) -> bool:
         volumes = self._backends.volumes
@@ -73,10 +74,13 @@ class InPlaceRestarts:
         task: types.Task,
         spec: types.ServiceSpec,
         status: types.TaskStatus,
-        ran: float,
-        show_exit: Callable[[], None],
+        exited: LocalContainer,
+        started_at: float,
     ) -> int:
-        """Returns the new pid, or 0 if a leader is reachable. `ran`: the seconds of the last run. Raises SwarmError."""
+        """Returns the new pid, or 0 if a leader is reachable. Raises SwarmError.
+
+        `exited` is the container's view until the restart. `started_at` is the monotonic time of its last start."""
+        ran = self._backends.clock.monotonic() - started_at
         sink, again = self._host.sink, deepcopy(status)
         again.at.CopyFrom(
             timestamp(self._backends.clock.wall())
@@ -84,13 +88,14 @@ class InPlaceRestarts:
         sink.status(task.id, again, urgent=True)
         if await sink.confirmed(task.id, LEADER_TIMEOUT):
             return 0
-        show_exit()
+        self._container.publish(exited)
         self._backoff = min(MAXIMUM_DELAY, max(LEADER_TIMEOUT, 2 * self._backoff if ran < MAXIMUM_DELAY else 0.0))
         delay = max(self._backoff, seconds_of(spec.task.restart.delay))
         log.warning("task %s has exited, and no leader is reachable; it restarts %g s after its exit", task.id, delay)
         if await sink.confirmed(task.id, delay - LEADER_TIMEOUT):
             return 0
         await self._container.reset()
+        self.memory_kills = status.memory_kills.count
         await self._container.create(TaskLaunch(task, spec, self._host, lambda *_: None, lambda _: None))
         async with self._host.starts:
             return await self._container.start()

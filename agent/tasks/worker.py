@@ -313,14 +313,9 @@ class TaskWorker:
 
     async def _restart(self, outcome: events.Report) -> None:
         assert self.spec is not None
-        clock = self._backends.clock
-        show_exit = partial(
-            self.container.publish, self._view(next_status(self.status, outcome, clock.wall(), self.task_id))
-        )
-        pid = await self._restarts.run(
-            self.task, self.spec, self.status, clock.monotonic() - self._started_at, show_exit
-        )
-        self._started_at, self._grace_left = clock.monotonic(), None
+        exited = self._view(next_status(self.status, outcome, self._backends.clock.wall(), self.task_id))
+        pid = await self._restarts.run(self.task, self.spec, self.status, exited, self._started_at)
+        self._started_at, self._grace_left = self._backends.clock.monotonic(), None
         self._post(events.Started(pid) if pid else events.NotRestarted())
 
     async def _watch_exit(self) -> None:
@@ -336,7 +331,7 @@ class TaskWorker:
         self._post(events.Exited(exit_code, last_line, state.out_of_memory, reason, state.before_boot, by_host, again))
 
     async def report_memory_kills(self, at_least: int = 0) -> None:
-        count = max(await self._backends.runtime.memory_kills(self.task_id), at_least)
+        count = self._restarts.memory_kills + max(await self._backends.runtime.memory_kills(self.task_id), at_least)
         if (new := count - self.status.memory_kills.count) > 0:
             self._host.counters.oom_kills[self.service] += new
             await self._note(with_memory_kills(self.status, count, self._backends.clock.wall()))
