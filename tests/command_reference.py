@@ -13,6 +13,8 @@ import typer
 from swarm import names
 from swarm.monitoring import table
 from swarm.monitoring.exposition import Metric
+from swarm.rpc import bounds
+from swarm.rpc.channels import MAX_MESSAGE_BYTES
 from swarm.specs import services
 from swarm.specs.containers import log_drivers
 from swarm.specs.containers.files import MAX_UNPACKED_BYTES
@@ -74,6 +76,15 @@ LIMITS = {
         ),
         ("GPUs", access.MAX_GPUS),
     ),
+    "Any request to a manager or a node": (
+        ("size", _size(MAX_MESSAGE_BYTES)),
+        (
+            "entries of one list; of ports or files; of all lists of texts and settings",
+            f"{bounds.MAX_ENTRIES:,}; {bounds.MAX_LONG_LIST:,}; {bounds.MAX_ALL_ENTRIES:,}",
+        ),
+        ("a name, path, address or schedule", f"{bounds.MAX_TEXT:,} characters"),
+        ("a command, variable, label, option or credential", f"{bounds.MAX_LONG_TEXT:,} characters"),
+    ),
     "Other objects": (
         ("labels of one object; together", f"{checks.MAX_LABELS}; {_size(checks.MAX_LABEL_BYTES)}"),
         ("name of a secret, config or volume", f"{files.MAX_OBJECT_NAME} characters"),
@@ -132,7 +143,8 @@ def _commands() -> Iterator[str]:
 
 def _limits() -> Iterator[str]:
     yield "# Limits\n"
-    yield "The most that the swarm accepts. [Certificates and rights](identity.md#limits) has the limits of connections.\n"
+    yield "The most that the swarm accepts. [Certificates and rights](identity.md#limits) has the limits of connections."
+    yield "`swarmctl status` [warns](observing.md#limits) before objects that accumulate reach their limit.\n"
     for title, rows in LIMITS.items():
         yield f"| {title} | at most |\n| --- | --- |"
         yield from (f"| {what} | {f'{value:,}' if isinstance(value, int) else value} |" for what, value in rows)
