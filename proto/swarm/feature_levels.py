@@ -52,6 +52,7 @@ LIBRARY_RESTARTS = 9  # as a default: `swarmd` restarts after an update of its l
 DEFAULT_PIDS = 9  # `TaskLimits.pids_by_default`
 CHECKED_OPTIONS = 9  # as a default: a node refuses a volume that it has with other options
 EXPECTED_PATHS = 9  # as a default: a task waits for a directory of the host that was removed after its first use
+RESTARTS_IN_PLACE = 9  # as a default: a node restarts a crashed task while no leader is reachable
 SAFE_PARALLELISM = 9  # as a default: a service keeps its safe updates if it sets their parallelism
 BACKUP_SETS = 9  # volumes are backed up together, and stacks restored; as a default: a release backs up the state
 
