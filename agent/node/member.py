@@ -370,7 +370,7 @@ class Member:
 
     def has_defaults(self, level: int) -> bool:
         """See `swarm.feature_levels.has_defaults`. False until a manager has sent assignments."""
-        return self._defaults_level >= level and self.assigned.ready.is_set()
+        return self.defaults_level >= level and self.assigned.ready.is_set()
 
     async def announce_restart(self, timeout: float) -> bool:
         """Whether the managers will wait for the next `swarmd`, and not replace the tasks."""
