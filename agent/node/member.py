@@ -368,6 +368,10 @@ class Member:
         description.contents.extend(self.volumes.contents())
         return description
 
+    def has_defaults(self, level: int) -> bool:
+        """See `swarm.feature_levels.has_defaults`. False until a manager has sent assignments."""
+        return self.defaults_level >= level and self.assigned.ready.is_set()
+
     async def announce_restart(self, timeout: float) -> bool:
         """Whether the managers will wait for the next `swarmd`, and not replace the tasks."""
         self._restart = confirmed = asyncio.Event()
@@ -567,6 +571,9 @@ class Member:
 
     def status(self, task_id: str, status: types.TaskStatus, *, urgent: bool) -> None:
         self.session.status(task_id, status, urgent=urgent)
+
+    async def confirmed(self, task_id: str, timeout: float) -> bool:
+        return await self.session.confirmed(task_id, timeout)
 
     def forgotten(self, task_id: str) -> None:
         if not self.assigned.refusing:  # a leaving node still sends the last statuses

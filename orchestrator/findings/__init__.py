@@ -13,12 +13,13 @@ from orchestrator.findings.backups import backup_findings, restore_findings, set
 from orchestrator.findings.clones import clone_findings, without_alerts_of_clones
 from orchestrator.findings.data import anonymous_data_findings
 from orchestrator.findings.encryption import encryption_findings
-from orchestrator.findings.faults import fault_findings
+from orchestrator.findings.faults import fault_findings, state_findings
 from orchestrator.findings.finding import Observed, most_urgent_first
 from orchestrator.findings.fitness import fitness_findings
 from orchestrator.findings.floating import floating_findings
 from orchestrator.findings.images import image_findings
 from orchestrator.findings.leaderless import leaderless_findings
+from orchestrator.findings.limits import limit_findings
 from orchestrator.findings.listeners import listener_findings
 from orchestrator.findings.managers import manager_findings
 from orchestrator.findings.memory import memory_findings
@@ -51,6 +52,7 @@ def all_findings(snapshot: Snapshot, observed: Observed, now: float) -> list[Fin
         *leaderless_findings(snapshot, observed.answers),
         *node_findings(snapshot, observed, now),
         *fault_findings(snapshot, observed.faults),
+        *state_findings(snapshot, observed),
         *plugin_findings(snapshot),
         *path_findings(snapshot, reported_paths(snapshot, now)),
         *encryption_findings(snapshot, now),
@@ -73,6 +75,7 @@ def all_findings(snapshot: Snapshot, observed: Observed, now: float) -> list[Fin
         *set_findings(snapshot),
         *restore_findings(snapshot),
         *team_limit_findings(snapshot),
+        *limit_findings(snapshot, now),
         *subnet_findings(snapshot),
         *unfinished_findings(snapshot),
         *swarm_findings(snapshot, observed, now),

@@ -43,13 +43,16 @@ STOP_RULE = 8  # as a default: updates and drains stop no serving task while oth
 IGNORED_FILE_TIMES = 8  # as a default: `BuildOptions.ignore_times`
 WHOLE_CHECKOUTS = 8  # as a default: sources fetch submodules and the files of Git LFS
 DATA_UPGRADES = 8  # `Task.upgrade`, `Task.hostname` and `ReleasedService.role`
+LIMITED_GARBAGE = 9  # as defaults: old images and logs go by number and age, and a near limit is a problem
 RELEASE_RULES = 9  # requests store their state; as defaults: see the five rules in the reference on releases
 KEPT_REPLICAS = 9  # as a default: a deployment keeps a replica count that its files do not state
 COPY_SETS = 9  # `Volume.copy_set` and `rewind`; as a default: the volumes of a set are promoted at one time
 MEMORY_KILLS = 9  # as a default: repeated kills for memory are a problem, and not only a note
 LIBRARY_RESTARTS = 9  # as a default: `swarmd` restarts after an update of its libraries
 DEFAULT_PIDS = 9  # `TaskLimits.pids_by_default`
+CHECKED_OPTIONS = 9  # as a default: a node refuses a volume that it has with other options
 EXPECTED_PATHS = 9  # as a default: a task waits for a directory of the host that was removed after its first use
+RESTARTS_IN_PLACE = 9  # as a default: a node restarts a crashed task while no leader is reachable
 SAFE_PARALLELISM = 9  # as a default: a service keeps its safe updates if it sets their parallelism
 BACKUP_SETS = 9  # volumes are backed up together, and stacks restored; as a default: a release backs up the state
 

@@ -275,6 +275,9 @@ class FakeImages:
     def is_private(self, reference: str) -> bool:
         return False
 
+    def stamp(self) -> object:
+        return frozenset(self.stored)
+
     async def keep(
         self, *, used: Collection[str], published: Collection[str], expendable: Collection[str] = ()
     ) -> set[str]:
@@ -432,10 +435,16 @@ class Sink:
         self.reported: list[tuple[str, types.TaskStatus]] = []
         self.gone: set[str] = set()
         self.changed = asyncio.Event()
+        self.has_leader = True
+        self.waited: list[float] = []  # for confirmations that did not come
 
     def status(self, task_id: str, status: types.TaskStatus, *, urgent: bool) -> None:
         self.reported.append((task_id, status))
         self.changed.set()
+
+    async def confirmed(self, task_id: str, timeout: float) -> bool:
+        self.waited += [] if self.has_leader else [timeout]
+        return self.has_leader
 
     def forgotten(self, task_id: str) -> None:
         self.gone.add(task_id)
