@@ -208,6 +208,7 @@ async def measure(copying: Copying, database: Database, other: Host, runs: int) 
     sent, written = map(sum, zip(*rounds, strict=True))
     print(f"longest pause of writes                {max(database.pauses):5.2f} s      (aim: 1 s)")
     print(f"written by later rounds, beside sent   {written / sent:5.2f} times  (aim: 3)")
+    print(f"the same for the median round          {statistics.median(w / s for s, w in rounds):5.2f} times")
     print(f"p99 while copies run, beside none      {slower:5.2f} times  (aim: 1.5)")
 
 
