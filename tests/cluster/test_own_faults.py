@@ -75,7 +75,6 @@ def test_a_swarm_contains_its_own_faults(tmp_path: Path, monkeypatch: pytest.Mon
 
         (tmp_path / "alter-m3").touch()
         advice = eventually(lambda: found(lab, "state-differs"))
-        print(lab.run("status").stdout)
         assert advice.keys() == {"m3"}
         for command in re.findall(r"swarmctl (node \w+ \w+)", advice["m3"]):
             lab.swarmctl(*command.split(), node="m1")
@@ -89,9 +88,17 @@ def test_a_swarm_contains_its_own_faults(tmp_path: Path, monkeypatch: pytest.Mon
 
 def test_a_crashed_task_restarts_while_no_leader_is_reachable() -> None:
     with temporary_lab(1, 1, with_registry=False) as lab:
-        lab.import_busybox("base", "busybox")
+        lab.import_busybox("base", "busybox", "sh")
         options = "--constraint=node.role==worker", "--publish=8302:80", "--mount=source=data,target=/data"
-        lab.swarmctl("service", "create", "--name=web", *options, "--health-cmd=true", "--health-interval=1s", *SERVE)
+        lab.swarmctl(
+            "service",
+            "create",
+            "--name=web",
+            *options,
+            "--health-cmd=/bin/busybox true",
+            "--health-interval=1s",
+            *SERVE,
+        )
         (task,) = lab.running("web")
         _, pid = lab.task_pid(task.id)
         lab.kill("m1")
@@ -102,7 +109,6 @@ def test_a_crashed_task_restarts_while_no_leader_is_reachable() -> None:
         lab.start("m1")
         said = "restarted once while no leader was reachable (exit code 137)"
         eventually(lambda: said in lab.run("service", "ps", "--no-trunc", "web").stdout, timeout=90)
-        print(lab.swarmctl("service", "ps", "--no-trunc", "web"))
         assert [each.id for each in lab.tasks("web")] == [task.id]
 
         os.kill(lab.task_pid(task.id)[1], signal.SIGKILL)
