@@ -102,7 +102,8 @@ def _choose_nodes(snapshot: Snapshot, volumes: Sequence[Volume], wanted: str) ->
         else:
             homeless[volume.home.node_id or next((node.id for node in holders), "")].append(volume)
     if wanted and not homeless:
-        raise InvalidArgument(f"--node is for lost volumes, and none is lost; see `{swarmctl('service move --help')}`")
+        move = swarmctl("service move SERVICE NODE")
+        raise InvalidArgument(f"--node is for lost volumes, and none is lost; `{move}` moves the others")
     for former, together in homeless.items():
         nodes = [find_node(snapshot, wanted)] if wanted else _candidates(snapshot, former, together)
         chosen |= dict.fromkeys((each.spec.name for each in together), _first_fit(snapshot, nodes, together))
