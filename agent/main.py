@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from contextlib import nullcontext
 
 from swarm.host import footprint, logs
+from swarm.host.python import start_again
 
 from agent.node.options import Options, parse
 
@@ -54,7 +55,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
             elif unit and not with_host and not restarts:
                 DockerSocket(options).leave_stand_in()
         if restarts:
-            os.execv(sys.executable, sys.orig_argv)
+            start_again()
     except SwarmError as error:
         print(f"swarmd: {logs.one_line(str(error))}", file=sys.stderr)  # noqa: T201 – also if the log is a file
         raise SystemExit(error.exit_code) from error

@@ -22,7 +22,6 @@ from swarm.specs.storage.writers import may_hold_data
 
 from agent.host.boot import kernel_boot_id
 
-EXPECTED = "paths-expected"  # the markers, in STATE
 MAX_REMEMBERED = 1000  # directories; the least recently used ones are forgotten
 
 

@@ -25,7 +25,7 @@ from swarm.v1 import types_pb2 as types
 from agent.containers import host_files, settings
 from agent.containers.backends import Backends
 from agent.containers.host_copies import copy_host_path
-from agent.containers.host_paths import EXPECTED, ExpectedPaths, Loss
+from agent.containers.host_paths import ExpectedPaths, Loss
 from agent.containers.settings import VolumeMount
 from agent.exec.files import FileView
 from agent.host.disk import remove_tree
@@ -124,7 +124,10 @@ class Launch(ABC):
 
     async def provide_host_path(self, subject: str, path: Path, *, create: bool = False) -> None:
         """Raises SwarmError if the path is missing, or has lost the data that containers had there."""
-        expected, timeout = ExpectedPaths(self.backends.directories.state / EXPECTED), self.backends.mount_timeout
+        expected, timeout = (
+            ExpectedPaths(self.backends.directories.state / "paths-expected"),
+            self.backends.mount_timeout,
+        )
         while loss := await host_files.examined(subject, partial(expected.loss, path), timeout):
             if not loss.disk and self.recreates_removed_paths():
                 self.notices += (f"{loss.problem('this node')}, so it starts empty",)

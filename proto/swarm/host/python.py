@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 
 
@@ -10,3 +11,8 @@ def python(*arguments: str, interpreter: str = "") -> tuple[str, ...]:
 
     Without `-P`, Python would import from the current directory first, which other users may be able to write to."""
     return (interpreter or sys.executable, "-P", *arguments)
+
+
+def start_again() -> None:
+    """Replaces this process with a new one that has the same command line."""
+    os.execv(sys.executable, sys.orig_argv)

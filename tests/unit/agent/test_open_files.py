@@ -14,6 +14,7 @@ resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))  # as a shell or system
 from agent import main
 async def look(options):
     print(*resource.getrlimit(resource.RLIMIT_NOFILE))
+    return False, False
 main._run = look
 main.main(["--state-dir", sys.argv[1], "--run-dir", sys.argv[1]])
 """

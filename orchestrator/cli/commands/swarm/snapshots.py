@@ -158,7 +158,7 @@ def restore(
     data_path_addr: DataPath = "",
     listen_addr: Listen = "",
 ) -> None:
-    """Initialize a swarm on this host from a snapshot, or from its scheduled backup.
+    """Initialize a swarm on this host from a snapshot or a backup.
 
     This host becomes its only manager. Its workers find it at the address of one of the managers that they know.
     On a new host, the swarm is on standby until `swarmctl swarm resume`.
