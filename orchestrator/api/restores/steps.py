@@ -26,7 +26,7 @@ from orchestrator.requests.rollbacks import roll_back
 from orchestrator.scheduler.volumes.placement import copies_of
 from orchestrator.scheduler.volumes.remedies import volume_named
 from orchestrator.store import Change, Snapshot, Update, copy_of, merge_changes
-from orchestrator.store.states import is_confirmed_stopped
+from orchestrator.store.states import is_confirmed_stopped, is_live
 
 _FAILED = (stacks.RELEASE_STATE_FAILED, stacks.RELEASE_STATE_ROLLED_BACK)
 
@@ -49,13 +49,14 @@ def stop(snapshot: Snapshot, stack: Stack) -> Commits:
 
 
 def have_stopped(snapshot: Snapshot, stack: Stack) -> bool:
-    """Raises Conflict if a service was started or added meanwhile."""
+    """A task on a lost node only has to be marked for shutdown. Raises Conflict if a service was started meanwhile."""
     for service in _affected(snapshot, stack):
         if not service.stopped:
             raise Conflict(f"another command has started service {service.spec.name}")
         for task in snapshot.tasks.of_service(service.id):
             node = snapshot.nodes.get(task.node_id)
-            if node is not None and node.status.state != NODE_STATE_DOWN and not is_confirmed_stopped(task):
+            is_up = node is not None and node.status.state != NODE_STATE_DOWN
+            if is_live(task) or (is_up and not is_confirmed_stopped(task)):
                 return False
     return True
 

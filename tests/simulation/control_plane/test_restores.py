@@ -87,3 +87,13 @@ def test_the_volume_of_another_stack_is_refused(world: StackWorld) -> None:
     request.volumes[0].name = "blog_data"
     with pytest.raises(InvalidArgument, match="shop_data"):
         plan_restore(world.snapshot, request)
+
+
+def test_a_restore_waits_until_the_tasks_of_lost_nodes_are_marked_for_shutdown(world: StackWorld) -> None:
+    """Otherwise their volumes could not be promoted."""
+    down = [copy_of(node) for node in world.snapshot.nodes]
+    for node in down:
+        node.status.state = types.NODE_STATE_DOWN
+    stack = stack_named(world.snapshot, "shop")
+    (stops,) = steps.stop(world.snapshot, stack)
+    assert not steps.have_stopped(world.snapshot.with_changes([*stops, *map(Update, down)]), stack)
