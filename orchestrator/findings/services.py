@@ -23,7 +23,7 @@ from orchestrator.controllers.stall_reason import is_of_earlier_run, stall_reaso
 from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, finding
 from orchestrator.findings.outages import start_timeout, unready_task, why_down
 from orchestrator.findings.releases import crashing_finding, paused_advice
-from orchestrator.findings.volumes import has_conflict, other_contents
+from orchestrator.findings.volumes import copy_that_takes_over, has_conflict, other_contents
 from orchestrator.queries.advice import origin_of, reference
 from orchestrator.queries.update_status import IN_PROGRESS, cause_of, is_paused, reason_of, was_rolled_back
 from orchestrator.scheduler.volumes import placement
@@ -76,7 +76,9 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
     elif waiting := [(task, remedy) for task in filter(is_live, tasks) if (remedy := remedy_of(task))]:
         first, remedy = waiting[0]
         where, advice = remedy.problem, remedy.advice
-        volumes = placement.volumes_with_primary(snapshot, service.spec.task, name, first.slot)
+        volumes = list(placement.volumes_with_primary(snapshot, service.spec.task, name, first.slot))
+        if volumes and all(copy_that_takes_over(snapshot, each) for each in volumes):
+            advice = "wait, because a copy takes over by itself; the volume's finding says when"
         if volume := next((each for each in volumes if has_conflict(snapshot, each)), None):
             where, advice = f"see the conflict of volume {volume.spec.name}", ""  # its finding has the details
         problem, since = f"waits for its data ({_running(found)}): {where}", waits_since or _oldest([first])

@@ -101,20 +101,25 @@ def has_conflict(snapshot: Snapshot, volume: types.Volume) -> bool:
     return found is not None and found.kind == _CONFLICT
 
 
+def copy_that_takes_over(snapshot: Snapshot, volume: types.Volume) -> Copy | None:
+    """None unless the volume is lost, and will fail over by itself."""
+    primary = snapshot.nodes.get(volume.home.node_id)
+    fails_over = volume.spec.copies.HasField("failover") and (primary is None or report_of(primary, volume).leased)
+    return successor_copy(snapshot, volume) if fails_over and is_lost(snapshot, volume) else None
+
+
 def _lost(snapshot: Snapshot, volume: types.Volume) -> Finding:
-    primary, copy = snapshot.nodes.get(volume.home.node_id), successor_copy(snapshot, volume)
+    primary, copy = snapshot.nodes.get(volume.home.node_id), copy_that_takes_over(snapshot, volume)
     where, gone = where_lost(snapshot, volume), is_gone(snapshot, volume)
     back = "let its host join again" if primary is None else f"bring the {'files' if gone else 'node'} back"
     advice = f"{back}. Or continue elsewhere: {remedy_commands(snapshot, volume)}"
     since = seconds_of(primary.status.since) if primary is not None and not gone else 0.0
-    is_leased = primary is None or report_of(primary, volume).leased
-    fails_over = copy is not None and volume.spec.copies.HasField("failover") and is_leased
-    if copy is not None and fails_over:
+    if copy is not None:
         where += f"; the copy on {node_name(copy.node)} will take over"
         advice = f"wait for that, or {advice}"
         if since:
-            where += f" at {show_time(since + max(TAKEOVER_DELAY, failover_time(snapshot, volume)), '')}"
-    severity = WARNING if fails_over else CRITICAL
+            where += f" at {show_time(since + max(TAKEOVER_DELAY, failover_time(snapshot, volume)), '', seconds=True)}"
+    severity = CRITICAL if copy is None else WARNING
     return finding("volume", volume.spec.name, "home-lost", where, advice, severity=severity, since=since)
 
 
@@ -206,7 +211,7 @@ def _useless(snapshot: Snapshot, volume: types.Volume) -> Finding | None:
 
 def _replaced(snapshot: Snapshot, volume: types.Volume) -> Finding:
     name, at = volume.spec.name, seconds_of(volume.home.contents_at)
-    contents = f"with its contents of {show_time(at, '')}" if at else "with an empty or restored volume"
+    contents = f"with its contents of {show_time(at, '', seconds=True)}" if at else "with an empty or restored volume"
     others = [
         (seconds_of(used.used_at), node.id)
         for node, used in _elsewhere(snapshot, name, volume.home.node_id)
@@ -222,7 +227,8 @@ def _replaced(snapshot: Snapshot, volume: types.Volume) -> Finding:
         "volume",
         name,
         "copy-in-use",
-        f"continued {contents} on {snapshot.nodes.name_of(volume.home.node_id)}, in place of its earlier contents",
+        f"continued {contents} on {snapshot.nodes.name_of(volume.home.node_id)}"
+        + ", and lacks the writes since then" * bool(at),
         advice,
         since=seconds_of(volume.home.since),
         severity=NOTE,

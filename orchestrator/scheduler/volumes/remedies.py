@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from swarm.advice import swarmctl
+from swarm.names import STACK_LABEL
 from swarm.specs.storage.volumes import has_primary
 from swarm.v1.types_pb2 import (
     NODE_STATE_READY,
@@ -80,6 +81,8 @@ def runs_despite_backup(snapshot: Snapshot, volume: Volume) -> bool:
 
 def _command(snapshot: Snapshot, volume: Volume, chosen: Candidate, found: Sequence[Candidate]) -> str:
     name, node = volume.spec.name, chosen.node
+    if node is None and (stack := _stack_with_sets(snapshot, volume)):
+        return swarmctl("stack restore {}", stack)
     if node is None:
         return swarmctl("volume restore --at latest --restart --node NODE {}", name)
     default = default_copy(snapshot, volume)
@@ -90,6 +93,15 @@ def _command(snapshot: Snapshot, volume: Volume, chosen: Candidate, found: Seque
     )
     commands = " && ".join(filter(None, (to_allow_users(snapshot, volume, node), promote)))
     return origin_of_constraints(snapshot, volume, node).lasting(commands)
+
+
+def _stack_with_sets(snapshot: Snapshot, volume: Volume) -> str:
+    """The stack of a lost volume whose backups match those of its other volumes. Empty if there is none."""
+    stack = volume.spec.labels.get(STACK_LABEL, "")
+    in_sets = [
+        each for each in snapshot.table(kinds.VOLUME) if each.backup.sets and each.spec.name.startswith(f"{stack}_")
+    ]
+    return stack if volume in in_sets and len(in_sets) > 1 and is_lost(snapshot, volume) else ""
 
 
 def volume_named(snapshot: Snapshot, name: str) -> Volume:

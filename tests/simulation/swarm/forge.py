@@ -225,6 +225,8 @@ def restore_losing_leader(number):
         found, restore = await forge.after_a_migration()
         await forge.host_of(FILES).cut_power()
         await asyncio.sleep(60)
+        if f"swarmctl stack restore {STACK} " not in (await forge.findings("home-lost"))[0]["advice"]:
+            forge.world.fail(ADVICE, "status would restore one volume alone")
         before = forge.world.loop.time()
         losing = forge.faults.lose_leader_at(number // 2 + 1, is_committed=number % 2 == 1)
         fault = forge.world.in_background(losing)

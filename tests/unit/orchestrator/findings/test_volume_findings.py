@@ -63,7 +63,7 @@ def test_a_failover_is_announced_if_the_lost_node_had_a_lease() -> None:
     primary.description.volumes.add(name="rows", leased=True)
     (lost,) = found(primary, node("w2", copied=90), volume(failover=True))
     assert lost.severity == "warning" and lost.advice.startswith("wait for that")
-    assert lost.problem == "is on w1, which is down; the copy on w2 will take over at 2023-11-14 22:13 UTC"
+    assert lost.problem == "is on w1, which is down; the copy on w2 will take over at 2023-11-14 22:13:20 UTC"
 
 
 def test_late_copies_are_named_with_the_reason() -> None:
@@ -84,7 +84,9 @@ def test_it_is_said_for_a_day_that_a_copy_is_in_use() -> None:
     used = volume()
     used.home.contents_at.CopyFrom(timestamp(NOW - 3700))
     (copy,) = found(node("w1"), node("w2", copied=90), used)
-    assert copy.problem.startswith("continued with its contents of 2023-11-14 21:11 UTC on w1") and copy.note
+    assert (
+        copy.problem.startswith("continued with its contents of 2023-11-14 21:11:40 UTC on w1, and lacks") and copy.note
+    )
 
 
 def test_the_advice_knows_whether_the_lost_node_is_back() -> None:
