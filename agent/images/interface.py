@@ -267,7 +267,7 @@ class ImageStore(Protocol):
         ...
 
     def stamp(self) -> object:
-        """A value that changes when images come or go. While it is the same, `keep` need not be repeated."""
+        """A value that changes when images come or go, or are held or released. Until then, `keep` need not be repeated."""
         ...
 
     async def keep(

@@ -132,7 +132,7 @@ class Storage:
 
     def stamp(self) -> object:
         """See `ImageStore`."""
-        return (self._store and self._store[0].images.stamp()) if self.holds.is_saved else object()
+        return self._store and self._store[0].images.stamp(), self.holds.writes
 
     async def stream(
         self,

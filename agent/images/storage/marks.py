@@ -30,7 +30,8 @@ class Holds:
     def __init__(self, path: Path) -> None:
         self._path = path
         self._held: dict[str, bool] = _read(path)  # id → whether it is used
-        self.is_saved = True
+        self._is_saved = True
+        self.writes = 0  # also failed ones, which the next `replace` repeats
         self._expendable: set[str] = set()
 
     @property
@@ -48,8 +49,9 @@ class Holds:
     def replace(self, used: Iterable[str], published: Iterable[str], expendable: Iterable[str] = ()) -> None:
         self._expendable = set(expendable)
         held = dict.fromkeys(published, False) | dict.fromkeys(used, True)
-        if held != self._held or not self.is_saved:
-            self._held, self.is_saved = held, _write(self._path, held)
+        if held != self._held or not self._is_saved:
+            self._held, self._is_saved = held, _write(self._path, held)
+            self.writes += 1
 
 
 class GivenNames:

@@ -13,9 +13,11 @@ from typing import Any
 import pytest
 from swarm.clock import timestamp
 from swarm.errors import InUse, ResourceExhausted
+from swarm.feature_levels import LIMITED_GARBAGE
 from swarm.rpc.cancellation import cancelled
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalContainer
+from swarm.v1.dispatcher_pb2 import SessionSettings
 from swarm.v1.node_pb2 import ArchivedLog
 
 from agent.host.disk import check_room
@@ -27,6 +29,7 @@ from agent.node.cleanup import AGE_PERIOD, DAEMON_LOG_BYTES, KEPT_LOGS, PERIOD, 
 from agent.node.host_problems import disk_problems
 from agent.node.options import Options
 from tests.support.clock import ManualClock
+from tests.unit.agent.nodes import Node
 
 pytestmark = pytest.mark.virtual_time
 
@@ -169,3 +172,14 @@ async def test_the_log_of_a_running_daemon_is_rotated(host: Host, monkeypatch: p
     os.utime(older, (host.clock.wall() - KEPT_LOGS.age - 1,) * 2)
     await asyncio.sleep(PERIOD)
     assert not older.exists()
+
+
+async def test_a_member_has_the_limits_once_a_manager_has_sent_its_defaults_and_tasks(tmp_path: Path) -> None:
+    node = Node(tmp_path)
+    member, _ = node.begin()
+    for level, is_ready, has_limits in (9, False, False), (8, True, False), (9, True, True):
+        await member.settings(SessionSettings(defaults_level=level))
+        if is_ready:
+            member.assigned.ready.set()
+        assert member.has_defaults(LIMITED_GARBAGE) == has_limits
+    await node.close()

@@ -144,3 +144,12 @@ async def test_a_change_parses_only_its_own_entries(tmp_path: Path, monkeypatch:
     layers.image_list.write_text(json.dumps(listed))  # as buildah does
     assert layers.by_name("docker.io/library/web:1").id == id_of(0) and len(layers.stored()) == 200
     assert parsed == [sha256(config).hexdigest(), id_of(0)]
+
+
+def test_a_released_image_changes_the_stamp_so_that_the_limits_are_checked(tmp_path: Path) -> None:
+    images, _ = store(tmp_path, 1)
+    stamps = []
+    for held in [id_of(0)], [id_of(0)], []:
+        images.storage.holds.replace((), held)
+        stamps.append(images.stamp())
+    assert stamps[0] == stamps[1] != stamps[2]
