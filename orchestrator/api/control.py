@@ -7,9 +7,10 @@ commit (see `calls`): the other modules of this package decide what to change.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 
-from swarm.errors import NotLeader
+from swarm.clock import timestamp
+from swarm.errors import NotLeader, SwarmError
 from swarm.packing import packed
 from swarm.rpc.servers import RpcServer, current_peer
 from swarm.v1 import control_pb2, types_pb2
@@ -256,6 +257,11 @@ class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUp
     async def TransferVolume(
         self, requests: AsyncIterator[control_pb2.VolumeTransfer], context: Context
     ) -> AsyncIterator[control_pb2.VolumeTransfer]:
-        async with aclosing(self._volumes.transferred(self.store.snapshot(), requests)) as responses:
+        async def on_restored(start: control_pb2.VolumeTransfer.Start) -> None:
+            rewind = types_pb2.Rewind(to=start.backup_at, at=timestamp(self.clock.wall()))
+            with suppress(SwarmError):  # the volume is restored, and only a note in `status` depends on this
+                await self.transactions.update(lambda snapshot: backups.rewound(snapshot, start.name, rewind))
+
+        async with aclosing(self._volumes.transferred(self.store.snapshot(), requests, on_restored)) as responses:
             async for response in responses:
                 yield response

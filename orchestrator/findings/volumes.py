@@ -71,7 +71,8 @@ def volume_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
             yield found
         if slow := slow_copies(snapshot, volume, volume.spec.copies):
             yield slow
-        if volume.home.HasField("contents_at") and now - seconds_of(volume.home.since) < MENTIONED_FOR:
+        is_restored = seconds_of(volume.rewind.at) > (since := seconds_of(volume.home.since))
+        if volume.home.HasField("contents_at") and now - since < MENTIONED_FOR and not is_restored:
             yield _replaced(snapshot, volume)
         yield from other_contents(snapshot, volume.spec.name, volume.home.node_id)
     yield from _set_aside(snapshot)

@@ -8,6 +8,7 @@ from swarm.identity.peers import Peer
 from swarm.specs.storage.backups import WRONG_PASSWORD, check_plan, credentials
 from swarm.v1 import types_pb2 as types
 
+from orchestrator.controllers.volumes.backup_sets import has_sets
 from orchestrator.controllers.volumes.backups import Subject, obstacle, repository, subjects
 from orchestrator.queries.standby import is_on_standby
 from orchestrator.scheduler.volumes.placement import is_lost
@@ -82,3 +83,10 @@ def request_backup(snapshot: Snapshot, name: str) -> list[Change]:
         raise FailedPrecondition(f'volume "{name}" cannot be backed up: {obstacle(snapshot, changed)}')
     changed.backup.requested += 1
     return [Update(changed)]
+
+
+def rewound(snapshot: Snapshot, name: str, rewind: types.Rewind) -> list[Change]:
+    """Records that the volume has gone back to a backup. Raises FailedPrecondition."""
+    changed = copy_of(backed_up(snapshot, name))
+    changed.rewind.CopyFrom(rewind)
+    return [Update(changed)] if has_sets(snapshot) else []

@@ -91,6 +91,9 @@ def test_rows_keep_their_files_through_a_restore_and_the_loss_of_all_hosts(
         release(2)
         assert "Last complete backups: shop " in lab.run("status").stdout
 
+        alone = lab.run("volume", "restore", "--at", first, "--restart", "shop_rows", timeout=300)
+        assert alone.returncode == 0 and "these volumes will be ahead of it: shop_cache, shop_files" in alone.stderr
+        assert "others-ahead" in lab.run("status", "--format", "json").stdout
         said = lab.swarmctl("stack", "restore", "--yes", "--at", first, "shop", timeout=300)
         assert "release 1" in said and "its old files are in shop_rows.before-" in said
         files, rows, version = found_at_start(lab)

@@ -18,7 +18,7 @@ from swarm.v1.types_pb2 import NODE_STATE_DOWN, Rewind, Service, Volume
 from orchestrator.api.restores.plan import differs, needs_promotion
 from orchestrator.api.volumes.moves import promote
 from orchestrator.controllers.modes.stopped import starts_at, with_stopped
-from orchestrator.objects.backups import backed_up
+from orchestrator.objects.backups import rewound
 from orchestrator.objects.volumes import services_using
 from orchestrator.releases.contents import services_of
 from orchestrator.releases.history import MAX_ERROR, Commits
@@ -96,11 +96,10 @@ def primary_for(snapshot: Snapshot, entry: StackRestore.Volume, node_id: str) ->
 
 
 def replaced(snapshot: Snapshot, stack: Stack, name: str, kept_as: str, now: float) -> Commits:
-    changed, volume = copy_of(stack), copy_of(backed_up(snapshot, name))
+    changed = copy_of(stack)
     entry = next(each for each in changed.restore.volumes if each.name == name)
     entry.is_replaced, entry.kept_as = True, kept_as
-    volume.rewind.CopyFrom(Rewind(to=entry.contents_at, at=timestamp(now)))
-    return [[Update(changed), Update(volume)]]
+    return [[Update(changed), *rewound(snapshot, name, Rewind(to=entry.contents_at, at=timestamp(now)))]]
 
 
 def begin_starting(stack: Stack) -> Commits:

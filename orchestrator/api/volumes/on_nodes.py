@@ -8,7 +8,7 @@ the volume too.
 from __future__ import annotations
 
 import math
-from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import aclosing
 from typing import TYPE_CHECKING
 
@@ -167,9 +167,14 @@ class NodeVolumes:
         return control_pb2.RemoveVolumeResponse(nodes=[node_name(node)], reclaimed_bytes=response.reclaimed_bytes)
 
     async def transferred(
-        self, snapshot: Snapshot, requests: AsyncIterator[control_pb2.VolumeTransfer]
+        self,
+        snapshot: Snapshot,
+        requests: AsyncIterator[control_pb2.VolumeTransfer],
+        on_restored: Callable[[control_pb2.VolumeTransfer.Start], Awaitable[None]],
     ) -> AsyncGenerator[control_pb2.VolumeTransfer, None]:
-        """Copies an archive from a node to the caller, or from the caller to a node."""
+        """Copies an archive from a node to the caller, or from the caller to a node.
+
+        `on_restored` is called if the volume has gone back to one of its backups."""
         first = await first_of(requests, "start")
         start, node = first.start, await self._holder(snapshot, first.start)
         if node.status.state == types_pb2.NODE_STATE_DOWN:
@@ -191,6 +196,8 @@ class NodeVolumes:
             relayed(self._agent(node).Transfer, first, requests, f'node "{node_name(node)}"')
         ) as responses:
             async for response in responses:
+                if response.HasField("end") and start.HasField("backup_at") and start.backup_id and not start.apart:
+                    await on_restored(start)
                 yield response
 
     async def backups(

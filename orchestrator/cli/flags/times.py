@@ -19,7 +19,7 @@ def moment(text: str | None, where: str, now: float) -> Timestamp | None:
     except ValueError:
         pass
     try:
-        found = datetime.fromisoformat(text)
+        found = datetime.fromisoformat(text.replace(" UTC", "Z"))  # as `status` writes it
         return timestamp((found if found.tzinfo else found.astimezone()).astimezone(UTC).timestamp())
     except (ValueError, OverflowError):
         pass

@@ -133,8 +133,9 @@ def _restore(managers: Managers, name: str, until: Timestamp | None, options: Re
     found = _list(managers, _volumes(managers, name), options.node)
     chosen = choose(found) if until is None else choose(found, until.seconds)
     if not chosen:
+        oldest = "".join(f"; the oldest is of {each.label.at.ToJsonString()}" for each in sets_in(found)[:1])
         advice = swarmctl("stack backups {}", name)
-        raise NotFound(f'stack "{name}" has no backup for --at {options.at}; `{advice}` lists them')
+        raise NotFound(f'stack "{name}" has no backup for --at {options.at}{oldest}; `{advice}` lists them')
     request = control.RestoreStackRequest(
         name=name, node=options.node, keeps_release=options.keep_release, dry_run=True
     )

@@ -189,7 +189,7 @@ def restore(
         typer.Option("--restart", help="Stop the volume's services while the data is replaced, and start them again"),
     ] = False,
     force: Annotated[
-        bool, typer.Option("--force", "-f", help="Do not ask whether the volume's lost node is off")
+        bool, typer.Option("--force", "-f", help="Do not ask about a lost node, or about other volumes")
     ] = False,
 ) -> None:
     """Replace a volume's content with a scheduled backup, or with a tar archive from stdin.
@@ -216,12 +216,13 @@ def restore(
         raise InUse(f'volume "{volume}" is used by {", ".join(running)}; add --restart to stop that for a moment')
     if summary.home.node_id not in ("", node_id) and not force:
         confirm_off(managers, summary.id)
+    if counts and not elsewhere:
+        _warn_of_others(managers, summary, asks=sys.stdin.isatty() and not force)
     if at:
         chosen = _chosen(list_backups(managers, source or volume, node), at, source or volume)
         start.backup_id = chosen.id
+        start.backup_at.CopyFrom(chosen.contents_at)
         output.note(f"Fetching the backup of {chosen.contents_at.ToJsonString()}")
-    if counts and not elsewhere:
-        _note_others(managers, summary)
     later: queue.SimpleQueue[control.VolumeTransfer | None] = queue.SimpleQueue()
     requests = itertools.chain(
         [control.VolumeTransfer(start=start)],
@@ -250,7 +251,7 @@ def restore(
     output.line(volume)
 
 
-def _note_others(managers: Managers, restored: control.VolumeSummary) -> None:
+def _warn_of_others(managers: Managers, restored: control.VolumeSummary, *, asks: bool) -> None:
     """Rows in one volume may name files in another. So the other volumes of its stack, or of its services, matter."""
     stacks = {get_service(managers, name).spec.labels.get(STACK_LABEL, "") for name in restored.services} - {""}
     services = {
@@ -259,11 +260,15 @@ def _note_others(managers: Managers, restored: control.VolumeSummary) -> None:
     }
     volumes = all_volumes(managers, [], sizes=False) if services else ()
     others = [each for each in volumes if services & {*each.services} and each.spec.name != restored.spec.name]
-    if names := sorted(each.spec.name for each in others if not each.spec.name.startswith(OF_TASKS)):
+    if names := sorted(
+        each.spec.name for each in others if binds(each.spec) and not each.spec.name.startswith(OF_TASKS)
+    ):
         warning = f"{restored.spec.name} goes back alone, so these volumes will be ahead of it: {some_of(names)}"
         if stacks and restored.spec.backups.target and any(each.spec.backups.target for each in others):
             warning += f";\n  to restore all at one moment: {swarmctl('stack restore {}', min(stacks))}"
         output.alert("Warning", warning)
+        if asks:
+            typer.confirm(f"Restore only {restored.spec.name}?", abort=True, err=True)
 
 
 def _used_elsewhere(summary: control.VolumeSummary, node_id: str) -> list[str]:
