@@ -19,7 +19,7 @@ def unfinished_findings(snapshot: Snapshot) -> Iterator[Finding]:
         problem = (
             "This restored swarm is on standby: it makes no backups, sends no notifications and orders no certificates"
         )
-        yield finding("swarm", "", "standby", problem, f"in a rehearsal, leave it so; {RESUME}")
+        yield finding("swarm", "", "standby", problem, f"in a test, leave it so; {RESUME}")
     for service in sorted((each for each in snapshot.services if not each.removing), key=lambda each: each.spec.name):
         name, stop = service.spec.name, service.restore_stop
         if stop.volume and not stop.HasField("until"):

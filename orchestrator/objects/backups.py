@@ -13,6 +13,7 @@ from orchestrator.controllers.volumes.backups import Subject, obstacle, reposito
 from orchestrator.queries.standby import is_on_standby
 from orchestrator.scheduler.volumes.placement import is_lost
 from orchestrator.store import Change, Snapshot, Update, copy_of, kinds
+from orchestrator.store.tables import node_name
 
 
 def check_secret(snapshot: Snapshot, plan: types.BackupPlan) -> None:
@@ -89,4 +90,6 @@ def rewound(snapshot: Snapshot, name: str, rewind: types.Rewind) -> list[Change]
     """Records that the volume has gone back to a backup. Raises FailedPrecondition."""
     changed = copy_of(backed_up(snapshot, name))
     changed.rewind.CopyFrom(rewind)
+    if node := snapshot.nodes.get(changed.home.node_id):  # it has read the repository, so that has not stayed behind
+        changed.backup.node_id, changed.backup.node_name = node.id, node_name(node)
     return [Update(changed)] if has_sets(snapshot) else []

@@ -169,7 +169,7 @@ def _show_plan(name: str, plan: StackRestore) -> None:
         if not each.backup_id:
             contents = (f"the copy of {when}" if at.seconds else "no files") + ", because it is lost and has no backup"
         show(f"{each.name} on {each.node_name}: {contents}", "  ")
-    output.line(f"  release {plan.release}" if plan.release else "  the versions that its services have now")
+    output.line(f"  release {plan.release}" if plan.release else "  the current release")
     show_warnings(plan.warnings)
 
 

@@ -218,7 +218,7 @@ def _restore(client: Session, request: node.RestoreRequest, file: Path, images: 
     if restored.standby:
         output.note(
             "The swarm is on standby: it makes no backups, sends no notifications and orders no certificates. "
-            "If volumes were lost, run `swarmctl stack restore STACK`. Then, unless this is a rehearsal, run "
+            "If volumes were lost, run `swarmctl stack restore STACK`. Then, unless this is a test, run "
             "`swarmctl swarm resume`."
         )
 
