@@ -43,7 +43,7 @@ def _waiting_for(snapshot: Snapshot, release: Release, now: float) -> str:
 
 
 def _changes(audit: AuditLog, request: StackRequest, held: Release) -> list[str]:
-    """Who has changed which settings of its services since it began."""
+    """Lists who has changed which settings of the services since the request began."""
     names = {spec.name for spec in held.contents.services}
     found = (
         f"{each.action} {each.target} by {each.actor.user}" + (each.detail and f" ({each.detail})")

@@ -36,7 +36,7 @@ class _Version:
     link: Path
     inode: int
     passes: int = 0  # since it became the newest version
-    missed: Ranges = field(default_factory=list)  # where it differs from the newest version
+    missed: Ranges = field(default_factory=list)  # the ranges in which it differs from the newest version
 
     def links(self) -> int:
         """0 if it was removed to free space."""

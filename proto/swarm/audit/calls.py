@@ -32,7 +32,7 @@ class AuditedCall:
     request: Any = None  # the first one
     names: dict[str, str] = field(default_factory=dict)  # of the ids that the handler has looked up
     is_hidden: Callable[[str], bool] = lambda _: False  # whether "not found" for this name is really a refusal
-    has_written: bool = False  # to the store; such a call is a change, whatever its name
+    has_written: bool = False  # if the call wrote to the store, it counts as a change
     is_recorded: bool = False
     is_forwarded: bool = False  # to the leader, which records it
 
