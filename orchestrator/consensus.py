@@ -115,6 +115,10 @@ class Consensus(Protocol):
 
     def leadership(self) -> Leadership: ...
 
+    def check_leader(self) -> None:
+        """Call this before waiting for the leader. If it is gone, an idle swarm then elects another as soon as a busy one."""
+        ...
+
     def is_current(self) -> bool:
         """Whether this member knows a leader and keeps up with it. If not, its state may be days old."""
         ...

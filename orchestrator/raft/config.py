@@ -36,14 +36,17 @@ class Timings:
     quorum: float = 0.8
     # How long a former leader waits to learn what became of the proposals in its log.
     outcome_timeout: float = 1.0
+    # If nothing was written for this long, heartbeats are this far apart (see `quiet`).
+    quiet: float = 1.0
 
     def __post_init__(self) -> None:
         if not self.heartbeat * 3 < self.election_min < self.election_max:
             raise ValueError("the election timeout must be longer than three heartbeats, and a range")
 
     def slower(self, factor: float) -> Timings:
-        """All timings, multiplied by `factor`."""
-        return Timings(**{each.name: getattr(self, each.name) * factor for each in fields(self)})
+        """All timings but `quiet`, multiplied by `factor`."""
+        scaled = {each.name: getattr(self, each.name) * factor for each in fields(self)}
+        return Timings(**scaled | {"quiet": self.quiet})
 
 
 @dataclass(frozen=True)

@@ -22,19 +22,19 @@ from swarm.v1 import raft_pb2 as pb
 
 from orchestrator.consensus import Leadership, StateMachine
 from orchestrator.raft import membership
-from orchestrator.raft.commands import Commands
 from orchestrator.raft.config import CompactionPolicy, Timings
 from orchestrator.raft.engine import MemberNode, Role, ticking
 from orchestrator.raft.framing import RESPONSE_KINDS
 from orchestrator.raft.journal import Journal
 from orchestrator.raft.links import Links
+from orchestrator.raft.quiet import Quiet
 from orchestrator.raft.reads import Done, Reads
 from orchestrator.raft.snapshots import SnapshotStore
 from orchestrator.raft.surroundings import Background, Observer
 
 log = logging.getLogger(__name__)
 
-_LONGEST_WAIT = 0.1
+_LONGEST_WAIT = 0.1  # seconds, except in a pause of the heartbeats
 _RESPONSE_WINDOW = 2000  # milliseconds; older requests were probably left without a response
 
 
@@ -48,7 +48,7 @@ class _Wait:
         self._core.wait(timeout)
 
 
-class Core(Commands):
+class Core(Quiet):
     """See the module's description."""
 
     def __init__(
@@ -128,7 +128,10 @@ class Core(Commands):
         may_ask = self._reads.waiting and self._is_ready()
         if alone_behind or may_apply or may_ask or self.journal.dirty:
             due = now
-        self.links.deliver(max(0.0, min(longest, due - now, _LONGEST_WAIT)))
+        pause = 0.0 if self.is_handing_over() else self.paused_until - now
+        seconds = max(0.0, min(longest, due - now, max(0.0, pause) + _LONGEST_WAIT))
+        self._extra_wait = max(0.0, seconds - _LONGEST_WAIT)
+        self.links.deliver(seconds)
 
     def _end_of_tick(self) -> None:
         if self.role is Role.LEADER:
@@ -149,6 +152,7 @@ class Core(Commands):
             return
         leader = self.leader_node
         if self.role is Role.LEADER:
+            self.end_pause()  # the message below would end it for the followers
             peers = [node.id for node in self.peers()]
             message = pb.RaftMessage(append_entries=pb.AppendEntries(term=self.term, presence_only=True))
         else:
@@ -169,6 +173,7 @@ class Core(Commands):
         if self.last_index != self._last_sent or self._is_commit_due():
             self._last_sent = self.last_index
             self._SyncObj__sendAppendEntries()
+        self._begin_pause()
 
     def _proven_sequence(self) -> int:
         """The highest sequence number that a majority has acknowledged in this term."""
@@ -216,6 +221,7 @@ class Core(Commands):
         match message.WhichOneof("kind"):
             case "request_vote":
                 request = message.request_vote
+                self.end_pause()
                 if request.prevote or self._accept_term(request.term):
                     self._on_request_vote(node, request)
             case "vote":
@@ -231,6 +237,8 @@ class Core(Commands):
                     self._on_append_response(node, message.append_response)
             case "timeout_now":
                 self._on_timeout_now(node, message.timeout_now)
+            case "check_leader":
+                self.end_pause()
             case unknown:
                 log.warning("a message of kind %s from manager %s was ignored", unknown, node_id)
 
@@ -283,6 +291,7 @@ class Core(Commands):
         self.connected.discard(MemberNode(node_id))
         self._resend_in_flight(node_id)
         self.peer_gone(node_id)
+        self.end_pause()
 
     def peer_alive(self, node_id: str) -> None:
         """Counts a part of a large message from the leader as a heartbeat: the real heartbeats wait behind it."""
@@ -332,6 +341,7 @@ class Core(Commands):
     def _lost_leadership(self) -> None:
         log.info("this manager is no longer the leader (term %d)", self.term)
         self._postpone_election(self.clock())
+        self.paused_until = 0.0
         self.progress.clear()
         self._reads.fail()
         self._handed_over()

@@ -50,6 +50,7 @@ class Elections(Engine):
         self._leader_lost = False
         self._heard: dict[str, float] = {}  # when each member was last heard
         self._last_tick: float | None = None
+        self._extra_wait = 0.0  # seconds by which the last tick meant to wait longer than usual
         self.is_removed = False  # as another member said when we asked for votes
         self.elections_started = 0
         super().__init__(*arguments)
@@ -133,7 +134,7 @@ class Elections(Engine):
         last, self._last_tick = self._last_tick, now
         if last is None:
             return
-        stall = now - last - self.timings.heartbeat
+        stall = now - last - self._extra_wait - self.timings.heartbeat
         if stall < self.timings.heartbeat * _STALL_HEARTBEATS:
             return
         if self.role is Role.LEADER:

@@ -16,6 +16,7 @@ import concurrent.futures
 import contextlib
 import fcntl
 import logging
+import math
 import os
 import shutil
 import sys
@@ -54,7 +55,7 @@ from orchestrator.raft.transport import GrpcLinks
 
 log = logging.getLogger(__name__)
 
-_TICK_WAIT = 0.1
+_HUNG_LOOP_WAIT = 0.1
 _STOP_TIMEOUT = 5.0
 _TRANSFER_ON_STOP = 1.0
 _TICK_THREAD_NICE = -5
@@ -167,10 +168,11 @@ class RaftNode(Consensus):
             os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), _TICK_THREAD_NICE)
         try:
             while not self._stopping.is_set():
+                self._links.ping_loop()
                 if self._links.is_loop_hung():  # heartbeats would keep a leader that serves nobody
-                    self._stopping.wait(_TICK_WAIT)
+                    self._stopping.wait(_HUNG_LOOP_WAIT)
                     continue
-                core.tick(_TICK_WAIT)
+                core.tick(math.inf)
                 if not core.refuses_entries():
                     self._stalls.advanced()
         except Exception as error:
@@ -309,6 +311,10 @@ class RaftNode(Consensus):
 
     def leadership(self) -> Leadership:
         return self._leadership
+
+    def check_leader(self) -> None:
+        if self._core is not None and self._core.paused_until:
+            self._links.post(self._core.check_leader)
 
     def is_current(self) -> bool:
         return self._core is not None and self._core.is_current() and not self._is_stalled()

@@ -61,6 +61,7 @@ class PeerProgress:
     acknowledged: int = 0  # highest sequence that it acknowledged in this term
     commit_sent: int = 0
     disk_full: bool = False  # it reported that its disk has no room
+    knows_pauses: bool = False
     transferring: int = 0  # last entry of the snapshot in transfer; 0: none
     snapshot_sent: int = 0  # last entry of the snapshot in transfer or being installed; 0: none
     snapshot_not_before: float = 0.0
@@ -78,6 +79,7 @@ class Replication(Elections):
     def __init__(self, *arguments: Any) -> None:
         self.progress: dict[str, PeerProgress] = {}
         self.sequence = 0
+        self.pause = 0.0  # seconds; the heartbeats announce it (see `quiet`)
         self.commit_due_at = float("inf")  # when to send the followers a new commit index
         self._commit_sent = 0  # the commit index when entries were sent last
         self._responses: list[tuple[str, pb.AppendResponse]] = []  # these wait until the journal is synced
@@ -122,6 +124,7 @@ class Replication(Elections):
         message = pb.AppendEntries(term=self.term, sequence=self.sequence, commit_index=self.commit_index)
         if full or nothing_new or following <= self.base_index:
             self._fill_heartbeat(message, match)
+            message.pause = round(1000 * self.pause)
             progress.commit_sent = max(progress.commit_sent, min(self.commit_index, match))
         else:
             self._fill_batch(message, node, progress, now)
@@ -200,7 +203,8 @@ class Replication(Elections):
         if self.role is not Role.LEADER or response.term != self.term or node not in self.next_index:
             return
         progress = self.progress.setdefault(node.id, PeerProgress())
-        self.last_response[node] = self.clock()
+        self.last_response[node] = max(self.last_response[node], self.clock())  # a pause sets it to its end
+        progress.knows_pauses = response.knows_pauses
         progress.acknowledged = max(progress.acknowledged, response.sequence)
         if response.disk_full != progress.disk_full:
             progress.disk_full = response.disk_full
@@ -261,7 +265,7 @@ class Replication(Elections):
         self._heard_leader(node)
         if self.current_from is None and not message.presence_only:
             self.current_from = message.commit_index
-        response = pb.AppendResponse(term=self.term, sequence=message.sequence)
+        response = pb.AppendResponse(term=self.term, sequence=message.sequence, knows_pauses=True)
         if (installing := self.installing()) is not None:
             response.installing, response.match_index = True, installing
         elif not message.presence_only:

@@ -40,8 +40,8 @@ _MAX_QUEUED = 4096  # messages; a peer that does not read so many loses its link
 _REDIAL = Backoff(first=0.05, maximum=1.0)
 _SNAPSHOT_TIMEOUT = 600.0
 _LOG_KEY = "swarm-raft-log"  # metadata of each call: the id of the log that it is for
-_STAMP_PERIOD = 0.1  # seconds between checks that the event loop runs
-_STAMP_LATE = 0.1
+_PING_PERIOD = 0.09  # seconds between checks that the event loop runs, at least; a little less than a heartbeat
+_LOOP_LATE = 0.1
 _MAX_LOOP_STALL = 10.0  # seconds; an event loop that is blocked for longer counts as hung
 
 
@@ -184,20 +184,17 @@ class GrpcLinks(Links):
         self.clock = clock
         self._links: dict[str, _Link] = {}
         self._sessions: dict[str, Session] = {}
-        self._last_stamp = clock.monotonic()
-        self._late_until = 0.0
-        self._stamping: asyncio.TimerHandle | None = None
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._pinged_at = self._late_until = 0.0
+        self._is_pinging = False
 
     # ---- lifecycle
 
     def started(self, loop: asyncio.AbstractEventLoop) -> None:
-        self._last_stamp = self.clock.monotonic()
-        self._stamp(loop)
+        self._loop = loop
 
     def stopped(self) -> None:
         """Closes all links. Called on the event loop after the tick thread has ended."""
-        if self._stamping is not None:
-            self._stamping.cancel()
         self.receiver = None
         for link in self._links.values():
             link.stop()
@@ -205,19 +202,27 @@ class GrpcLinks(Links):
             session.replaced = True
             session.changed.set()
 
-    def _stamp(self, loop: asyncio.AbstractEventLoop) -> None:
+    def ping_loop(self) -> None:
+        """Measures whether the event loop runs. The tick thread calls this, so an idle loop needs no timer for it."""
         now = self.clock.monotonic()
-        if now - self._last_stamp > _STAMP_PERIOD + _STAMP_LATE:
-            self._late_until = now + _STAMP_LATE  # until then, the loop reads the messages that waited
-        self._last_stamp = now
-        self._stamping = loop.call_later(_STAMP_PERIOD, self._stamp, loop)
+        if self._loop is not None and not self._is_pinging and now >= self._pinged_at + _PING_PERIOD:
+            self._pinged_at, self._is_pinging = now, True
+            with contextlib.suppress(RuntimeError):  # the event loop is closed
+                self._loop.call_soon_threadsafe(self._loop_responded)
+
+    def _loop_responded(self) -> None:
+        if self._loop_delay() > _LOOP_LATE:
+            self._late_until = self.clock.monotonic() + _LOOP_LATE  # until then, the loop reads the messages that waited
+        self._is_pinging = False
+
+    def _loop_delay(self) -> float:
+        return self.clock.monotonic() - self._pinged_at if self._is_pinging else 0.0
 
     def is_receiving(self) -> bool:
-        now = self.clock.monotonic()
-        return now - self._last_stamp < _STAMP_PERIOD + _STAMP_LATE and now >= self._late_until
+        return self._loop_delay() <= _LOOP_LATE and self.clock.monotonic() >= self._late_until
 
     def is_loop_hung(self) -> bool:
-        return self.clock.monotonic() - self._last_stamp > _MAX_LOOP_STALL
+        return self._loop_delay() > _MAX_LOOP_STALL
 
     # ---- the core's side, on the tick thread
 

@@ -55,6 +55,9 @@ class LocalConsensus:
     def election_timeout(self) -> float:
         return 0.6
 
+    def check_leader(self) -> None:
+        pass
+
     def is_current(self) -> bool:
         return self.current
 

@@ -80,6 +80,7 @@ class LeaderSearch:
                     raise NotLeader("this manager does not lead")
                 for status in consensus.status().members:
                     if leadership.leader_id and status.member.node_id == leadership.leader_id:
+                        consensus.check_leader()
                         return status.member
             await self._wait(self._no_leader())
 

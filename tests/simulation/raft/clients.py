@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 from swarm.errors import OutcomeUnknown
 
 from orchestrator.consensus import Committed
+from orchestrator.raft.engine import Role
 from orchestrator.raft.proposals import Outcome, Proposal
 from tests.simulation.raft.hosts import Host, RudeCaller
 from tests.support.linearizability import Operation
@@ -29,6 +30,9 @@ class Clients:
 
     def draw(self) -> None:
         world, rng = self._world, self._world.rng
+        if world.is_lull:
+            self._draw_in_lull()
+            return
         if rng.random() < 0.35:
             host = world.hosts[rng.choice(sorted(world.hosts))]
             leader = world.leader()
@@ -38,6 +42,15 @@ class Clients:
                 (self.write if rng.random() < 0.6 else self._read)(host)
         if world.options.rude_callers and rng.random() < 0.003 and (leader := world.leader()) is not None:
             self._write_nonsense(leader)
+
+    def _draw_in_lull(self) -> None:
+        """Rare reads, at any member. A follower checks its leader, as it does for a call that it forwards."""
+        world, rng = self._world, self._world.rng
+        host = world.hosts[rng.choice(sorted(world.hosts))]
+        if rng.random() < 0.03 and host.core is not None and host.paused_until <= world.now:
+            if host.core.role is not Role.LEADER:
+                host.links.post(host.core.check_leader)
+            self._read(host)
 
     def write(self, host: Host) -> None:
         world, rng = self._world, self._world.rng

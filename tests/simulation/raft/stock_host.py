@@ -156,7 +156,7 @@ class StockCore:
         self._asked = 0
         with ticking(self.clock):
             self._host.links.deliver(0)
-            self.member.doTick(wait)
+            self.member.doTick(0)
 
     def message_received(self, node_id: str, message: dict[str, Any]) -> None:
         if node_id in self._host.links.peers:  # as its own transport: who is no member is not listened to

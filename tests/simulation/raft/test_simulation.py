@@ -27,7 +27,7 @@ KINDS = {
     "kill -9", "power loss", "unsynced write lost", "unsynced write torn", "unsynced change of names lost",
     "stopped before create", "stopped before write", "stopped before allocate", "stopped before truncate",
     "stopped before sync", "stopped before rename", "stopped before remove", "stopped before sync of names",
-    "disk full", "disk slow", "presence on a slow disk", "leadership transfer", "return of a member",
+    "disk full", "disk slow", "presence on a slow disk", "leadership transfer", "return of a member", "pause of heartbeats",
     "member added", "member removed", "leader removed", "change withdrawn",
     "state large", "snapshot taken", "snapshot sent", "snapshot installed", "entries truncated",
     "a caller raised", "write that cannot be applied: InternalError",
@@ -36,9 +36,9 @@ KINDS = {
 
 
 def run_kind(seed: int, steps: int = STEPS) -> Counter[str]:
-    """Seeds alternate between three members, five members, and changing members."""
-    kind = seed % 3
-    return world.run(seed, members=5 if kind == 1 else 3, steps=steps, change_members=kind == 2).counts
+    """Seeds alternate between three members, five members, and changing members. Even seeds have lulls."""
+    kind, lulls = seed % 3, seed % 2 == 0
+    return world.run(seed, members=5 if kind == 1 else 3, steps=steps, change_members=kind == 2, lulls=lulls).counts
 
 
 @pytest.mark.essential

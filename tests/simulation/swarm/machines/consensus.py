@@ -186,6 +186,9 @@ class Replica:
     def on_leadership(self, callback):
         self._callbacks.append(callback)
 
+    def check_leader(self):
+        pass
+
     def is_current(self):
         return bool(self._leadership.leader_id)
 

@@ -43,11 +43,15 @@ class _Consensus:
         self.cluster = cluster
         self.node_id = node_id
         self.callbacks: list[Callable[[Leadership], None]] = []
+        self.checks = 0
 
     def leadership(self) -> Leadership:
         leads = self.cluster.leader == self.node_id
         leader = "" if self.node_id in self.cluster.removed else self.cluster.leader
         return Leadership(self.cluster.term, leader, leads, leads, removed=self.node_id in self.cluster.removed)
+
+    def check_leader(self) -> None:
+        self.checks += 1
 
     def on_leadership(self, callback: Callable[[Leadership], None]) -> None:
         self.callbacks.append(callback)
@@ -574,3 +578,9 @@ async def test_a_connection_that_is_replaced_before_the_call_begins_is_asked_for
         else:
             assert await remove(stub, "") == "m1"
         assert not given
+
+
+async def test_a_follower_checks_the_leader_that_a_call_waits_for() -> None:
+    async with three_managers() as cluster, cluster.stub("m2") as stub:
+        assert await node(stub) == "m1"
+        assert [manager.consensus.checks for manager in cluster.managers.values()] == [0, 1, 0]
