@@ -1,6 +1,6 @@
 """Remembers how healthy each service was in the last hours.
 
-Every manager watches its own copy of the state, so nothing is replicated. It writes the history to a file once a minute, so
+Every manager watches its own copy of the state, so nothing is replicated. It saves changes to a file once a minute, so
 that it outlives a restart. What happened while the manager did not run is missing.
 """
 
@@ -92,6 +92,7 @@ class HealthHistory:
     def __init__(self, file: Path | None = None) -> None:
         self._file = file
         self._series: dict[str, HealthSeries] = {}
+        self._written: object = None
         self._earlier = {} if file is None else _read(file)  # of services that the store does not have yet
 
     async def watch(self, store: Store, clock: Clock) -> None:
@@ -104,7 +105,7 @@ class HealthHistory:
                 snapshot = (await watch.next()).snapshot
 
     async def keep(self) -> None:
-        """Writes the file once a minute until cancelled, and then once more."""
+        """Updates the file once a minute until cancelled, and then once more."""
         try:
             while True:
                 await asyncio.sleep(PERIOD)
@@ -117,9 +118,10 @@ class HealthHistory:
         return {id_: series.saved() for id_, series in (self._earlier | self._series).items()}
 
     def _write(self, by_service: dict[str, list[tuple[int, Health]]]) -> None:
-        if self._file is not None:
+        if self._file is not None and by_service != self._written:
             try:
                 write_atomically(self._file, "".join(f"{json.dumps(each)}\n" for each in by_service.items()).encode())
+                self._written = by_service
             except OSError as error:
                 log.warning("the health of the services cannot be kept for the next start: %s", error)
 

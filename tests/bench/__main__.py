@@ -8,7 +8,7 @@
 `./dev bench --images [--megabytes N]` measures how fast an image spreads: see `tests.bench.images`.
 `./dev bench --loop [--git] [--vs-docker]` measures how soon a changed line is served: see `tests.bench.loop`.
 `./dev bench --production` measures a rehearsed push beside a plain one: see `tests.bench.production`.
-`./dev bench --idle` measures the CPU time, wake-ups and memory of the idle quickstart: see `tests.bench.idle`.
+`./dev bench --idle` measures the CPU time, wake-ups, memory and written bytes of the idle quickstart: see `tests.bench.idle`.
 `./dev bench --doctor` times `doctor --full` on five hosts: see `tests.bench.doctor`.
 `./dev bench --teams` measures a member's list beside an administrator's: see `tests.bench.teams`.
 `./dev bench --webhook` measures what a push adds to a direct deployment: see `tests.bench.webhooks`.

@@ -1,6 +1,7 @@
 """What daemons cost while nothing happens. `./dev bench --idle` measures those of the quickstart.
 
 A wake-up is a thread that continues after it has waited. That count depends much less on the machine's load than CPU time does.
+Each host has a disk of its own, so the kernel's count of written bytes includes the file system's journal.
 """
 
 from __future__ import annotations
@@ -13,15 +14,20 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
+from orchestrator.lab import lab as labs
 from orchestrator.lab import quickstart
+from orchestrator.lab.layout import LabOptions
 from tests.bench.ours import daemons_of
-from tests.bench.reporting import report
+from tests.bench.reporting import report, say
 from tests.bench.scenarios import Figures
 from tests.bench.subject import resident
 from tests.cluster.test_own_images import isolate
 from tests.support.lab import TestLab, lab_name
 
 PERIOD = 20.0  # seconds
+WRITING_PERIOD = 300.0  # seconds; the disk probe writes once in this time
+SETTLING = 70.0  # seconds until the last changes are on the disks; Linux delays them
+_SECTORS_WRITTEN, _SECTOR = 6, 512  # a column of a block device's `stat`, and its unit
 
 
 def measure(daemons: Mapping[str, Sequence[int]]) -> Figures:
@@ -35,6 +41,24 @@ def measure(daemons: Mapping[str, Sequence[int]]) -> Figures:
         "idle CPU, % of a core": 100 * (sum(map(_cpu_seconds, pids)) - used) / seconds,
         "idle wake-ups a second": wake_ups / seconds,
     }
+
+
+def written(lab: TestLab) -> Figures:
+    """What the hosts' disks would get in a day."""
+
+    def counts() -> dict[str, int]:
+        return {host.name: _bytes_written(host.state_directory) for host in lab.layout.hosts}
+
+    before = counts()
+    time.sleep(WRITING_PERIOD)
+    per_day = 24 * 3600 / WRITING_PERIOD
+    return {f"MB written a day by {host}": (count - before[host]) * per_day / 1e6 for host, count in counts().items()}
+
+
+def _bytes_written(directory: Path) -> int:
+    device = directory.stat().st_dev
+    columns = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat").read_text().split()
+    return int(columns[_SECTORS_WRITTEN]) * _SECTOR
 
 
 def memory(daemons: Mapping[str, Sequence[int]]) -> dict[str, int]:
@@ -62,8 +86,10 @@ def _wake_ups(pids: Sequence[int]) -> dict[Path, int]:
 
 
 @contextlib.contextmanager
-def quickstart_lab() -> Iterator[TestLab]:
+def quickstart_lab(options: LabOptions | None = None) -> Iterator[TestLab]:
     with lab_name() as name:
+        if options is not None:
+            asyncio.run(labs.up(name, 3, 2, say, with_registry=False, options=options))
         lab = TestLab(asyncio.run(quickstart.build_lab(name)))
         isolate(lab, *(host.name for host in lab.layout.hosts))
         quickstart.select_lab(name)
@@ -75,10 +101,12 @@ def quickstart_lab() -> Iterator[TestLab]:
 
 def main(runs: int) -> None:
     values = defaultdict(list)
-    with quickstart_lab() as lab:
+    with quickstart_lab(LabOptions(disks=True)) as lab:
+        time.sleep(SETTLING)
         for _ in range(runs):
             daemons = daemons_of(lab)
             sizes = {f"resident MiB of {host}": kib / 1024 for host, kib in memory(daemons).items()}
             for figure, value in (measure(daemons) | sizes).items():
                 values[figure, "swarmctl"].append(value)
+        values |= {(figure, "swarmctl"): [value] for figure, value in written(lab).items()}
     report(["swarmctl"], values, title="quickstart")

@@ -2,11 +2,15 @@
 
 A busy disk may need a minute for one, but it completes other writes meanwhile. So a disk hangs only if the kernel's count of
 completed writes stands still too. A full disk is not unfit: it has a problem of its own, and removing files helps.
+
+Synced writes wear flash memory. So on the disk with the state, most probes store nothing: a write of no bytes waits if the file
+system is frozen, and an uncached read waits if the device hangs. A probe does write if the disk is in use or read-only.
 """
 
 from __future__ import annotations
 
 import errno
+import itertools
 import os
 import queue
 import tempfile
@@ -22,16 +26,21 @@ from swarm.v1.types_pb2 import HostFault
 from agent.host.disk import text_or_empty
 from agent.node.host_problems import disks
 
-WRITE_ROUNDS = 5  # between two writes
+PROBE_ROUNDS = 5  # between two probes
+WRITE_PROBES = 60  # between two writes to an idle disk
 HUNG_ROUNDS = 12  # in which neither our write nor any other was completed
 UNCOUNTED_HUNG_ROUNDS = 60  # the same for file systems without one block device, such as Btrfs and ZFS
 _BROKEN = (errno.EIO, errno.EROFS, errno.EUCLEAN)
-_WRITES, _DISCARDS = 4, 11  # columns of a block device's `stat`
+_WRITES, _IN_FLIGHT, _DISCARDS = 4, 8, 11  # columns of a block device's `stat`
+
+
+def _counters(device: int) -> list[str]:
+    return text_or_empty(Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat")).split()
 
 
 def completed_writes(device: int) -> int | None:
     """With discards, because a trim delays writes. None if the kernel does not count them."""
-    columns = text_or_empty(Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat")).split()
+    columns = _counters(device)
     return (int(columns[_WRITES]) + int(columns[_DISCARDS]) or None) if len(columns) > _DISCARDS else None
 
 
@@ -44,8 +53,20 @@ def _write_synced(file: IO[bytes]) -> None:
     os.fdatasync(file.fileno())
 
 
+def _touch_without_wear(file: IO[bytes]) -> None:
+    os.pwrite(file.fileno(), b"", 0)
+    os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+    os.pread(file.fileno(), 1, 0)
+
+
+def _is_idle(file: IO[bytes]) -> bool:
+    """Whether the file's disk is writable, and the kernel counts no request in flight."""
+    in_flight = _counters(os.fstat(file.fileno()).st_dev)[_IN_FLIGHT : _IN_FLIGHT + 1]
+    return in_flight == ["0"] and not os.fstatvfs(file.fileno()).f_flag & os.ST_RDONLY
+
+
 class DiskProbe:
-    """Writes to each disk below `state`, in a thread that runs until `close`. Its files have no names."""
+    """Probes each disk below `state`, in a thread that runs until `close`. Its files have no names."""
 
     def __init__(self, state: Path, count: Callable[[int], int | None] = completed_writes) -> None:
         self._state, self._count = state, count
@@ -69,7 +90,7 @@ class DiskProbe:
                 return hang_at(self._place)
         else:
             self._idle_rounds += 1
-            if self._error or self._idle_rounds >= WRITE_ROUNDS:  # a single error is withdrawn before a verdict
+            if self._error or self._idle_rounds >= PROBE_ROUNDS:  # a single error is withdrawn before a verdict
                 self._idle_rounds, self._stuck_rounds, self.is_writing = 0, 0, True
                 self._orders.put(True)
         error = self._error
@@ -89,13 +110,14 @@ class DiskProbe:
         """The file in `state` stays open, because overwriting it needs no commit of the journal. On a further disk, an
         open file would prevent an unmount."""
         with ExitStack() as files:
-            kept = None
+            kept, probes = None, itertools.count()  # they begin again after an error
             while self._orders.get():
                 for place in disks(self._state):
                     self._place, self._device = place, place.stat().st_dev
                     if place == self._state:
                         kept = kept or files.enter_context(tempfile.TemporaryFile(dir=place))
-                        _write_synced(kept)
+                        may_skip = next(probes) % WRITE_PROBES and _is_idle(kept)
+                        (_touch_without_wear if may_skip else _write_synced)(kept)
                     else:
                         with tempfile.TemporaryFile(dir=place) as file:
                             _write_synced(file)

@@ -36,7 +36,7 @@ def test_a_disk_hangs_only_if_it_completes_no_write_at_all(counts, rounds, tmp_p
     thawed = threading.Event()
     monkeypatch.setattr(os, "fdatasync", lambda _: thawed.wait())
     with closing(disks.DiskProbe(tmp_path, lambda _: next(counts))) as probe:
-        assert not any(probe.round() for _ in range(disks.WRITE_ROUNDS))
+        assert not any(probe.round() for _ in range(disks.PROBE_ROUNDS))
         assert next((number for number in range(1, 1000) if probe.round()), None) == rounds
         thawed.set()
         eventually(lambda: not probe.is_writing)
@@ -47,13 +47,45 @@ def test_a_disk_hangs_only_if_it_completes_no_write_at_all(counts, rounds, tmp_p
 def test_a_shortage_is_no_fault_of_the_disk(number, tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(os, "fdatasync", sync := Mock(side_effect=OSError(number, os.strerror(number))))
     with closing(disks.DiskProbe(tmp_path)) as probe:
-        assert not any(probe.round() for _ in range(disks.WRITE_ROUNDS - 1))
+        assert not any(probe.round() for _ in range(disks.PROBE_ROUNDS - 1))
         probe.round()
         eventually(lambda: not probe.is_writing)
         fault = HostFault(kind=HostFault.KIND_DISK_FAILS, detail=f"{tmp_path}: {os.strerror(number)}")
         assert probe.round() == (fault if number in (errno.EROFS, errno.EIO) else None)
         sync.side_effect = None
         eventually(lambda: probe.round() is None)
+
+
+def probed(probe: disks.DiskProbe, times: int) -> None:
+    for _ in range(times * disks.PROBE_ROUNDS):
+        assert probe.round() is None
+        eventually(lambda: not probe.is_writing, period=0.001)
+
+
+@pytest.mark.parametrize(("counters", "writes"), [(["0"] * 17, 2), (["1"] * 17, 8), ([], 8)])
+def test_most_probes_of_an_idle_disk_write_nothing(counters, writes, tmp_path, monkeypatch) -> None:
+    """A disk with requests in flight, or without counters, gets a write each time."""
+    monkeypatch.setattr(disks, "WRITE_PROBES", 4)
+    monkeypatch.setattr(disks, "_counters", lambda _: counters)
+    monkeypatch.setattr(os, "fdatasync", sync := Mock())
+    with closing(disks.DiskProbe(tmp_path)) as probe:
+        probed(probe, 8)
+    assert sync.call_count == writes
+
+
+@pytest.mark.parametrize("call", ["pwrite", "pread"])
+def test_an_idle_disk_that_hangs_is_found_as_soon_as_a_busy_one(call, tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(disks, "_counters", lambda _: ["0"] * 17)
+    thawed = threading.Event()
+    with closing(disks.DiskProbe(tmp_path, lambda _: 7)) as probe:
+        probed(probe, 1)
+        monkeypatch.setattr(os, call, lambda *_: thawed.wait())
+        for _ in range(disks.PROBE_ROUNDS):
+            probe.round()
+        with pytest.raises(AssertionError):
+            eventually(lambda: not probe.is_writing, timeout=0.05)
+        assert [probe.round() for _ in range(disks.HUNG_ROUNDS)][-1] == disks.hang_at(tmp_path)
+        thawed.set()
 
 
 async def test_a_hung_disk_holds_back_the_tasks_but_not_the_session(tmp_path, monkeypatch) -> None:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from pathlib import Path
+from unittest.mock import Mock
 
+import pytest
 from swarm.rpc.cancellation import cancelled
 from swarm.v1 import control_pb2, types_pb2
 
@@ -86,3 +88,16 @@ async def test_the_history_outlives_a_restart(tmp_path: Path) -> None:
     assert after.response((), now) == before.response((), now) != HealthHistory().response((), now)
     file.write_text("[1")
     assert not HealthHistory(file).response((), now).services
+
+
+@pytest.mark.virtual_time
+async def test_the_file_is_written_only_if_the_history_has_changed(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("orchestrator.api.health_history.write_atomically", write := Mock())
+    api, history = await Api().start(), HealthHistory(tmp_path / "health.jsonl")
+    keeping = asyncio.create_task(history.keep())
+    await asyncio.sleep(5 * PERIOD)
+    await api.service.CreateService(control_pb2.CreateServiceRequest(spec=web()), CONTEXT)
+    history.observe(api.snapshot, START)
+    await asyncio.sleep(5 * PERIOD)
+    await cancelled(keeping)
+    assert write.call_count == 2
