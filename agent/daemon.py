@@ -31,6 +31,7 @@ from swarm.rpc.cancellation import cancelled
 from swarm.rpc.retry import keep_trying
 from swarm.rpc.servers import RpcServer
 from swarm.supervision import Loop, Supervisor
+from swarm.timers import sleep_about
 from swarm.v1 import node_pb2_grpc
 from swarm.v1.audit_pb2 import AuditRecord
 from swarm.v1.containers_pb2_grpc import add_NodeContainersServicer_to_server
@@ -65,7 +66,7 @@ from agent.node.membership import Membership
 from agent.node.options import Options
 from agent.node.parts import NodeParts
 from agent.node.paths import PathProbes
-from agent.node.routing import follow_routes
+from agent.node.routing import HostRoutes
 from agent.node.usage_history import UsageRecorder
 from agent.proxy.configuration import CHROOT
 from agent.proxy.proxy import PROXY_DIRECTORY, Proxy
@@ -124,6 +125,7 @@ class Daemon:
         self._runtime = runtime
         self._supervisor = supervisor
         self._data_plane = data_plane
+        self._routes = HostRoutes()
         self._repair_builds = images.builder.repair_networks
         self._image_peers = ImagePeersService(peers) if peers else None
         directories = Directories(options.state, options.run)
@@ -183,7 +185,7 @@ class Daemon:
             use_registry=use_registry,
             supervisor=supervisor,
             peers=peers,
-            follow_routes=follow_routes,
+            follow_routes=self._routes.follow,
             probes=PathProbes(data_plane.overlays),
             counters=self._metrics.tasks,
             freezer=freezer,
@@ -272,6 +274,7 @@ class Daemon:
             await server.stop()
             await self._audit.flush(LAST_SEND_TIMEOUT)
             await self.membership.close()
+            self._routes.close()
             if with_host:
                 await shutdown.stop_helpers(self._options, self.membership.member, self._data_plane)
             await self._data_plane.stop()
@@ -391,7 +394,7 @@ class Daemon:
             log.warning("cannot remove the temporary files of an earlier process: %s", error)
         reaper = children.OrphanReaper()
         while True:
-            await asyncio.sleep(interval)
+            await sleep_about(interval)
             try:
                 reaper.sweep(time.monotonic())
             except OSError as error:  # short of file descriptors for a moment

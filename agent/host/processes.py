@@ -28,6 +28,7 @@ from itertools import pairwise
 from pathlib import Path
 
 from swarm.errors import DeadlineExceeded, InternalError
+from swarm.rpc.cancellation import cancelled
 
 log = logging.getLogger(__name__)
 
@@ -149,23 +150,38 @@ def spawn(
 
 
 async def keep_alive(
-    restore: Callable[[], Awaitable[None]], find: Callable[[], Handle | None], *, retry: float, period: float | None
+    restore: Callable[[], Awaitable[None]],
+    find: Callable[[], Handle | None],
+    *,
+    retry: float,
+    due: Callable[[], Awaitable[object]] | None = None,
 ) -> None:
-    """Calls `restore` now and whenever the process exits, until it is cancelled.
+    """Calls `restore` now, whenever the process exits, and whenever `due` returns, until it is cancelled.
 
-    It also does so every `retry` seconds while `find` finds no process, and every `period` seconds while one runs."""
+    Without `due`, it retries every `retry` seconds while `find` finds no process. It also waits so long after an error."""
     while True:
         await restore()
         try:
             if (process := find()) is None:
-                await asyncio.sleep(retry)
+                await (due() if due else asyncio.sleep(retry))
                 continue
-            with process, contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(period):
-                    await asyncio.sleep(_MIN_LIFETIME)
-                    await process.exited()
+            with process:
+                waits = [
+                    asyncio.ensure_future(each) for each in (_exited_after_a_while(process), *([due()] if due else []))
+                ]
+                try:
+                    done, _ = await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
+                    done.pop().result()
+                finally:
+                    await cancelled(*waits)
         except InternalError:  # short of descriptors or memory
             await asyncio.sleep(retry)
+
+
+async def _exited_after_a_while(process: Handle) -> None:
+    began = asyncio.get_running_loop().time()
+    await process.exited()
+    await asyncio.sleep(began + _MIN_LIFETIME - asyncio.get_running_loop().time())
 
 
 async def start(arguments: Sequence[str], log_path: Path, *, timeout: float, pass_fds: Sequence[int] = ()) -> Handle:

@@ -16,6 +16,7 @@ from pathlib import Path
 from swarm.clock import Clock
 from swarm.errors import SwarmError
 from swarm.rpc.cancellation import raise_if_cancelled
+from swarm.timers import sleep_about
 
 from agent.host.disk import text_or_empty
 from agent.network.host.devices import BRIDGE_FILTER
@@ -31,7 +32,10 @@ FULL_INTERVAL = 300.0  # seconds after which the keepers run anyway, because the
 # After this many repairs or failures within the window, another program is undoing them. The watch then pauses after each.
 BURST, WINDOW, PAUSE = 10, 300.0, 30.0
 MAX_REPORT = 500  # characters
-_SYSCTLS = ("net.ipv4.ip_forward", "net.ipv6.conf.all.forwarding", BRIDGE_FILTER)
+_SYSCTLS = [
+    Path("/proc/sys", *name.split("."))
+    for name in ("net.ipv4.ip_forward", "net.ipv6.conf.all.forwarding", BRIDGE_FILTER)
+]
 
 
 class HostChanges:
@@ -45,6 +49,10 @@ class HostChanges:
         except OSError as error:
             log.warning("changes of the network are found only every %g s: %s", FULL_INTERVAL, error)
 
+    def are_possible(self) -> bool:
+        """Whether `take` may find any. This is quick, so the event loop can ask."""
+        return self._sysctls != _read_sysctls() or bool(self._notifications and self._notifications.are_waiting())
+
     def take(self) -> Change:
         """What was changed since the last call."""
         before, self._sysctls = self._sysctls, _read_sysctls()
@@ -57,7 +65,7 @@ class HostChanges:
 
 
 def _read_sysctls() -> list[str]:
-    return [text_or_empty(Path("/proc/sys", *name.split("."))) for name in _SYSCTLS]
+    return list(map(text_or_empty, _SYSCTLS))
 
 
 async def watch_host(
@@ -65,7 +73,11 @@ async def watch_host(
 ) -> None:
     """Runs `watch` for this host until it is cancelled."""
     with contextlib.closing(HostChanges()) as changes:
-        await watch(lambda: asyncio.to_thread(changes.take), keepers, report, clock)
+
+        async def take() -> Change:
+            return await asyncio.to_thread(changes.take) if changes.are_possible() else Change.NONE
+
+        await watch(take, keepers, report, clock)
 
 
 async def watch(
@@ -73,7 +85,7 @@ async def watch(
     keepers: Callable[[Change], Iterable[Keeper]],
     report: Callable[[str], None],
     clock: Clock,
-    sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
+    sleep: Callable[[float], Awaitable[None]] = sleep_about,
 ) -> None:
     """`take` returns the changes since its last call, and `keepers` those that such changes concern."""
     repairs: deque[float] = deque(maxlen=BURST)

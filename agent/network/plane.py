@@ -206,7 +206,7 @@ class LinuxDataPlane:
             except SwarmError as error:
                 log.warning("%s", error)
 
-        await processes.keep_alive(restore, self._resolver.find, retry=RESOLVER_RESTART_DELAY, period=None)
+        await processes.keep_alive(restore, self._resolver.find, retry=RESOLVER_RESTART_DELAY)
 
     # ------------------------------------------------------------------------------------------------------ views
 

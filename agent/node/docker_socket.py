@@ -28,6 +28,7 @@ from swarm.host.python import python
 from swarm.identity.peers import TlsFiles
 from swarm.rpc.cancellation import cancelled, first_failure
 from swarm.rpc.retry import Backoff
+from swarm.timers import sleep_about
 
 from agent.host import processes
 from agent.node.options import Options
@@ -201,7 +202,7 @@ class DockerSocket:
     async def _replace_keepers(self, listening: socket.socket) -> None:
         """Starts another keeper if the last one was killed."""
         while True:
-            await asyncio.sleep(KEEPER_CHECK_INTERVAL)
+            await sleep_about(KEEPER_CHECK_INTERVAL)
             try:
                 keeper, _ = self.keeper()
                 if keeper is not None:

@@ -426,20 +426,22 @@ class Member:
     async def _watch_host(self) -> None:
         """Opens a new session to report it if the host's problems have changed."""
         seen: object = None
+        cdi = self._parts.engine.backends.cdi
         while True:
             routing = self._routing
             await self._read_routes()
             if routing != self._routing:
                 self.session.describe()
                 self.firewall.changed()
-            if self._cdi_devices != (offers := await asyncio.to_thread(self._parts.engine.backends.cdi.offers)):
+            offers, of_host = await asyncio.to_thread(lambda: (cdi.offers(), self.check_host_health()))
+            if self._cdi_devices != offers:
                 self._cdi_devices = offers
                 self.session.describe()
             # Both also change by themselves, after a crash or when their ports are free.
             if seen != (listening := (self.proxy.pid, self.data_plane.ipv6_ports())):
                 seen = listening
                 self.firewall.changed()
-            found = [*await asyncio.to_thread(self.check_host_health), *self._compare_clocks(), *self.proxy.problems()]
+            found = [*of_host, *self._compare_clocks(), *self.proxy.problems()]
             found += self.proxy.floating.problems
             if self._host_problems.replace(found, self.clock.wall()):
                 for problem in found:

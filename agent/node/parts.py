@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from swarm.clock import Clock
 from swarm.host.python import python
 from swarm.supervision import Supervisor
+from swarm.timers import sleep_about
 
 from agent.containers.engine import Engine
 from agent.images.interface import ImageStore
@@ -62,7 +63,7 @@ class NodeParts:
     manager_program: Sequence[str] = python("-m", "orchestrator.manager", "run")
     leave_timeouts: LeaveTimeouts = LeaveTimeouts()
     new_session: type[SessionClient] = SessionClient
-    sleep: Callable[[float], Awaitable[None]] = asyncio.sleep  # waits between two attempts
+    sleep: Callable[[float], Awaitable[None]] = sleep_about  # waits between two attempts or checks
 
     def new_rng(self) -> random.Random:
         return random.Random(self.rng.getrandbits(64))

@@ -19,6 +19,7 @@ from typing import NamedTuple
 
 from swarm import names
 from swarm.addresses import split_address
+from swarm.timers import sleep_about
 from swarm.v1 import types_pb2 as types
 from swarm.v1.dispatcher_pb2 import NodePeer
 
@@ -148,7 +149,7 @@ class PathProbes:
         async with asyncio.TaskGroup() as group:
             group.create_task(self._serve())
             while True:
-                await asyncio.sleep(INTERVAL)
+                await sleep_about(INTERVAL)
                 tunnel_port = next((one.port for one in self._overlays() if one.ingress), 0)
                 await watch.check(neighbours(tunnel_port), self._attempt)
 

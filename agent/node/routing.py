@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
@@ -13,6 +14,7 @@ from swarm.v1.types_pb2 import HostProblem
 from agent.network.bridge.allocation import POOLS
 from agent.network.container.sandboxes import as_swarm_error
 from agent.network.host import routes
+from agent.network.host.notifications import has_unread, subscribe_to_routes
 from agent.network.host.routes import HostNetwork
 from agent.network.layout import STANDALONE_ALIAS, STANDALONE_BRIDGE_PREFIX, ours
 
@@ -27,19 +29,38 @@ class Routing:
     problems: tuple[HostProblem, ...] = ()
 
 
-async def follow_routes(address: str) -> Routing:
-    """Reads the routes, and lets the host reach itself at the advertised address. An empty one undoes that.
+class HostRoutes:
+    """Reads the routes again only after the kernel has announced a change."""
 
-    Raises SwarmError."""
+    def __init__(self) -> None:
+        self._known: dict[str, Routing] = {}  # the last result, by its address
+        self._changes: socket.socket | None = None  # since that result
 
-    def follow() -> Routing:
-        local = routes.address_behind(address) if address else ""
-        routes.keep_local(address if local else "")
-        found = routes.networks()
-        return Routing(reported(found), local, tuple(_overlapping_bridges(found))[:1])
+    async def follow(self, address: str) -> Routing:
+        """Returns the routes, and lets the host reach itself at the advertised address. An empty one undoes that.
 
-    with as_swarm_error("the routes of this host cannot be read or changed"):
-        return await carried_through(asyncio.to_thread(follow))  # or the route could return after the node has left
+        Raises SwarmError."""
+        if self._changes is not None and address in self._known and not has_unread(self._changes):
+            return self._known[address]
+        self.close()
+        with as_swarm_error("the routes of this host cannot be read or changed"):
+            self._changes = subscribe_to_routes()
+            # Carried through, or the route could return after the node has left.
+            routing = await carried_through(asyncio.to_thread(_follow, address))
+        self._known = {address: routing}
+        return routing
+
+    def close(self) -> None:
+        if self._changes is not None:
+            self._changes.close()
+        self._known, self._changes = {}, None
+
+
+def _follow(address: str) -> Routing:
+    local = routes.address_behind(address) if address else ""
+    routes.keep_local(address if local else "")
+    found = routes.networks()
+    return Routing(reported(found), local, tuple(_overlapping_bridges(found))[:1])
 
 
 def reported(networks: Sequence[HostNetwork]) -> tuple[str, ...]:

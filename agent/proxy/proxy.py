@@ -19,7 +19,9 @@ from pathlib import Path
 
 from swarm.errors import FailedPrecondition, InternalError, SwarmError, Unavailable
 from swarm.names import NO_PROXY
+from swarm.pulse import Pulse
 from swarm.rpc.cancellation import carried_through
+from swarm.timers import sleep_about
 from swarm.v1.types_pb2 import HostProblem
 
 from agent.host import processes
@@ -38,6 +40,7 @@ log = logging.getLogger(__name__)
 PROXY = "proxy"  # the kind of its host problems
 PROXY_DIRECTORY = "proxy"  # in RUN
 INTERVAL = 2.0  # seconds between two retries, and between two rounds of clean-up
+IDLE_INTERVALS = 10  # between two rounds while nothing is left to retry or to clean up
 GRACE_PERIOD = 5.0  # seconds for open requests when the proxy stops
 MAX_RETIRED = 32  # replaced processes that still have connections; beyond that, the oldest is stopped
 _NOBODY = 65534
@@ -116,6 +119,8 @@ class Proxy:
         self._is_unfit = False
         self._is_health_set = False  # HAProxy may have the setting of an earlier `swarmd`
         self._has_login_routes = False
+        self._is_tidy = False  # the last attempt was a clean-up that left no work
+        self._has_work = Pulse()
         self._error: SwarmError | None = None
         self._left_out: Sequence[str] = ()
         self.snapshot: ProxySnapshot | None = None
@@ -196,9 +201,16 @@ class Proxy:
                 await carried_through(self._attempt(clean_up=True))
 
         def find() -> processes.Handle | None:
-            return self._process.handle() if self._process else None
+            handle = self._process.handle() if self._process else None
+            if self._process and handle is None:
+                self._is_tidy = False  # it has just exited
+            return handle
 
-        await processes.keep_alive(restore, find, retry=self._interval, period=self._interval)
+        async def due() -> None:
+            await self._has_work.wait_until(lambda: not self._is_tidy, (IDLE_INTERVALS - 1) * self._interval)
+            await sleep_about(self._interval)
+
+        await processes.keep_alive(restore, find, retry=self._interval, due=due)
 
     @contextlib.asynccontextmanager
     async def _drained(self) -> AsyncIterator[None]:
@@ -228,6 +240,8 @@ class Proxy:
         return configuration_of(sites, snapshot.settings.spec, self._host())
 
     async def _attempt(self, *, clean_up: bool = False) -> None:
+        self._expect_work()
+        retired: Sequence[process.Process] = ()
         try:
             try:
                 await self._reconcile()
@@ -239,6 +253,7 @@ class Proxy:
                     await self._close_ended_streams(retired)
             if clean_up:
                 await self._delete_retired_servers()
+                self._is_tidy = not (retired or self._retired or self._has_login_routes)
                 await self._follow_upgrade()
         except (SwarmError, OSError) as failure:
             error = failure if isinstance(failure, SwarmError) else InternalError(str(failure))
@@ -247,6 +262,10 @@ class Proxy:
             self._error = error
         else:
             self._error = None
+
+    def _expect_work(self) -> None:
+        self._is_tidy = False
+        self._has_work.beat()
 
     async def _reconcile(self) -> None:
         await process.finish_start(self._directory.path)
@@ -302,6 +321,7 @@ class Proxy:
         return True
 
     async def _reload(self, active: Sequence[process.Process]) -> None:
+        self._expect_work()
         if active and not await active[-1].answers():
             log.warning("HAProxy (pid %d) does not answer and is killed", active[-1].pid)
             for one in active:

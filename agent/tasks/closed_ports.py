@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 
 from swarm.clock import Clock, timestamp
 from swarm.listeners import accepts, address_on, closed_targets, tcp_targets
+from swarm.timers import sleep_about
 from swarm.v1 import types_pb2 as types
 from swarm.v1.dispatcher_pb2 import ServiceEndpoint
 
@@ -80,7 +81,7 @@ class ClosedPorts:
     async def run(self) -> None:
         while True:
             checked = await self.check()
-            await asyncio.sleep(max(INTERVAL, INTERVAL_PER_TASK * checked))
+            await sleep_about(max(INTERVAL, INTERVAL_PER_TASK * checked))
 
     async def check(self) -> int:
         """Returns how many tasks it has looked at."""

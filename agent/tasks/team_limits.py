@@ -8,6 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from swarm.errors import DeadlineExceeded
+from swarm.timers import sleep_about
 from swarm.v1.types_pb2 import LimitReport
 
 from agent.host.disk import tree_sizes
@@ -48,7 +49,7 @@ class TeamLimits:
             if reports != self._refused:
                 self._refused = reports
                 self.changed()
-            await asyncio.sleep(INTERVAL)
+            await sleep_about(INTERVAL)
 
     async def watch_volumes(self) -> None:
         while True:
@@ -56,7 +57,7 @@ class TeamLimits:
             if reports != self._large:
                 self._large = reports
                 self.changed()
-            await asyncio.sleep(INTERVAL)
+            await sleep_about(INTERVAL)
 
     async def _counted(self, name: str) -> int:
         now = asyncio.get_running_loop().time

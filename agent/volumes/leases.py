@@ -15,6 +15,7 @@ from swarm.errors import SwarmError, Unavailable
 from swarm.host.python import python
 from swarm.leases import LEASE
 from swarm.pulse import Pulse
+from swarm.timers import sleep_about
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
@@ -102,7 +103,7 @@ class Leases:
         """Removes containers that are gone from the guard's list, and starts a guard that has died."""
         while True:
             await self.tidy()
-            await asyncio.sleep(CLEANUP_INTERVAL)
+            await sleep_about(CLEANUP_INTERVAL)
 
     async def tidy(self) -> None:
         if guard.read(self._run):

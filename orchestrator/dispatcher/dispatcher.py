@@ -8,7 +8,7 @@
   follower it relays them to the leader (`relay/`).
 
 When the leadership changes, the dispatcher replaces the uplink and announces all sessions to the new one. The agents do
-not notice. A manager that hears no leader for two heartbeat periods ends its sessions. Its agents then find another
+not notice. A manager that misses its leader for two heartbeat periods ends its sessions. Its agents then find another
 manager before the leader would declare them down.
 """
 
@@ -38,7 +38,7 @@ from orchestrator.dispatcher.sessions.session import NO_MANAGER, Session, wanted
 from orchestrator.dispatcher.sessions.settings import SETTINGS_KINDS, SettingsSource, period_of
 from orchestrator.dispatcher.sessions.statuses import StatusQueue
 from orchestrator.dispatcher.sessions.uplink import Uplink, for_leadership
-from orchestrator.store import Events, Snapshot, Store, Watch, kinds
+from orchestrator.store import Events, Snapshot, Store, Watch, features, kinds
 from orchestrator.store.faults import STRICT, Faults
 
 LARGE_DEPLOYMENT = 30  # sessions that get tasks from one batch of store events
@@ -136,8 +136,13 @@ class Dispatcher:
 
     @property
     def has_leader(self) -> bool:
-        """Whether this manager heard a leader within the last two heartbeat periods."""
+        """Whether this manager heard a leader recently."""
         return self._leader_contact.is_fresh(self.clock.monotonic(), self.period)
+
+    @property
+    def has_quiet_relays(self) -> bool:
+        """Whether all managers expect the rare heartbeats of `LEADER_BEAT` and `RELAY_BEAT`."""
+        return features.level_of(self.snapshot.cluster) >= features.QUIET_RELAYS
 
     def was_removed(self, node_id: str) -> bool:
         """Whether the node was removed from the swarm.

@@ -37,6 +37,8 @@ MASS_SILENCE_NODES = 10  # silent nodes, at least, that count as many
 SLOW_SHARE = 1 / 20  # of all nodes: so many whose agents are alive count as many
 LOST_SHARE = 1 / 3  # the same for the others
 TICK = 0.25  # seconds between two checks
+LEADER_BEAT = 1.0  # seconds between two heartbeats of the leader to a follower's relay
+RELAY_BEAT = 4  # relay intervals after which a follower sends a heartbeat, even if it has heard no node
 # Seconds in which an agent notices a silent manager (its next heartbeat is not delivered) and opens a session with another one.
 RECONNECT_GRACE = 5.0
 # If `expire` is called later than this many ticks, this process was not running and may have missed heartbeats.
@@ -53,7 +55,7 @@ def heartbeat_period(nodes: int, configured: float = 0.0) -> float:
 
 
 def relay_interval(period: float) -> float:
-    """Seconds between a follower's relays of heartbeats. At most 1 s."""
+    """Seconds for which a follower collects heartbeats before it relays them. At most 1 s."""
     return min(period, 4.0) / 4
 
 
@@ -175,8 +177,8 @@ class Liveness:
         return sorted(down)
 
 
-LEADERLESS_PERIODS = 2.0  # silent periods after which a manager counts as cut off; nodes count as down after three
-LEADERLESS_CHECKS = 8  # checks in each period
+LEADERLESS_PERIODS = 2.0  # by which the leader's heartbeat may be late, before a manager counts as cut off
+LEADERLESS_CHECKS = 2  # checks in each period
 
 
 @dataclass
@@ -190,8 +192,8 @@ class LeaderContact:
         self._heard = max(self._heard, now)
 
     def is_fresh(self, now: float, period: float) -> bool:
-        """Whether the leader was heard within the last two heartbeat periods."""
-        return now - self._heard <= LEADERLESS_PERIODS * period
+        """Whether the leader's next heartbeat is at most two periods late."""
+        return now - self._heard <= LEADER_BEAT + LEADERLESS_PERIODS * period
 
     def check(self, now: float, period: float) -> bool:
         """Does the same as `is_fresh`, but ignores time in which this process did not run.

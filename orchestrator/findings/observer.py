@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 
 from swarm.clock import Clock
+from swarm.timers import sleep_about
 from swarm.traffic import WINDOW
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.site_certificates_pb2 import SiteProblem
@@ -24,6 +26,7 @@ from orchestrator.store.faults import Faults
 from orchestrator.store.threads import in_thread
 
 TRAFFIC_INTERVAL = 5.0  # seconds between two questions to the proxies
+FOLLOWER_ROUNDS = 6  # a follower asks only once in so many intervals while no service fails
 MANAGERS_INTERVAL = 2.0  # seconds between two looks at the other managers
 
 
@@ -68,12 +71,14 @@ class Observer:
 
     async def watch_traffic(self, read: Callable[[Snapshot, float], Awaitable[Traffic]]) -> None:
         """Runs on every manager, so that a new leader has the same findings as the old one. `read` takes seconds."""
-        while True:
-            traffic = await read(self._store.snapshot(), WINDOW)
-            if has_errors(traffic):
-                traffic = newest_sufficient(traffic, await read(self._store.snapshot(), SHORT_WINDOW))
-            decide = partial(failing_services, traffic=traffic, before=self._failing, now=self._clock.wall())
-            self._failing = await in_thread(self._store.snapshot(), decide)
+        for number in itertools.count():
+            leadership = self._consensus.leadership()
+            if leadership.is_leader or not leadership.leader_id or self._failing or number % FOLLOWER_ROUNDS == 0:
+                traffic = await read(self._store.snapshot(), WINDOW)
+                if has_errors(traffic):
+                    traffic = newest_sufficient(traffic, await read(self._store.snapshot(), SHORT_WINDOW))
+                decide = partial(failing_services, traffic=traffic, before=self._failing, now=self._clock.wall())
+                self._failing = await in_thread(self._store.snapshot(), decide)
             await asyncio.sleep(TRAFFIC_INTERVAL)
 
     async def watch_managers(self) -> None:
@@ -84,7 +89,7 @@ class Observer:
                 each.member.node_id: now if each.reachable else before.get(each.member.node_id, 0.0)
                 for each in self._consensus.status().members
             }
-            await asyncio.sleep(MANAGERS_INTERVAL)
+            await sleep_about(MANAGERS_INTERVAL)
 
     async def findings(self) -> list[Finding]:
         """The most urgent first."""

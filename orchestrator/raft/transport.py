@@ -212,7 +212,9 @@ class GrpcLinks(Links):
 
     def _loop_responded(self) -> None:
         if self._loop_delay() > _LOOP_LATE:
-            self._late_until = self.clock.monotonic() + _LOOP_LATE  # until then, the loop reads the messages that waited
+            self._late_until = (
+                self.clock.monotonic() + _LOOP_LATE
+            )  # until then, the loop reads the messages that waited
         self._is_pinging = False
 
     def _loop_delay(self) -> float:

@@ -50,6 +50,7 @@ FLOATING_ADDRESSES = 7  # of nodes: an older agent runs no keepalived
 CONSTRAINED_TASKS = 8  # a task stays if it meets new constraints: an older leader would replace it later
 REMEDIES = 9  # `TaskStatus.remedy`: an older leader would keep it when it writes another status
 ATTACHMENT_ERRORS = 9  # `ContainerAttachment.error_kind`
+QUIET_RELAYS = 9  # older managers expect four heartbeats a second from each other
 SUPPORTED = 9  # the highest level that this program reads and writes
 
 

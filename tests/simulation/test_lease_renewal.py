@@ -18,7 +18,7 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 
 from agent.session import client
 from agent.session.renewal import LEASE_PERIOD
-from orchestrator.dispatcher.liveness import LEADERLESS_PERIODS
+from orchestrator.dispatcher.liveness import LEADER_BEAT, LEADERLESS_PERIODS
 from orchestrator.dispatcher.session_service import LEADER_TIMEOUT
 from tests.support.virtual_time import VirtualLoop
 
@@ -120,7 +120,7 @@ class Connection(contextlib.AbstractAsyncContextManager):
 
     @property
     def _knows_no_leader(self):
-        return not self._swarm.has_leader(LEADERLESS_PERIODS * self._swarm.heartbeat)
+        return not self._swarm.has_leader(LEADER_BEAT + LEADERLESS_PERIODS * self._swarm.heartbeat)
 
     async def wait_for_connection(self):
         await asyncio.sleep(1e6 if self._is_hung and not self._swarm.shakes_hands else LATENCY)

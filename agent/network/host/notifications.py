@@ -11,6 +11,7 @@ from __future__ import annotations
 import contextlib
 import enum
 import errno
+import select
 import socket
 from collections.abc import Iterator
 from pathlib import Path
@@ -24,6 +25,7 @@ MAX_READS = 10_000  # of one socket in one call
 
 # From linux/rtnetlink.h, linux/netfilter/nfnetlink.h and nf_tables.h
 _LINKS_AND_ADDRESSES, _NFTABLES = 0x1 | 0x10, 1 << 6
+_ROUTES = 0x40
 _SO_RCVBUFFORCE = 33
 _NEW_GENERATION = 10 << 8 | 15  # the last message of a transaction
 _TABLE_NAME, _PROCESS_NAME = 1, 3
@@ -47,6 +49,9 @@ class Notifications:
             self._links = opened.enter_context(_subscribe(NETLINK_ROUTE, _LINKS_AND_ADDRESSES))
             self._rules = opened.enter_context(_subscribe(NETLINK_NETFILTER, _NFTABLES))
             self.close = opened.pop_all().close
+
+    def are_waiting(self) -> bool:
+        return has_unread(self._links, self._rules)
 
     def take(self) -> Change:
         """What was changed since the last call. Does not wait."""
@@ -84,11 +89,23 @@ class Notifications:
         return Change.NONE if link == before else Change.OURS
 
 
-def _subscribe(protocol: int, groups: int) -> socket.socket:
+def subscribe_to_routes() -> socket.socket:
+    """A socket that gets a message if an interface, an IPv4 address or an IPv4 route changes. Raises OSError."""
+    return _subscribe(NETLINK_ROUTE, _LINKS_AND_ADDRESSES | _ROUTES, buffer_bytes=0)
+
+
+def has_unread(*sources: socket.socket) -> bool:
+    poll = select.poll()
+    for source in sources:
+        poll.register(source, select.POLLIN)
+    return bool(poll.poll(0))
+
+
+def _subscribe(protocol: int, groups: int, buffer_bytes: int = BUFFER_BYTES) -> socket.socket:
     source = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, protocol)
     try:
         with contextlib.suppress(PermissionError):  # in a user namespace
-            source.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, BUFFER_BYTES)
+            source.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, buffer_bytes)
         source.bind((0, groups))
     except OSError:
         source.close()

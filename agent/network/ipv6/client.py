@@ -18,6 +18,7 @@ from pathlib import Path
 
 from swarm.errors import SwarmError
 from swarm.host.python import python
+from swarm.timers import sleep_about
 
 from agent.host import processes
 from agent.network.ipv6.addresses import stable_addresses
@@ -52,7 +53,7 @@ class RelayClient:
         """Follows the host's addresses, restarts the relay and retries ports, until it is cancelled."""
         while True:
             await self.refresh()
-            await asyncio.sleep(INTERVAL)
+            await sleep_about(INTERVAL)
 
     async def refresh(self) -> None:
         async with self._lock:

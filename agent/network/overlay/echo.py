@@ -7,12 +7,12 @@ that sends such frames cannot keep the agent busy.
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import socket
 from collections.abc import Callable
 
 from swarm.pulse import Pulse
+from swarm.timers import sleep_about
 
 ETHER_TYPE = 0x88B5  # reserved for local use by IEEE 802
 INTERVAL = 1.0  # seconds
@@ -35,7 +35,7 @@ class TunnelEcho:
         kind = socket.SOCK_DGRAM | socket.SOCK_NONBLOCK
         with socket.socket(socket.AF_PACKET, kind, socket.htons(ETHER_TYPE)) as self._socket:
             while True:
-                await asyncio.sleep(INTERVAL)
+                await sleep_about(INTERVAL)
                 with contextlib.suppress(OSError):  # all is read, or the bridge is gone
                     self._read(self._socket)
                 self._received.beat()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Callable
 from contextlib import ExitStack, closing
@@ -10,6 +9,7 @@ from functools import partial
 from pathlib import Path
 
 from swarm import names
+from swarm.timers import sleep_about
 from swarm.v1.types_pb2 import HostFault
 
 from agent.network.kernel.rtnetlink import mac_bytes
@@ -53,7 +53,7 @@ class FitnessWatch:
                 log.warning("this node cannot probe its tunnels with TCP: %s", error)
             tunnels = TunnelProbe(self._neighbours)
             while True:
-                await asyncio.sleep(INTERVAL)
+                await sleep_about(INTERVAL)
                 of_tunnels = None
                 if echo is not None and (name := bridge()):
                     of_tunnels = tunnels.round(echo.read(name, partial(self._neighbours, reverse=True)))

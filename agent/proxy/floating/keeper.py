@@ -20,7 +20,9 @@ from pathlib import Path
 
 from swarm.errors import FailedPrecondition, InternalError, SwarmError
 from swarm.host.durable import write_atomically
+from swarm.pulse import Pulse
 from swarm.rpc.cancellation import carried_through
+from swarm.timers import sleep_about
 from swarm.v1.proxy_pb2 import Election
 from swarm.v1.types_pb2 import HostProblem
 
@@ -73,6 +75,7 @@ class FloatingAddresses:
         self._wanted: Election | None = None  # None: no manager has said it yet
         self._is_withdrawn = False
         self._pid = 0  # of a process that may not have written its pid file yet
+        self._attempted = Pulse()
         self.hears_nobody = False
         self.held: list[str] = []
         self.problems: list[HostProblem] = []
@@ -110,7 +113,16 @@ class FloatingAddresses:
                 reported = self.held
                 report()
 
-        await processes.keep_alive(restore, self._find, retry=INTERVAL, period=INTERVAL)
+        async def due() -> None:
+            """Most swarms have no floating address, and nothing to look at."""
+            await self._attempted.wait_until(lambda: self._has_work or reported != self.held)
+            await sleep_about(INTERVAL)
+
+        await processes.keep_alive(restore, self._find, retry=INTERVAL, due=due)
+
+    @property
+    def _has_work(self) -> bool:
+        return self._wanted is None or bool(self._wanted.addresses or self.problems)
 
     async def _attempt(self) -> None:
         async with self._lock:
@@ -121,6 +133,8 @@ class FloatingAddresses:
                 self.problems = [HostProblem(kind=FLOATING, problem=problem, advice="swarmd keeps trying")]
             else:
                 self.problems = self._command_problems()
+            finally:
+                self._attempted.beat()
 
     async def _reconcile(self) -> None:
         stored = self._stored()

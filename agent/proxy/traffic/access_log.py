@@ -23,6 +23,7 @@ from typing import Any
 
 from swarm.log_lines import Line, Source
 from swarm.specs.https.proxies import HEALTH_CHECKER, HEALTH_PATH
+from swarm.timers import sleep_about
 from swarm.v1.node_pb2 import AccessFilter
 
 from agent.logs.reading import LogLine, read
@@ -81,7 +82,7 @@ class AccessLog:
                     await asyncio.to_thread(shutil.rmtree, self.path.parent)
             except* OSError as errors:
                 log.debug("cannot keep the access log now: %s", errors.exceptions[0])
-            await asyncio.sleep(CHECK_INTERVAL if self._settings() else IDLE_INTERVAL)
+            await sleep_about(CHECK_INTERVAL if self._settings() else IDLE_INTERVAL)
 
     def _is_on(self) -> bool | None:
         snapshot = self._settings()
@@ -93,8 +94,8 @@ class AccessLog:
         with listening_at(self._socket) as listener:
             async with asyncio.TaskGroup() as group:
                 accepting = group.create_task(self._accept(listener))
-                while self._is_on() and self._socket.exists():  # noqa: ASYNC110 – nothing announces either change
-                    await asyncio.sleep(CHECK_INTERVAL)
+                while self._is_on() and self._socket.exists():  # nothing announces either change
+                    await sleep_about(CHECK_INTERVAL)
                 accepting.cancel()
 
     async def _accept(self, listener: socket.socket) -> None:

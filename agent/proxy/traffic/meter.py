@@ -14,6 +14,7 @@ from swarm.clock import Clock
 from swarm.errors import SwarmError
 from swarm.monitoring.exposition import Histogram, Page
 from swarm.specs.https.routes import route_name
+from swarm.timers import sleep_about
 from swarm.traffic import BOUNDS, MAX_WINDOW, bucket_range
 from swarm.v1.traffic_pb2 import Responses, ServiceTraffic, Traffic
 
@@ -75,7 +76,7 @@ class Meter:
     async def run(self) -> None:
         while True:
             await self.read(MAX_AGE)
-            await asyncio.sleep(FINE_STEP if self._releasing else STEP)
+            await sleep_about(FINE_STEP if self._releasing else STEP)
 
     async def read(self, max_age: float = 0.0) -> None:
         """Adds what HAProxy has counted since the last reading, unless that is younger than `max_age` seconds."""

@@ -8,6 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from swarm.pulse import Pulse
+from swarm.timers import sleep_about
 from swarm.v1.types_pb2 import VolumeDriver
 
 from agent.volumes.plugins.discovery import discover
@@ -86,4 +87,4 @@ async def check_each(names: Callable[[], Iterable[str]], check: Callable[[str], 
             for name in set(names()) - busy:
                 busy.add(name)
                 group.create_task(once(name))
-            await asyncio.sleep(CHECK_PERIOD)
+            await sleep_about(CHECK_PERIOD)

@@ -32,7 +32,7 @@ from orchestrator.dispatcher.leader.nodes import Cloned, Down, Judged, NodeInten
 from orchestrator.dispatcher.leader.registry import Claim, SessionRegistry
 from orchestrator.dispatcher.leader.slow_nodes import SlowNodes
 from orchestrator.dispatcher.leader.watermark import AcknowledgementTable
-from orchestrator.dispatcher.liveness import TICK, Liveness
+from orchestrator.dispatcher.liveness import LEADER_BEAT, TICK, Liveness
 from orchestrator.dispatcher.sessions.session import Session
 from orchestrator.dispatcher.sessions.settings import is_sparse
 from orchestrator.dispatcher.sessions.statuses import StatusBatch, status_changes
@@ -273,7 +273,7 @@ class LeaderSide:
                 relay.close()
 
     async def _check_liveness(self) -> None:
-        nodes = None
+        nodes, next_beat = None, 0.0
         while True:
             now = self._hub.clock.monotonic()
             self._follow_period(now)
@@ -296,8 +296,10 @@ class LeaderSide:
                 del self._expected[node_id]
                 self._acknowledgements.drop(node_id)
             self._judge(now)
-            for relay in self._relays.values():
-                relay.alive(self.period, self._hub.clock.wall())
+            if now >= next_beat or not self._hub.has_quiet_relays:
+                next_beat = now + LEADER_BEAT - TICK / 2
+                for relay in self._relays.values():
+                    relay.alive(self.period, self._hub.clock.wall())
             self._watermark_stale.set()
             await asyncio.sleep(TICK)
 

@@ -3,7 +3,7 @@
 `RelayClient` is a follower's `Uplink`. It keeps one stream to the leader open and sends:
 
 * the sessions that began and ended;
-* the nodes that were heard, four times per heartbeat period. An empty list is sent too, as the follower's own heartbeat;
+* the nodes that were heard, up to four times per heartbeat period. An empty list is the follower's own heartbeat;
 * the index that each agent has programmed;
 * statuses in batches, with a few batches in flight at a time.
 
@@ -33,7 +33,7 @@ from swarm.v1.dispatcher_pb2_grpc import DispatcherRelayStub
 
 from orchestrator.dispatcher.assignments.mirror_diff import MirrorDiff
 from orchestrator.dispatcher.dispatcher import Dispatcher
-from orchestrator.dispatcher.liveness import relay_interval
+from orchestrator.dispatcher.liveness import LEADER_BEAT, RELAY_BEAT, relay_interval
 from orchestrator.dispatcher.sessions.session import Session
 from orchestrator.dispatcher.sessions.statuses import StatusBatch
 
@@ -42,7 +42,7 @@ log = logging.getLogger(__name__)
 STATUS_BATCH_DELAY = 0.002  # seconds in which a follower batches statuses; the leader batches them again
 ACK_INTERVAL = 0.02  # seconds between two messages with programmed indexes, after a burst
 MAX_IN_FLIGHT = 3  # unacknowledged batches of statuses
-SILENCE_TIMEOUT = 3.0  # seconds without a message from the leader, after which the stream is reopened
+SILENCE_TIMEOUT = 3.0  # seconds by which the leader's heartbeat may be late, before the stream is reopened
 SILENCE_ELECTIONS = 3.0  # the same in election timeouts; the longer time applies, and at least a heartbeat period
 MAXIMUM_QUEUE = 10_000  # messages that wait for a slow peer
 BUNDLE_BYTES = 64 << 10  # queued messages are bundled up to this size
@@ -230,9 +230,13 @@ class RelayClient:
                 pass  # a message of a newer version
 
     async def _send_alive(self) -> None:
+        silent = RELAY_BEAT  # intervals
         while True:
-            self._send(dispatcher.RelayUp(alive=dispatcher.RelayAlive(node_ids=sorted(self._heard))))
-            self._heard.clear()
+            if self._heard or silent >= RELAY_BEAT or not self._hub.has_quiet_relays:
+                self._send(dispatcher.RelayUp(alive=dispatcher.RelayAlive(node_ids=sorted(self._heard))))
+                self._heard.clear()
+                silent = 0
+            silent += 1
             before = self._hub.catch_up()
             await asyncio.sleep(relay_interval(self._hub.period))
             if self._watermark < before:
@@ -272,4 +276,4 @@ class RelayClient:
 
 
 def silence_timeout(hub: Dispatcher) -> float:
-    return max(SILENCE_TIMEOUT, SILENCE_ELECTIONS * hub.election_timeout(), hub.period)
+    return LEADER_BEAT + max(SILENCE_TIMEOUT, SILENCE_ELECTIONS * hub.election_timeout(), hub.period)

@@ -24,12 +24,12 @@ from swarm.v1.dispatcher_pb2_grpc import DispatcherRelayServicer
 
 from orchestrator.dispatcher.dispatcher import Dispatcher
 from orchestrator.dispatcher.leader.hub import LeaderSide, relay_reporter
-from orchestrator.dispatcher.liveness import relay_interval
+from orchestrator.dispatcher.liveness import RELAY_BEAT, relay_interval
 from orchestrator.dispatcher.relay.client import MAXIMUM_QUEUE, silence_timeout
 
 log = logging.getLogger(__name__)
 
-SILENT_TICKS = 4  # relay intervals without a message, after which a follower counts as silent
+SILENT_TICKS = RELAY_BEAT + 2  # relay intervals without a message, after which a follower counts as silent
 
 
 class RelayConnection:

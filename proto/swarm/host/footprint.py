@@ -37,11 +37,12 @@ async def keep_small(period: float = 1.0) -> None:
     waited = 0.0
     while True:
         is_small = sys.getallocatedblocks() < SMALL_BLOCKS
-        if waited >= _FULL_PERIOD or (is_small and (gc.get_count()[0] > _PILE or any(gc.get_count()[1:]))):
+        has_garbage = is_small and (gc.get_count()[0] > _PILE or any(gc.get_count()[1:]))
+        if has_garbage or waited >= _FULL_PERIOD:
             gc.collect()
             waited = 0.0
         give_back()
-        await asyncio.sleep(pause := period if is_small else 10 * period)
+        await asyncio.sleep(pause := period * (1 if has_garbage else 5 if is_small else 10))
         waited += pause
 
 

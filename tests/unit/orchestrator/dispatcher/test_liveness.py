@@ -98,12 +98,12 @@ def test_a_forgotten_node_is_not_judged() -> None:
     assert run(liveness, 10.0, 20.0) == []
 
 
-def test_a_follower_that_hears_no_leader_for_two_periods_is_cut_off() -> None:
+def test_a_follower_that_misses_its_leader_for_two_periods_is_cut_off() -> None:
     contact = LeaderContact()
     assert not contact.is_fresh(0.0, 1.0)
     contact.heard(10.0)
-    checks = [contact.check(10.0 + tick / 8, 1.0) for tick in range(1, 18)]
-    assert checks == [True] * 16 + [False]
+    checks = [contact.check(10.0 + tick / 2, 1.0) for tick in range(1, 8)]
+    assert checks == [True] * 6 + [False]
 
 
 def test_a_follower_that_did_not_run_could_not_have_heard_its_leader() -> None:
@@ -111,7 +111,7 @@ def test_a_follower_that_did_not_run_could_not_have_heard_its_leader() -> None:
     contact.heard(10.0)
     assert contact.check(10.1, 1.0)
     assert contact.check(70.0, 1.0)  # it was stopped for a minute
-    assert not all(contact.check(70.0 + tick / 8, 1.0) for tick in range(1, 18))
+    assert not all(contact.check(70.0 + tick / 2, 1.0) for tick in range(1, 8))
 
 
 def test_a_silent_node_whose_agent_lives_gets_more_time_but_not_forever() -> None:

@@ -8,9 +8,11 @@ from unittest.mock import Mock
 import pytest
 from swarm.clock import timestamp
 from swarm.rpc.cancellation import cancelled
+from swarm.traffic import WINDOW
 from swarm.v1 import types_pb2 as types
 from swarm.v1.traffic_pb2 import Responses, ServiceTraffic, Traffic
 
+from orchestrator.consensus import Leadership
 from orchestrator.findings.finding import Failing
 from orchestrator.findings.observer import Observer
 from orchestrator.findings.traffic import failing_services, traffic_findings
@@ -60,6 +62,22 @@ async def test_a_busy_service_is_judged_by_its_newest_responses(per_second: floa
     await asyncio.sleep(2)
     assert observer.observed().failing
     await cancelled(watching)
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(("leader_id", "bad", "rounds"), [("m1", 0, 2), ("m1", 30, 12), ("", 0, 12)])
+async def test_a_follower_asks_rarely_while_all_is_well(leader_id: str, bad: int, rounds: int) -> None:
+    consensus = Mock(leadership=lambda: Leadership(1, leader_id, is_leader=False, ready=False))
+    observer, windows = Observer(Mock(snapshot=running), consensus, ManualClock(NOW)), []
+
+    async def read(_: Snapshot, seconds: float) -> Traffic:
+        windows.append(seconds)
+        return answered(1, bad)
+
+    watching = asyncio.create_task(observer.watch_traffic(read))
+    await asyncio.sleep(59)
+    await cancelled(watching)
+    assert windows.count(WINDOW) == rounds
 
 
 def test_it_does_not_flap() -> None:
