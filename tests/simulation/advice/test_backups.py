@@ -103,6 +103,7 @@ def test_a_backup_after_the_node_is_back(terminal: CommandLine, world: BackupWor
     assert world.volume.backup.served == 1
 
 
+@pytest.mark.slow
 @follows("volume:backups-elsewhere")
 def test_a_backup_after_a_move(terminal: CommandLine, world: BackupWorld, finding: str) -> None:
     back_up_data(terminal)

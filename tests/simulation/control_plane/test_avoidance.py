@@ -62,6 +62,7 @@ def on(node: str) -> list[str]:
     return [f"node.hostname=={node}"]
 
 
+@pytest.mark.slow
 def test_a_rule_binds_both_services_and_says_so() -> None:
     world = Apart(1, nodes=2)
     web = world.create("web", 2, avoid=["db"])
@@ -81,6 +82,7 @@ def test_a_rule_binds_both_services_and_says_so() -> None:
     assert world.nodes(web) == world.nodes(db) * 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("small", [0.0, 1.0])
 def test_a_preference_binds_both_services_while_another_node_is_suitable(small: float) -> None:
     world = Apart(1, nodes=2, small=small)
@@ -96,6 +98,7 @@ def test_a_preference_binds_both_services_while_another_node_is_suitable(small: 
     assert world.nodes(web) == ["n2", "n2"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", ORDERS)
 def test_an_update_without_a_node_keeps_the_old_tasks_and_lets_the_other_service_update(order: str) -> None:
     world = Apart(1, nodes=2)
@@ -144,6 +147,7 @@ def test_two_services_on_the_same_nodes_get_the_rule_at_once(order: str, nodes: 
     assert world.is_updated(web) and world.is_updated(db)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_the_rule_holds_through_updates_drains_and_new_leaders(seed: int) -> None:
     rng, world = random.Random(seed), Apart(seed, nodes=4, small=seed % 2)

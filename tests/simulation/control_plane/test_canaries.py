@@ -66,6 +66,7 @@ def test_a_canary_runs_beside_the_old_tasks_and_its_rollback_touches_none() -> N
     assert findings(world) == []
 
 
+@pytest.mark.slow
 def test_a_promotion_follows_the_update_settings_while_the_canary_keeps_serving() -> None:
     spec = routed_spec(3)
     spec.update.delay.seconds = 20
@@ -83,6 +84,7 @@ def test_a_promotion_follows_the_update_settings_while_the_canary_keeps_serving(
     assert current_images(world, web) == {"good": 3}
 
 
+@pytest.mark.slow
 def test_each_task_comes_back_with_its_own_revision() -> None:
     world, web, _ = with_canary(routed_spec(3))
     for task in world.serving(web):
@@ -135,6 +137,7 @@ def test_a_usual_update_promotes_the_same_spec_and_supersedes_another(name: str,
     assert len(world.snapshot.revisions.of_service(web)) == revisions
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["broken", "crashing", "bad"])
 def test_a_failed_canary_is_paused_or_ended_by_the_failure_action(name: str) -> None:
     spec = routed_spec(3)

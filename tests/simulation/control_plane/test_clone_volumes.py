@@ -150,6 +150,7 @@ def test_all_nodes_are_frozen_at_one_instant_and_only_briefly() -> None:
     assert len(since) == 3 and max(since) <= min(until) and max(until) - min(since) < 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("silent_for", [0, 600])
 def test_an_unreachable_node_keeps_no_volume_on_another(monkeypatch: pytest.MonkeyPatch, silent_for: int) -> None:
     world = CloneWorld(1)
@@ -188,6 +189,7 @@ def test_a_stack_with_a_long_name_expires_with_the_volume_of_its_path(tmp_path: 
     assert not services_of(world.snapshot, name) and not stack_named(world.snapshot, name).id
 
 
+@pytest.mark.slow
 def test_an_expired_stack_knows_its_volumes_without_their_labels() -> None:
     world = CloneWorld(1)
     world.submit(stack_of_text(MEMBERS % ("pr", 1, "pr_data")), "pr", expires=duration(60))

@@ -260,6 +260,7 @@ def test_a_clone_that_does_not_fit_is_removed(world: CloneWorld) -> None:
     world.until_alone()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ends_by", ["expiry", "removal"])
 def test_a_preview_stays_isolated_until_it_goes(world: CloneWorld, ends_by: str) -> None:
     world.submit(with_database("B"), "pr", copy=stacks.StackCopy(source="shop"), expires=duration(300))
@@ -278,6 +279,7 @@ def test_a_preview_stays_isolated_until_it_goes(world: CloneWorld, ends_by: str)
     world.until_alone()
 
 
+@pytest.mark.slow
 def test_the_leader_sleeps_until_a_preview_expires(world: CloneWorld, monkeypatch: pytest.MonkeyPatch) -> None:
     world.submit(with_database("B"), "pr", copy=stacks.StackCopy(source="shop"), expires=duration(300))
     expires_at = world.now + 300
@@ -316,6 +318,7 @@ def test_a_scheduled_rehearsal_reports_backups_that_do_not_restore(world: CloneW
         assert ["a pack is missing" in each for each in problems] == [True] * bool(error), problems
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_set", [True, False])
 def test_a_proof_restores_one_set_or_says_that_it_mixes_moments(world: CloneWorld, has_set: bool) -> None:
     world._api([Create(types.Secret(id="restic", number=1, spec={"name": "restic", "data": b"RESTIC_PASSWORD=x"}))])

@@ -36,6 +36,7 @@ def serving(world: CloneWorld, *names: str) -> list[int]:
     return [len(world.serving(world.snapshot.services.by_name(name).id)) for name in names]
 
 
+@pytest.mark.slow
 def test_a_preview_takes_no_reservation(world: CloneWorld) -> None:
     def reserving(gibibytes: int) -> Stack:
         stack = with_database("A")
@@ -51,6 +52,7 @@ def test_a_preview_takes_no_reservation(world: CloneWorld) -> None:
     release(world, reserving(4))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["db", "worker"])
 def test_a_preview_gives_up_its_gpu_and_gets_it_back(world: CloneWorld, name: str) -> None:
     def with_gpu() -> Stack:
@@ -79,6 +81,7 @@ def set_defaults(world: CloneWorld, level: int) -> None:
     world._api([Update(cluster)])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("level", "kind", "age", "goes"),
     [(8, DISK_FILLING, 0, True), (8, DISK_FILLING, 99, False), (8, DISK_FULL, 99, True), (7, DISK_FULL, 0, False)],
@@ -94,6 +97,7 @@ def test_a_preview_goes_if_the_disk_runs_short(world: CloneWorld, level: int, ki
     assert serving(world, "shop_db") == [1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("level", [7, 8])
 def test_a_broken_preview_raises_no_alert(world: CloneWorld, level: int) -> None:
     set_defaults(world, level)

@@ -80,6 +80,7 @@ def test_hooks_run_in_their_phases_and_by_their_weights(seed: int) -> None:
     assert (world.started, world.running("shop_web")) == (["web"], [("good", "A")])
 
 
+@pytest.mark.slow
 def test_the_same_files_run_nothing_and_show_no_difference() -> None:
     world = HookWorld(1)
     for version in "AB":
@@ -90,6 +91,7 @@ def test_the_same_files_run_nothing_and_show_no_difference() -> None:
         assert not plan(same, current_objects(world.snapshot)).changes
 
 
+@pytest.mark.slow
 def test_a_failed_hook_keeps_the_old_version_and_a_failed_version_runs_no_later_hook() -> None:
     world = HookWorld(1)
     world.starts(chart("A"))
@@ -99,6 +101,7 @@ def test_a_failed_hook_keeps_the_old_version_and_a_failed_version_runs_no_later_
     assert world.starts(chart("B")) == ["backup", "migrate", "web", "announce"]
 
 
+@pytest.mark.slow
 def test_a_failed_installation_continues_where_it_stopped() -> None:
     world = HookWorld(1)
     assert "web" not in world.starts(chart("A", keys="bad"), serves=False)
@@ -106,6 +109,7 @@ def test_a_failed_installation_continues_where_it_stopped() -> None:
     assert (started[0], started[-2:]) == ("keys", ["migrate", "seed"]) and not {"certificates", "backup"} & set(started)
 
 
+@pytest.mark.slow
 def test_a_workload_may_need_its_later_hook_to_become_ready() -> None:
     started = HookWorld(1).starts(chart("A", web="patient"))
     assert started.index("migrate") < started.index("web")
@@ -118,6 +122,7 @@ def test_a_dependency_of_the_files_wins_over_the_phase() -> None:
     assert started.index("db") < started.index("keys") < started.index("web")
 
 
+@pytest.mark.slow
 def test_what_earlier_versions_left_out_of_the_same_files_replaces_no_task() -> None:
     def translated(*, earlier: bool, hook: str = "quit", variable: str = "A=b") -> Stack:
         stack = chart("A")
@@ -141,6 +146,7 @@ def test_what_earlier_versions_left_out_of_the_same_files_replaces_no_task() -> 
     assert {"db", "web"} <= set(world.starts(translated(earlier=False, hook="other")))
 
 
+@pytest.mark.slow
 def test_waiting_for_hooks_does_not_hide_a_database() -> None:
     world, stack = HookWorld(1), chart("A")
     stack.services[1].task.container.env.append("URL=http://shop_db/")

@@ -212,6 +212,7 @@ def test_a_random_day_of_jobs(seed: int) -> None:
     world.rules.nothing_was_changed_in_place()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", [ALLOW, FORBID])
 @pytest.mark.parametrize("seed", range(5))
 def test_each_planned_time_leads_to_one_run(seed: int, policy: Any) -> None:

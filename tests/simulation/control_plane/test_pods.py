@@ -111,6 +111,7 @@ def test_a_failed_main_container_takes_its_new_sidecar_back_without_a_release() 
     assert world.pods() == [("A", "A")] * 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["update", "rollback", "revert"])
 def test_a_paused_pod_continues_when_its_sidecar_is_mended(remedy: str) -> None:
     def tuned(*versions: str, **images: str) -> Stack:
@@ -133,6 +134,7 @@ def test_a_paused_pod_continues_when_its_sidecar_is_mended(remedy: str) -> None:
     assert world.service("web").update_status.state == types.UPDATE_STATE_COMPLETED
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["web", "proxy"])
 def test_a_first_release_fails_whichever_container_cannot_start(name: str) -> None:
     world = PodWorld(1, safe_updates=False)
@@ -218,6 +220,7 @@ def test_scaling_the_main_service_scales_the_pod() -> None:
         assert (world.pods(), len(live(world))) == ([("A", "A")] * replicas, 2 * replicas)
 
 
+@pytest.mark.slow
 def test_a_pod_goes_where_all_its_containers_fit_and_stays_with_the_volume_of_its_sidecar() -> None:
     def stack(version: str) -> Stack:
         made = pod(version, version, replicas=2, order=START_FIRST)
@@ -244,6 +247,7 @@ def test_a_pod_goes_where_all_its_containers_fit_and_stays_with_the_volume_of_it
     assert (nodes(), world.pods()) == (before, [("B", "B")] * 2)
 
 
+@pytest.mark.slow
 def test_a_pod_goes_to_the_generic_resource_of_its_sidecar() -> None:
     def stack(version: str) -> Stack:
         made = pod(version, version, replicas=2)
@@ -259,6 +263,7 @@ def test_a_pod_goes_to_the_generic_resource_of_its_sidecar() -> None:
         assert sorted(world.containers().values()) == ["n3", "n3", "n4", "n4"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("replicas", [4, 0], ids=["replicated", "global"])
 def test_running_sidecars_are_adopted_when_the_last_node_is_upgraded(seed: int, replicas: int) -> None:

@@ -266,6 +266,7 @@ def migrating(world: DataWorld, seconds: float) -> None:
     world.job_seconds = (1, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", ["job", "database", "prune", "rollback"])
 def test_a_running_migration_finishes_first(world: DataWorld, change: str) -> None:
     migrating(world, 100)
@@ -295,6 +296,7 @@ def test_a_release_that_leaves_the_job_alone_does_not_wait_for_it(world: DataWor
     assert has_served(world.snapshot.releases[submitted.id])
 
 
+@pytest.mark.slow
 def test_a_migration_ends_by_its_timeout_or_if_a_user_stops_it(world: DataWorld) -> None:
     world.may_interrupt = True
     migrating(world, 5000)
@@ -314,6 +316,7 @@ def test_a_migration_ends_by_its_timeout_or_if_a_user_stops_it(world: DataWorld)
 # ----------------------------------------------------------------------------------------------------------- verdicts
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("seconds", "serves"), [(40, True), (5000, False)])
 def test_an_image_that_no_node_delivers_is_retried_within_the_start_timeout(
     world: DataWorld, seconds: float, serves: bool

@@ -94,6 +94,7 @@ def test_a_script_keeps_the_good_release_although_it_was_scaled_by_hand(world) -
     assert world.production() == {"B"} and len(world.task_ids("worker")) == 2
 
 
+@pytest.mark.slow
 def test_a_script_does_not_undo_the_release_that_has_superseded_its_own(world) -> None:
     for world.user, version in (("ann", "C"), ("bob", "D")):
         world.submit(files(version))
@@ -144,6 +145,7 @@ def test_a_rollback_goes_out_beside_the_rehearsal_of_a_fix_which_then_waits(worl
     assert world.production() == {"C"} and git.newest.state == SourceDeployment.SERVED
 
 
+@pytest.mark.slow
 def test_a_fix_is_rehearsed_although_a_replica_of_production_fits_no_node(world) -> None:
     def one_on_each_node(version: str) -> Stack:
         stack = files(version)
@@ -236,6 +238,7 @@ def test_a_one_way_release_is_crossed_only_with_consent(world) -> None:
     assert world.production() == {"A"}
 
 
+@pytest.mark.slow
 def test_nothing_automatic_crosses_a_one_way_release(world) -> None:
     release_one_way(world, files("C", worker="new"))
     world.crashing_images["new"] = 1.0
@@ -267,6 +270,7 @@ def test_a_push_waits_if_a_user_has_repaired_the_stack_meanwhile(world, policy, 
     assert world.production() == {"C"} and not is_repaired(world)
 
 
+@pytest.mark.slow
 def test_a_waiting_request_names_each_newer_change_and_its_user(world) -> None:
     world.audited_user = "eve"
     repair(world, "worker")
@@ -282,6 +286,7 @@ def test_a_waiting_request_names_each_newer_change_and_its_user(world) -> None:
     assert request.detail.endswith("undo that; the changes: service update shop_web by bob (task.container.env)")
 
 
+@pytest.mark.slow
 def test_an_approved_request_that_cannot_begin_has_failed_and_waits_no_more(world) -> None:
     git, stack = Repository(world), files("C")
     git.build_time = 20
@@ -294,6 +299,7 @@ def test_an_approved_request_that_cannot_begin_has_failed_and_waits_no_more(worl
     assert world.stages() == ["served", "failed"] and "keeps shop-rehearsal" in git.newest.error
 
 
+@pytest.mark.slow
 def test_restarts_and_earlier_requests_hold_up_no_push(world) -> None:
     git = Repository(world)
     git.build_time = 40
@@ -321,6 +327,7 @@ def test_the_retry_of_a_push_does_not_undo_a_repair(world) -> None:
 # ------------------------------------------------------------------------------------ 5: every retry has a budget
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("level", [9, 8])
 def test_a_mistyped_constraint_clones_production_three_times(level: int) -> None:
     world = RequestWorld(1)
@@ -333,6 +340,7 @@ def test_a_mistyped_constraint_clones_production_three_times(level: int) -> None
     assert not git.newest.HasField("retry_at") and "source sync shop" in world.advice()[0]
 
 
+@pytest.mark.slow
 def test_a_request_keeps_its_outcome_when_its_rehearsal_is_forgotten(world) -> None:
     for number in range(8):
         world.submit(files(f"C{number}"), rehearse=RehearsalSpec())

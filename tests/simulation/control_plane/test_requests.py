@@ -100,6 +100,7 @@ def test_a_revert_wins_although_it_builds_for_longer_than_the_rehearsal_takes(wo
     assert git.newest.state == SourceDeployment.SERVED
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("after", "deploys", "retries"), [(0, False, 1), (0, True, 0), (90, False, 0)])
 def test_a_failed_rehearsal_is_retried_if_a_node_turns_out_lost(world: RequestWorld, after, deploys, retries) -> None:
     git = Repository(world)
@@ -115,6 +116,7 @@ def test_a_failed_rehearsal_is_retried_if_a_node_turns_out_lost(world: RequestWo
     assert not git.newest.HasField("retry_at") and world.production() == {"A"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("level", "has_ended"), [(7, True), (8, True), (8, False)])
 def test_a_rollback_after_a_rehearsal_keeps_the_good_release(world: RequestWorld, level: int, has_ended: bool) -> None:
     world.set_level(level)
@@ -182,6 +184,7 @@ def test_a_push_waits_for_each_approval(
     assert git.newest.state == SourceDeployment.SERVED and git.builds == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", ["B", "C"])
 def test_a_push_that_turns_rehearsals_off_waits(world: RequestWorld, version: str) -> None:
     git = Repository(world)
@@ -195,6 +198,7 @@ def test_a_push_that_turns_rehearsals_off_waits(world: RequestWorld, version: st
     assert not stack_named(world.snapshot, "shop").policy.rehearse
 
 
+@pytest.mark.slow
 def test_a_rollback_undoes_what_was_released_after_a_failed_request(world: RequestWorld) -> None:
     git = Repository(world)
     for stack in (files("B"), files("C", ReleasePolicy())):
@@ -252,6 +256,7 @@ def test_a_commit_whose_image_comes_later_is_tried_again(world: RequestWorld, de
     assert world.production() == {deployed or "B"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_good", [True, False])
 def test_only_a_rehearsal_without_a_verdict_is_repeated(world: RequestWorld, is_good: bool) -> None:
     git = Repository(world, interval=duration(3600))
@@ -266,6 +271,7 @@ def test_only_a_rehearsal_without_a_verdict_is_repeated(world: RequestWorld, is_
     assert (world.stages(), git.builds) == ((["served"], 2) if is_good else (["failed"], 1))
 
 
+@pytest.mark.slow
 def test_a_commit_is_served_only_while_it_runs(world: RequestWorld) -> None:
     git = Repository(world)
     git.push(files("B", None))
@@ -290,6 +296,7 @@ def test_the_cure_of_a_crashing_release_can_be_rehearsed() -> None:
     assert world.submit(files("C"), policy=POLICY).rehearsal.previous == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("versions", "prune", "builds"), [("", False, 1), ("C", False, 2), ("", True, 2)])
 def test_a_sync_shares_a_running_build_of_the_same_files_and_settings(
     world: RequestWorld, versions: str, prune: bool, builds: int
@@ -316,6 +323,7 @@ def test_a_sync_shares_a_running_build_of_the_same_files_and_settings(
     assert git.builds == builds + 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("meanwhile", "builds"), [("nothing", 1), ("failed poll", 1), ("push", 2), ("setting", 2)])
 def test_a_sync_shares_a_running_rehearsal_of_the_same_files_and_settings(
     world: RequestWorld, meanwhile: str, builds: int
@@ -431,6 +439,7 @@ def test_a_push_waits_if_its_way_back_could_not_be_tried(world: RequestWorld, de
     assert world.stages() == ["served", stage]
 
 
+@pytest.mark.slow
 def test_a_team_at_its_quota_can_rehearse_beside_a_preview(world: RequestWorld) -> None:
     used = team_usage(world.snapshot, TeamSpec(name="shop")).used
     world.submit(files("B"), "shop-pr", copy={"source": "shop"})
@@ -459,6 +468,7 @@ def test_without_the_new_defaults_a_failed_build_of_another_user_stops_no_rollba
     assert world.production() == {"A"}
 
 
+@pytest.mark.slow
 def test_a_push_makes_no_work_for_the_sources_of_other_stacks(world, monkeypatch: pytest.MonkeyPatch) -> None:
     git, other = Repository(world), SourceSpec(name="blog", url="https://git.test/blog", paused=True)
     world._api([Create(Source(id="other", spec=other))])

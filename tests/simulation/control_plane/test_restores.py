@@ -41,6 +41,7 @@ def change_by_hand(world: StackWorld) -> None:
     world.run(60)
 
 
+@pytest.mark.slow
 def test_the_release_of_a_set_outlives_the_history_and_returns_without_its_migration(world: StackWorld) -> None:
     request = back_up(world)
     for number in range(KEPT_RELEASES + 1):

@@ -24,6 +24,7 @@ def volume(world, key) -> list[str]:
     return [m.source for m in world.service(key).spec.task.container.mounts]
 
 
+@pytest.mark.slow
 def test_a_rollback_returns_a_volume_that_its_own_old_task_still_has(world) -> None:
     stack = forum("B", migrate="bad")
     stack.services[2].task.container.mounts[0].source = "shop_typo"
@@ -52,6 +53,7 @@ def test_a_rollback_regains_a_volume_shared_on_purpose_with_an_untouched_service
     assert has_served(world.releases[-1]) and volume(world, "thumbs") == ["shop_uploads"]
 
 
+@pytest.mark.slow
 def test_a_crashing_release_keeps_its_volume(world) -> None:
     for version, worker in (("B", "slow"), ("C", "bad")):
         stack = forum(version, db="db:2", worker=worker)
@@ -155,6 +157,7 @@ def test_the_config_of_a_failed_release_does_not_count_as_served(world) -> None:
     assert config_of(world) == [b"good"]
 
 
+@pytest.mark.slow
 def test_a_database_is_still_known_after_a_crash_loop(world) -> None:
     world.release_of(forum("A", db="db:2-reached"))
     world.run(400)
@@ -196,6 +199,7 @@ def test_a_rollback_keeps_an_unmounted_config_of_another_release(world) -> None:
     assert world.snapshot.table(kinds.CONFIG).by_name("shop_spare")
 
 
+@pytest.mark.slow
 def test_a_scripts_rollback_after_a_database_crash_downgrades_nothing(world) -> None:
     world.crashing_images["db:2"] = 1.0
     world.release_of(forum("B", db="db:2"))

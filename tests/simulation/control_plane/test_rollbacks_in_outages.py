@@ -141,6 +141,7 @@ def test_a_rollback_does_not_end_while_no_replica_can_run() -> None:
     assert world.service("web").update_status.state == types.UPDATE_STATE_ROLLBACK_STARTED
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("defaults", "replicas", "serves"), [(9, 4, True), (8, 4, False), (9, 5, False)])
 def test_a_release_ends_without_the_replica_of_a_lost_host_but_waits_for_a_new_one(defaults, replicas, serves) -> None:
     world = Outage("stop-first", nodes=4, defaults=defaults)

@@ -64,6 +64,7 @@ class Scaled:
         return lambda: load * self.world.rng.uniform(0.93, 1.07)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 @pytest.mark.parametrize("by", ["cpu", "requests"])
 def test_the_replicas_follow_a_tripled_load_in_a_minute_without_swinging(seed: int, by: str) -> None:
@@ -89,6 +90,7 @@ def test_one_spike_adds_nothing_and_the_maximum_holds() -> None:
     assert scaled.run(60, lambda: 50)[-1] == 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("silent", [0.3, 1.0])
 @pytest.mark.parametrize("by", ["cpu", "requests"])
 def test_missing_figures_never_shrink_a_service(silent: float, by: str) -> None:
@@ -133,6 +135,7 @@ def test_turning_it_on_takes_no_replica_and_turning_it_off_returns_to_the_spec()
     assert len(scaled.world.pods()) == 2 and not scaled.world.service("web").HasField("scaling")
 
 
+@pytest.mark.slow
 def test_the_count_stays_during_an_update_and_while_a_node_cannot_run_pods() -> None:
     scaled = Scaled(shop())
     world = scaled.world
@@ -179,6 +182,7 @@ def test_a_peak_that_fills_the_nodes_blocks_no_release(new: Stack, fewest: int) 
     assert set(scaled.world.pods()) == {("B", "B")} and (min(counts), counts[-1]) == (fewest, 12)
 
 
+@pytest.mark.slow
 def test_no_replica_stops_for_a_task_that_would_not_fit_anyway() -> None:
     scaled = Scaled(crowded("A"))
     scaled.run(60, lambda: 12)

@@ -102,6 +102,7 @@ def test_pages_of_named_origins_call_a_route_with_the_users_login(node: Node, on
         assert allowed(call("POST", origin, "ann", path), "origin") == (403, None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("options", "reloads"), [("", False), ("", True), (",rate=100", False)])
 def test_only_the_streams_of_an_ended_login_close(node: Node, one: int, options: str, reloads: bool) -> None:
     services = [service("a", f"shop.test,login=shop{options}"), service(CONSOLE_ID, "console.test")]

@@ -21,6 +21,7 @@ async def filled(lab: Lab, count: int) -> list[bytes]:
     return commands
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("compaction", [CompactionPolicy(), CompactionPolicy(entries=10, keep_entries=2)])
 async def test_one_member_continues_alone_with_everything(lab: Lab, compaction: CompactionPolicy) -> None:
     lab.compaction = compaction

@@ -77,6 +77,7 @@ def test_deploying_the_same_files_changes_nothing(stack: Run, resolve: str) -> N
     assert stack("deploy", COMPOSE, "--resolve-image", resolve) == ["Service s_web is up to date"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("keys", "line"),
     [
@@ -98,6 +99,7 @@ def test_diff_prints_no_passwords(stack: Run, tmp_path: Path, keys: str, line: s
     assert "sesame" not in str(stack("diff", text))
 
 
+@pytest.mark.slow
 def test_diff_follows_secret_variables_into_steps(stack: Run) -> None:
     text = COMPOSE.replace("image: x", "image: x, environment: [PW=secret://pw], pre_start: [command: migrate]")
     assert 'secret "pw" of the variable PW was not found' in str(stack("deploy", text))

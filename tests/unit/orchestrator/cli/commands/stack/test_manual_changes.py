@@ -46,6 +46,7 @@ def set_defaults(swarm: Swarm, level: int) -> None:
     swarm.served.commit([Update(cluster)])
 
 
+@pytest.mark.slow
 def test_each_undone_change_is_named_and_no_change_of_the_files(swarm: Swarm) -> None:
     swarm.deploy(files("replicas: 2,", "environment: {A: one, B: one, C: one},"))
     swarm.run(
@@ -67,6 +68,7 @@ def test_each_undone_change_is_named_and_no_change_of_the_files(swarm: Swarm) ->
     assert HEADING not in swarm.deploy(files())
 
 
+@pytest.mark.slow
 def test_a_change_is_still_named_after_other_releases_have_recorded_it(swarm: Swarm) -> None:
     swarm.deploy(files("replicas: 1,"))
     swarm.run("service scale -d s_web=3")
@@ -78,6 +80,7 @@ def test_a_change_is_still_named_after_other_releases_have_recorded_it(swarm: Sw
     assert HEADING not in swarm.deploy(files("replicas: 2,", image="web:3"))
 
 
+@pytest.mark.slow
 def test_a_rollback_a_removal_and_new_content_are_named(swarm: Swarm) -> None:
     def both(image: str) -> str:
         other = files(keys="secrets: [key],", name="other").removeprefix("services:")
@@ -101,6 +104,7 @@ def test_a_rollback_a_removal_and_new_content_are_named(swarm: Swarm) -> None:
         assert undone(swarm.deploy(both("web:2").replace("one", content), "-q --detach")) == lines
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [0, 3])
 def test_a_count_that_the_files_do_not_state_stays(swarm: Swarm, count: int) -> None:
     set_defaults(swarm, 9)
@@ -115,6 +119,7 @@ def test_a_count_that_the_files_do_not_state_stays(swarm: Swarm, count: int) -> 
     assert replicas(swarm) == (2, 2)
 
 
+@pytest.mark.slow
 def test_with_earlier_defaults_the_count_returns_to_one(swarm: Swarm) -> None:
     set_defaults(swarm, 8)
     swarm.deploy(files())
@@ -123,6 +128,7 @@ def test_with_earlier_defaults_the_count_returns_to_one(swarm: Swarm) -> None:
     assert replicas(swarm) == (1, 1)
 
 
+@pytest.mark.slow
 def test_autoscaling_comes_and_goes_without_a_change_of_the_count(swarm: Swarm) -> None:
     set_defaults(swarm, 9)
     for keys, expected in (

@@ -135,6 +135,7 @@ def test_a_failed_release_names_its_cause_and_changes_nothing(swarm: Swarm) -> N
     assert "has no release 9" in swarm.run("stack rollback --to 9 s", 3)
 
 
+@pytest.mark.slow
 def test_a_dry_run_of_a_rollback_shows_its_steps_and_changes_nothing(swarm: Swarm) -> None:
     swarm.deploy(COMPOSE)
     swarm.deploy(SECOND.replace("configs: {", "  extra: {image: 'app:1', deploy: *quick}\nconfigs: {"))
@@ -159,6 +160,7 @@ volumes: {data: {}, date: {}}
 """
 
 
+@pytest.mark.slow
 def test_a_renamed_service_gets_its_volume_only_with_prune_and_left_over_services_are_named(swarm: Swarm) -> None:
     swarm.deploy(DATABASE)
     assert "s_db stays, although the files do not name it; --prune removes it" in swarm.deploy(COMPOSE)
@@ -269,6 +271,7 @@ def acting(action: str) -> str:
     return COMPOSE.replace("monitor: 1ms", f"monitor: 1ms, failure_action: {action}", 1) if action else COMPOSE
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("safe_updates", [True, False])
 @pytest.mark.parametrize(("action", "code"), [("", 0), ("pause", 0), ("rollback", 10)])
 def test_a_script_that_rolls_back_keeps_its_exit_codes(
@@ -290,6 +293,7 @@ def test_a_repeated_deployment_fails_again_while_its_update_is_paused(swarm: Swa
         assert "s_web is paused" in swarm.deploy(acting("pause").replace("web:1", "bad"), code=7)
 
 
+@pytest.mark.slow
 def test_a_deployment_that_scales_a_paused_service_succeeds_but_never_counts_as_served(swarm: Swarm) -> None:
     good = acting("pause")
     swarm.deploy(good)
@@ -361,6 +365,7 @@ def test_a_stack_from_before_the_upgrade_is_adopted_and_shows_drift(swarm: Swarm
     assert swarm.run(f"stack diff -c {swarm.file} s") == "No difference\n"
 
 
+@pytest.mark.slow
 def test_a_release_that_hangs_is_joined_or_superseded(swarm: Swarm) -> None:
     swarm.deploy(COMPOSE.replace("web:1", "slow"), "-d")
     assert "continues in the background" in swarm.deploy(COMPOSE.replace("web:1", "slow"), "-q --wait-timeout 1s", 7)

@@ -151,6 +151,7 @@ def test_a_diff_hides_the_values_of_variables_for_clones() -> None:
     assert list(difference_lines(differences(ServiceSpec(), new, {}))) == [f"Args changes: {HIDDEN}"]
 
 
+@pytest.mark.slow
 def test_a_deployment_that_stops_waiting_for_its_rehearsal_counts_as_failed(swarm: Swarm) -> None:
     """No keeper of clones runs here, so no rehearsal ends."""
     swarm.run("swarm update --defaults-level 9")

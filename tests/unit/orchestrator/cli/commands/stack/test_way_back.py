@@ -39,6 +39,7 @@ def test_an_unfinished_update_keeps_what_it_may_roll_back_to(swarm: Swarm, kind:
         assert swarm.api.snapshot.services.by_name("web") == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_an_unfinished_release_keeps_the_external_objects_of_the_one_before(swarm: Swarm, kind: str) -> None:
     create(swarm, kind)
@@ -49,6 +50,7 @@ def test_an_unfinished_release_keeps_the_external_objects_of_the_one_before(swar
     swarm.run("stack rollback -q s")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["secret", "config"])
 def test_a_rollback_whose_external_object_is_gone_is_refused_and_changes_nothing(swarm: Swarm, kind: str) -> None:
     create(swarm, kind)
