@@ -7,7 +7,8 @@ import json
 import os
 import socket
 from contextlib import suppress
-from ipaddress import IPv4Address, IPv4Network
+from functools import partial
+from ipaddress import IPv4Network, ip_address
 from typing import NamedTuple
 
 from swarm.errors import FailedPrecondition, PermissionDenied, SwarmError
@@ -19,11 +20,10 @@ from swarm.specs.teams.ownership import who_can
 from swarm.v1.sources_pb2 import Source
 from swarm.v1.teams_pb2 import TeamSpec
 
-from orchestrator.sources.confined.remotes import HTTPS_PORT
 from orchestrator.sources.sandbox import Sandbox
 from orchestrator.store import Snapshot
 from orchestrator.teams.sources import team_of
-from orchestrator.validation.sources import is_ssh, server_of
+from orchestrator.validation.sources import server_of
 
 FETCH_TIMEOUT = 300.0  # seconds
 
@@ -58,10 +58,10 @@ async def _poll_once(snapshot: Snapshot, source: Source, known_commit: str, file
     cached_bytes = os.fstat(files["cache"]).st_size
     try:
         team = team_of(snapshot, source)
-        addresses = await _resolved(team, server.host)
-        sandbox = Sandbox(server.host, server.port, _required(snapshot, team, addresses, server.port))
-        if is_ssh(spec.url):  # Git LFS uses HTTPS even then
-            sandbox.other_ports = {HTTPS_PORT: _allowed(snapshot, team, addresses, HTTPS_PORT)}
+        addresses = _allowed(snapshot, team, await _resolved(team, server.host), server.port)
+        sandbox = Sandbox(server.host, server.port, addresses)
+        if job["is_whole"]:
+            sandbox.tunnel = partial(lfs_addresses, snapshot, team, addresses)
         code = await sandbox.run(f"{__package__}.confined.fetching", job, files, FETCH_TIMEOUT)
     except SwarmError as error:
         if os.fstat(files["cache"]).st_size != cached_bytes:  # the process was killed before it finished the file
@@ -87,16 +87,28 @@ async def _resolved(team: TeamSpec | None, host: str) -> list[str]:
     return [str(entry[4][0]) for entry in found]
 
 
+async def lfs_addresses(
+    snapshot: Snapshot, team: TeamSpec | None, server: list[str], host: str, port: int
+) -> list[str]:
+    """Of a host with Git LFS files. `server`: the addresses of the followed server. Raises SwarmError."""
+    addresses = _allowed(snapshot, team, await _resolved(team, host), port)
+    if any(map(_is_loopback, addresses)) and not any(map(_is_loopback, server)):
+        raise PermissionDenied("that is a loopback address of the leader; let the server name a public one")
+    return addresses
+
+
+def _is_loopback(address: str) -> bool:
+    parsed = ip_address(address.rpartition(":")[2] if "." in address else address)  # also ::ffff:127.0.0.1
+    return parsed.is_loopback or parsed.is_unspecified
+
+
 def _allowed(snapshot: Snapshot, team: TeamSpec | None, addresses: list[str], port: int) -> list[str]:
-    return [each for each in addresses if team is None or may_connect(snapshot, team, each, port, is_own=_is_own(each))]
-
-
-def _required(snapshot: Snapshot, team: TeamSpec | None, addresses: list[str], port: int) -> list[str]:
-    """The allowed addresses. Raises PermissionDenied if there is none."""
-    if (allowed := _allowed(snapshot, team, addresses, port)) or team is None:
+    """Raises PermissionDenied if the team may connect to none of them."""
+    if team is None:
+        return addresses
+    if allowed := [each for each in addresses if may_connect(snapshot, team, each, port, is_own=_is_own(each))]:
         return allowed
-    first = IPv4Address(addresses[0])
-    if first.is_loopback or first.is_unspecified:
+    if _is_loopback(first := addresses[0]):
         raise PermissionDenied(f"{first} is the leader itself, to which no team may connect")
     place = f"{first}:{port}"
     advice = who_can(team.name, f"--allow-add egress={place}")
@@ -105,15 +117,14 @@ def _required(snapshot: Snapshot, team: TeamSpec | None, addresses: list[str], p
 
 def may_connect(snapshot: Snapshot, team: TeamSpec, address: str, port: int, *, is_own: bool) -> bool:
     """Whether a task of the team on the leader's host could. `is_own`: that host has the address. Pure."""
-    parsed = IPv4Address(address)
-    if parsed.is_loopback or parsed.is_unspecified:
+    if _is_loopback(address):
         return False
     is_node = is_own or any(node.description.address == address for node in snapshot.nodes)
     is_node |= snapshot.cluster is not None and address in snapshot.cluster.spec.proxy.addresses
     published = (each for service in snapshot.services for each in service.spec.ports if not each.host_ip)
     is_public = is_node and (port in PROXY_PORTS or any(each.published_port == port for each in published))
     egress = task_limits(snapshot.cluster, team).egress
-    return is_open(egress, IPv4Network(parsed), port, is_host=is_own, is_public=is_public)
+    return is_open(egress, IPv4Network(address), port, is_host=is_own, is_public=is_public)
 
 
 def _is_own(address: str) -> bool:

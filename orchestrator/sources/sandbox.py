@@ -1,7 +1,8 @@
 """Runs one of our modules on input that nobody trusts. `container` describes the sandbox; this is its outside.
 
 The process has no network. Its connections to one host arrive here, and are relayed to addresses that the caller has
-chosen. So no redirect, second DNS answer or URL in a file leads anywhere else.
+chosen. So no redirect, second DNS answer or URL in a file leads anywhere else. A caller may also offer a tunnel to other
+hosts. It then chooses the addresses for each connection.
 """
 
 from __future__ import annotations
@@ -12,13 +13,13 @@ import os
 import signal
 import socket
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 
 import swarm
-from swarm.errors import DeadlineExceeded, ResourceExhausted
+from swarm.errors import DeadlineExceeded, ResourceExhausted, SwarmError, Unavailable
 from swarm.host.process import kill_group
 from swarm.host.python import python
 from swarm.ids import id_source
@@ -51,7 +52,7 @@ class Sandbox:
     host: str
     port: int
     addresses: Sequence[str]
-    other_ports: Mapping[int, Sequence[str]] = field(default_factory=dict)  # each with its addresses
+    tunnel: Callable[[str, int], Awaitable[Sequence[str]]] | None = None  # the addresses of another host and port
     output: bytes = b""  # the end of stdout and stderr so far
     skipped: int = 0  # bytes before `output`
     connection_error: str = ""
@@ -86,8 +87,8 @@ class Sandbox:
         return code
 
     @property
-    def _ports(self) -> dict[int, Sequence[str]]:
-        return {**self.other_ports, self.port: self.addresses}
+    def _ports(self) -> list[int]:
+        return [self.port, limits.TUNNEL_PORT] if self.tunnel else [self.port]
 
     def _settings(self, module: str) -> bytes:
         interpreter = sorted({sys.prefix, sys.base_prefix} - {"/", "/usr", "/usr/local"})
@@ -144,20 +145,34 @@ class Sandbox:
 
     async def _relay(self, connection: socket.socket, port: int) -> None:
         from_inside, to_inside = await asyncio.open_connection(sock=connection)
-        with closing(to_inside):
-            if not self._ports[port]:
-                self.connection_error = f"the stack's team may not connect to port {port} of {self.host}"
-            for address in self._ports[port]:
-                try:
-                    async with asyncio.timeout(CONNECT_TIMEOUT):
-                        from_outside, to_outside = await asyncio.open_connection(address, port)
-                except OSError as error:
-                    reason = os.strerror(error.errno).lower() if error.errno else "no answer"
-                    self.connection_error = f"{reason} at {address}, port {port}"
-                    continue
-                self.connection_error = ""
-                await asyncio.gather(_copy(from_inside, to_outside), _copy(from_outside, to_inside))
+        with closing(to_inside), suppress(OSError, ValueError, OverflowError):  # also for a malformed line
+            try:
+                if self.tunnel and port == limits.TUNNEL_PORT:
+                    host, _, number = (await from_inside.readline()).decode().partition(":")
+                    from_outside, to_outside = await _connect(await self.tunnel(host, int(number)), int(number))
+                    to_inside.write(b"\n")
+                else:
+                    from_outside, to_outside = await _connect(self.addresses, port)
+            except SwarmError as error:
+                if port == self.port:
+                    self.connection_error = str(error)
+                else:
+                    to_inside.write(f"{error}\n".encode())
                 return
+            self.connection_error = ""
+            await asyncio.gather(_copy(from_inside, to_outside), _copy(from_outside, to_inside))
+
+
+async def _connect(addresses: Sequence[str], port: int) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    """To the first address that accepts. Raises Unavailable."""
+    problem = "no address"
+    for address in addresses:
+        try:
+            async with asyncio.timeout(CONNECT_TIMEOUT):
+                return await asyncio.open_connection(address, port)
+        except OSError as error:
+            problem = f"{os.strerror(error.errno).lower() if error.errno else 'no answer'} at {address}"
+    raise Unavailable(f"{problem}, port {port}")
 
 
 async def _received_descriptors(channel: socket.socket, count: int) -> list[int]:

@@ -147,11 +147,11 @@ class Repository:
 
 
 @contextmanager
-def gitea(address: str, names: Mapping[str, str] | None = None, *, port: int = 0) -> Iterator[Gitea]:
+def gitea(address: str, names: Mapping[str, str] | None = None) -> Iterator[Gitea]:
     """It listens at `address` of this machine, and resolves only `names`."""
     with tempfile.TemporaryDirectory(prefix="gitea-") as name:
         directory, binary = Path(name), program("gitea", "gitea")
-        with socket.create_server((address, port)) as one, socket.create_server((address, 0)) as other:
+        with socket.create_server((address, 0)) as one, socket.create_server((address, 0)) as other:
             server = Gitea(directory, address, one.getsockname()[1], other.getsockname()[1])
         (directory / "app.ini").write_text(_SETTINGS.format(**vars(server)))
         (directory / "hosts").write_text("".join(f"{ip} {host}\n" for host, ip in (names or {}).items()))

@@ -1,6 +1,7 @@
 """Replaces the pointers of Git LFS with their files, by the batch API of the repository's server.
 
-Hosts have no `git-lfs`, and a download needs only two kinds of requests.
+Hosts have no `git-lfs`, and a download needs only two kinds of requests. The server may name other hosts for both.
+These get only the headers that it gives for them, never our credentials.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ import json
 import os
 import re
 import shlex
+import socket
 import ssl
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
@@ -22,7 +24,8 @@ from typing import Any, NamedTuple
 from urllib.parse import urljoin
 
 from orchestrator.sources.confined.cache import Cache
-from orchestrator.sources.confined.programs import Credentials, Failed, Refused, TooLarge, free_bytes, run
+from orchestrator.sources.confined.limits import TUNNEL_PORT
+from orchestrator.sources.confined.programs import SYSTEM_CAS, Credentials, Failed, Refused, TooLarge, free_bytes, run
 from orchestrator.sources.confined.remotes import HTTPS_PORT, Remote, parsed, shown_server
 
 MAX_POINTER = 1024  # bytes, by the specification
@@ -66,9 +69,7 @@ class Downloads:
     def __init__(self, remote: Remote, credentials: Credentials, url: str) -> None:
         self._remote, self._credentials, self._url = remote, credentials, url
         self._server = (remote.host, HTTPS_PORT if remote.scheme == "ssh" else remote.port)
-        self._tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        self._tls.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # as Git does
-        self._tls.load_verify_locations(credentials.ca_file)
+        self._tls, self._tls_elsewhere = _trusting(credentials.ca_file), _trusting(credentials.ca_file, SYSTEM_CAS)
 
     def replace(self, wanted: Sequence[Pointer], cache: Cache) -> None:
         """Raises Failed, Refused."""
@@ -86,6 +87,8 @@ class Downloads:
 
     def _endpoint(self) -> dict[str, Any]:
         remote = self._remote
+        if self._url and _server_of(self._url) != self._server:  # whoever can push could choose any host
+            raise _Elsewhere(f"{shown_server(self._url)}, not on the followed server; remove `lfs.url` from .lfsconfig")
         if self._url or remote.scheme != "ssh":
             return {"href": self._url or f"{remote.url.rstrip('/').removesuffix('.git')}.git/info/lfs"}
         command = shlex.join(("git-lfs-authenticate", remote.path, "download"))
@@ -113,15 +116,15 @@ class Downloads:
 
     @contextmanager
     def _request(self, url: str, headers: Mapping[str, str], body: str | None = None) -> Iterator[HTTPResponse]:
-        sent = {"User-Agent": "git-lfs (swarmd)", **self._credentials.headers}
-        sent |= {name.title(): value for name, value in headers.items()}
+        named = _server_of(url)
         for _ in range(MAX_REDIRECTS):
-            target = parsed(url)
-            if target is None or (target.host, target.port) != self._server:
-                is_other_port = target is not None and (target.host, "ssh") == (self._remote.host, self._remote.scheme)
-                advice = "follow the repository's https:// URL" if is_other_port else "commit it without LFS"
-                raise _Elsewhere(f"{shown_server(url)}, not on the followed server; {advice}")
-            with closing(HTTPSConnection(*self._server, timeout=TIMEOUT, context=self._tls)) as connection:
+            target, server = parsed(url), _server_of(url)
+            if target is None or (target.scheme != "https" and server != self._server):
+                raise _Elsewhere(f"{shown_server(url)}, without HTTPS; let the server name an https:// URL")
+            sent = {"User-Agent": "git-lfs (swarmd)", **(self._credentials.headers if server == self._server else {})}
+            if server == named:  # a redirect to another host gets no token
+                sent |= {name.title(): value for name, value in headers.items()}
+            with closing(self._connect(target)) as connection:
                 connection.request("POST" if body else "GET", target.path, body, sent)
                 response = connection.getresponse()
                 if response.status == HTTPStatus.OK:
@@ -131,6 +134,31 @@ class Downloads:
                     raise Failed(f"the server says: {response.status} {_message(response)}")
                 url = urljoin(url, location)
         raise Failed("the server redirects too often")
+
+    def _connect(self, target: Remote) -> HTTPSConnection:
+        tls = self._tls if (target.host, target.port) == self._server else self._tls_elsewhere
+        connection = HTTPSConnection(target.host, target.port, context=tls)
+        try:
+            with socket.create_connection((self._remote.host, TUNNEL_PORT), TIMEOUT) as tunnel:
+                tunnel.sendall(f"{target.host}:{target.port}\n".encode())
+                if refusal := tunnel.makefile(encoding="utf-8").readline().strip():
+                    raise OSError(refusal)
+                connection.sock = tls.wrap_socket(tunnel, server_hostname=target.host)
+        except OSError as error:
+            raise Failed(f"cannot connect to {target.host}: {error}") from None
+        return connection
+
+
+def _server_of(url: str) -> tuple[str, int] | None:
+    return (remote.host, remote.port) if (remote := parsed(url)) else None
+
+
+def _trusting(*ca_files: Path) -> ssl.SSLContext:
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    tls.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # as Git does
+    for file in filter(Path.exists, set(ca_files)):
+        tls.load_verify_locations(file)
+    return tls
 
 
 class _Elsewhere(Exception):

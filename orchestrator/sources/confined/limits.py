@@ -1,6 +1,8 @@
 """What a sandbox gets. Both its inside and its outside read this."""
 
 USER = 65533  # not `nobody`, or the console's process could look into the sandbox
+# A connection to this port begins with the line `HOST:PORT`. The answer is a line too: empty, or why it is refused.
+TUNNEL_PORT = 1
 
 MAX_FILE_BYTES = 768 << 20  # of all files together; they are in memory
 MAX_FILES = 200_000

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from orchestrator.sources.confined.limits import MAX_FILE_BYTES
 
 KNOWN_HOSTS, _KEY, _CA = (Path("/tmp", name) for name in ("known_hosts", "key", "ca.pem"))
-_SYSTEM_CAS = Path("/etc/ssl/certs/ca-certificates.crt")
+SYSTEM_CAS = Path("/etc/ssl/certs/ca-certificates.crt")
 _NO_SPACE = re.compile(b"^(?!remote:).*No space left on device", re.MULTILINE)
 _CHATTER = (
     "hint:", "warning:", "Warning:", "fatal: Could not read from remote", "Please make sure you have",
@@ -76,7 +76,7 @@ def configure(job: dict[str, Any]) -> Credentials:
     os.environ.update(GIT_LITERAL_PATHSPECS="1", GIT_CONFIG_COUNT=str(len(settings)))
     for number, (key, value) in enumerate(settings.items()):
         os.environ.update({f"GIT_CONFIG_KEY_{number}": key, f"GIT_CONFIG_VALUE_{number}": value})
-    return Credentials(settings["core.sshCommand"].split(), headers, _CA if job["ca_pem"] else _SYSTEM_CAS)
+    return Credentials(settings["core.sshCommand"].split(), headers, _CA if job["ca_pem"] else SYSTEM_CAS)
 
 
 def run(*command: str, output: int = subprocess.PIPE) -> str:

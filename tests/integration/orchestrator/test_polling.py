@@ -9,7 +9,6 @@ import subprocess
 import tarfile
 import tempfile
 from collections.abc import Iterator
-from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Any
 
@@ -27,8 +26,7 @@ pytestmark = [pytest.mark.root, pytest.mark.slow]
 
 @pytest.fixture(scope="module")
 def server() -> Iterator[Gitea]:
-    """Git LFS over ssh needs port 443, so each process has an address of its own."""
-    with gitea(str(IPv4Address("127.64.0.0") + os.getpid()), port=443) as running:
+    with gitea("127.0.0.1") as running:
         yield running
 
 

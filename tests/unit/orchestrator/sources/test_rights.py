@@ -18,7 +18,7 @@ from swarm.v1.teams_pb2 import Team, TeamLimits, TeamSpec
 
 from orchestrator.identity.users.rights import with_rights
 from orchestrator.objects.sources import check_update
-from orchestrator.sources.repository import may_connect
+from orchestrator.sources.repository import lfs_addresses, may_connect
 from orchestrator.store import Create, Snapshot, Store
 from orchestrator.teams.sources import admit_release, limited_build
 from orchestrator.validation.sources import check_source_spec, server_of
@@ -127,6 +127,13 @@ def test_a_repository_must_be_open_to_the_tasks_of_the_team(place: str, entries:
     snapshot = state(cluster, types.Node(id="n", description=types.NodeDescription(address="10.0.0.2")))
     spec, (address, port) = TeamSpec(allowed=entries.split(), denied=["203.0.113.0/24"]), place.split(":")
     assert may_connect(snapshot, spec, address, int(port), is_own=address == "192.0.2.1") == is_open
+
+
+@pytest.mark.parametrize("host", ["127.0.0.2", "0.0.0.0", "::1", "::ffff:127.0.0.1"])
+async def test_only_a_server_on_loopback_may_name_loopback_for_its_lfs_files(host: str) -> None:
+    assert await lfs_addresses(state(), None, ["127.0.0.1"], host, 443) == [host]
+    with pytest.raises(PermissionDenied, match="loopback address"):
+        await lfs_addresses(state(), None, ["192.0.2.1"], host, 443)
 
 
 def test_stored_credentials_cannot_be_sent_to_another_server() -> None:
