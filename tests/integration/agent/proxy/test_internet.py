@@ -3,8 +3,11 @@
 import json
 import re
 import socket
+import socketserver
+import threading
 from base64 import b64encode
 from collections.abc import Iterator
+from contextlib import suppress
 from copy import deepcopy
 from dataclasses import replace
 from pathlib import Path
@@ -54,6 +57,32 @@ def test_a_distant_upload_is_not_held_to_the_default_window_of_http2(node: Node,
         answer = Site("shop.test", "127.0.0.1", port=link.port).curl("2", "--upload-file", str(tmp_path / "file"))
     assert json.loads(answer)["size"] == 4 << 20
     assert link.most_in_flight > 2 * 65535
+
+
+class Refusing(socketserver.BaseRequestHandler):
+    """Answers at once, and then discards the body, as docs/reference/https.md#limits advises."""
+
+    def handle(self) -> None:
+        with suppress(ConnectionError):
+            if self.request.recv(4096):
+                self.request.sendall(b"HTTP/1.1 413 Too Large\r\nContent-Length: 3\r\nConnection: close\r\n\r\nno\n")
+            while self.request.recv(1 << 16):
+                pass
+
+
+@pytest.mark.slow
+def test_an_early_refusal_reaches_the_client_if_the_task_discards_the_upload(node: Node, tmp_path: Path) -> None:
+    (tmp_path / "file").write_bytes(bytes(30 << 20))
+    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Refusing) as server:
+        server.daemon_threads = True
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        try:
+            node.apply(snapshot([service("a", "shop.test")], [task("a", "a1", server.server_address[1])]))
+            for version in ("1.1", "2") * 3:
+                answer = node.site("shop.test").curl(version, "--no-fail", "--upload-file", str(tmp_path / "file"))
+                assert answer == "no\n"
+        finally:
+            server.shutdown()
 
 
 def test_headers_of_32_kib_pass_in_both_directions(node: Node, mirror: int) -> None:
