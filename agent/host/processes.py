@@ -26,6 +26,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from itertools import pairwise
 from pathlib import Path
+from typing import Any
 
 from swarm.errors import DeadlineExceeded, InternalError
 from swarm.rpc.cancellation import cancelled
@@ -166,9 +167,8 @@ async def keep_alive(
                 await (due() if due else asyncio.sleep(retry))
                 continue
             with process:
-                waits = [
-                    asyncio.ensure_future(each) for each in (_exited_after_a_while(process), *([due()] if due else []))
-                ]
+                waits: list[asyncio.Future[Any]] = [asyncio.ensure_future(_exited_after_a_while(process))]
+                waits += [asyncio.ensure_future(due())] if due else []
                 try:
                     done, _ = await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
                     done.pop().result()

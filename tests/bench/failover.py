@@ -11,6 +11,7 @@ import asyncio
 import contextlib
 import itertools
 import os
+import random
 import signal
 import statistics
 import subprocess
@@ -99,6 +100,13 @@ class Managers:
         finally:
             subprocess.run([*link, "up"], check=True)
 
+    @contextmanager
+    def cut_while_idle(self, host: str) -> Iterator[None]:
+        """At any moment of a pause of Raft's heartbeats."""
+        time.sleep(random.uniform(3, 4))
+        with self.cut(host):
+            yield
+
     def _signal(self, host: str, number: int) -> None:
         pid = hosts.processes(self.layout.host(host)).manager
         assert pid is not None
@@ -133,6 +141,7 @@ def main(trials: int) -> None:
         for number in range(trials):
             ways = {
                 "leader's link cut": managers.cut,
+                "the same while idle": managers.cut_while_idle,
                 "leader stopped": managers.stopped,
                 "leader killed": managers.killed,
             }

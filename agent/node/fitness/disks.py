@@ -116,8 +116,10 @@ class DiskProbe:
                     self._place, self._device = place, place.stat().st_dev
                     if place == self._state:
                         kept = kept or files.enter_context(tempfile.TemporaryFile(dir=place))
-                        may_skip = next(probes) % WRITE_PROBES and _is_idle(kept)
-                        (_touch_without_wear if may_skip else _write_synced)(kept)
+                        if next(probes) % WRITE_PROBES and _is_idle(kept):
+                            _touch_without_wear(kept)
+                        else:
+                            _write_synced(kept)
                     else:
                         with tempfile.TemporaryFile(dir=place) as file:
                             _write_synced(file)
