@@ -29,7 +29,6 @@ nav:
           - guides/total-loss.md
       - Start:
           - guides/daily.md
-          - guides/tutorial.md
           - guides/servers.md
           - guides/moving.md
       - Deploy:
@@ -59,7 +58,6 @@ nav:
           - guides/monitoring.md
           - guides/backups.md
           - guides/upgrading.md
-          - guides/recovery.md
   - Reference:
       - Commands: reference/commands.md
       - Limits: reference/limits.md
@@ -84,6 +82,7 @@ nav:
       - reference/volumes.md
       - reference/plugins.md
       - reference/backups.md
+      - reference/recovery.md
       - reference/images.md
       - reference/signed-images.md
       - reference/builds.md

@@ -19,7 +19,7 @@ from orchestrator.store import Change, Snapshot, Update, copy_of
 from orchestrator.store.tables import node_name
 
 _SUMMARIES = {
-    NEEDS_PERSON: "{} would need a person",
+    NEEDS_PERSON: "{} would not return by itself",
     LOSES_DATA: "{} would lose data",
     UNKNOWN: "the outcome for {} is unknown",
     RETURNS: "{} would be down briefly",

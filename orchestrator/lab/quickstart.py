@@ -145,7 +145,7 @@ async def deploy() -> None:
     """Creates the service. An existing one keeps its changes, but gets at least REPLICAS replicas on as many nodes."""
     found = await swarmctl("service", "inspect", "web", check=False)
     if found.exit_code == NotFound.exit_code:
-        say(f"Deploying {REPLICAS} replicas of `web`, as {DOMAIN} and on port {PUBLISHED_PORT} of every host")
+        say(f"Deploying {REPLICAS} replicas of `web`, as {DOMAIN} and on port {PUBLISHED_PORT}")
         await swarmctl(
             "service", "create", "--name", "web", "--replicas", str(REPLICAS),
             "--domain", DOMAIN, "--publish", f"{PUBLISHED_PORT}:80", "web",
@@ -202,7 +202,6 @@ class Response:
     """A container's response to a request that was sent to a host's published port."""
 
     asked: str
-    text: str
     container: str
     place: Placement
 
@@ -257,7 +256,7 @@ async def call(
                         found = {node: one for node, one in found.items() if one.container in where}
                     if match and match[1] in where:
                         place = where[match[1]]
-                        found.setdefault(place.node, Response(name, text, match[1], place))
+                        found.setdefault(place.node, Response(name, match[1], place))
                     if len(found) >= REPLICAS:
                         return sorted(found.values(), key=lambda response: response.place.task)
                 await asyncio.sleep(0.05)
@@ -305,7 +304,7 @@ def command_name() -> str:
 async def main(lab_name: str, further: Sequence[str]) -> None:
     layout = await build_lab(lab_name)
     selecting = select_lab(lab_name)
-    say("Building the image `web` on one host; the others fetch it when they need it")
+    say("Building the image `web`")
     await build_image()
     await deploy()
     say("Calling it through the hosts' published port")
@@ -314,17 +313,18 @@ async def main(lab_name: str, further: Sequence[str]) -> None:
     port, authority = await forwarder.start(layout), layout.run_directory / "https-ca.pem"
     write_atomically(authority, (await swarmctl("route", "ca")).text.encode(), mode=0o644)
     await call_by_https(port, authority)
+    for arguments in (("node", "ls"), ("service", "ps", "web")):
+        show(f"\n$ swarmctl {' '.join(arguments)}")
+        # The command prints by itself, so that it fits its table to the terminal.
+        await asyncio.to_thread(subprocess.run, [SWARMCTL, *arguments], check=False, timeout=RESPONSE_TIMEOUT)
     show("")
-    for arguments in (("node", "ls"), ("service", "ls"), ("service", "ps", "web"), ("route", "ls")):
-        show(f"$ swarmctl {' '.join(arguments)}")
-        show((await swarmctl(*arguments)).text)
-        show("")
     for response in responses:
-        show(f"asked {response.asked}: {response.text} ({response.place.task} on {response.place.node})")
+        show(f"A request to {response.asked} was answered by {response.place.task} on {response.place.node}")
     name = command_name()
     show("\nThe lab keeps running. Try:")
     for command in selecting:
         show(f"  {command}")
+    show(f"  {name} status")
     show(f"  {name} service scale web=6")
     show(f"  {name} service logs -f web")
     show(f"  {name} lab kill w1          # power a host off; `service ps web` shows it")
@@ -332,8 +332,8 @@ async def main(lab_name: str, further: Sequence[str]) -> None:
     for command in further:
         show(f"  {command}")
     show(f"  {name} lab down             # remove it all")
-    show("\nThe lab's own CA signed the certificate of `web`. A browser warns about that once; curl can check it:")
-    show(f"  curl --cacert {authority} https://{DOMAIN}:{port}/cgi-bin/whoami")
+    show("\nThe lab's own CA signed the certificate, so a browser warns once. For curl:")
+    show(f"  curl --cacert {authority} \\\n      https://{DOMAIN}:{port}/cgi-bin/whoami")
     show(f"\nOpen https://{DOMAIN}:{port}/")
 
 

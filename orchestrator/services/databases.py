@@ -59,7 +59,7 @@ def role_of(snapshot: Snapshot, service: types.Service) -> Role:
         return Role(False)
     if sign := next(_signs_of_application(snapshot, service, ports), ""):
         return Role(False, sign)
-    return Role(True, f"it writes to {min(data)} (if it is none, label it {DATABASE_LABEL}=false)")
+    return Role(True, f"it writes to {min(data)}")
 
 
 def _signs_of_application(snapshot: Snapshot, service: types.Service, ports: set[int]) -> Iterator[str]:

@@ -1,16 +1,18 @@
-"""The guides to releases and to outages show what the commands really print."""
+"""The guide to releases shows what the commands really print."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from tests.cluster.test_data_guides import PASSWORD, RESTORE, UPGRADE
 from tests.support.lab import SWARMCTL, TestLab, temporary_lab
 from tests.support.manual import block_of
-from tests.support.transcripts import Page
+from tests.support.transcripts import Page, in_lab
 from tests.support.waiting import eventually
 
-RELEASING, TROUBLE = "docs/guides/releasing.md", "docs/guides/troubleshooting.md"
+RELEASING = "docs/guides/releasing.md"
 FILE = """
 x-app: &app {{image: web, entrypoint: [sh, -c], stop_signal: KILL}}
 services:
@@ -47,13 +49,14 @@ volumes:
 CRASH = "echo KeyError: MAIL_SERVER; exit 1"
 
 
-def test_the_guides_show_the_real_output(provide_web_image: Callable[[TestLab], None], tmp_path: Path) -> None:
+def test_the_guide_shows_the_real_output(provide_web_image: Callable[[TestLab], None], tmp_path: Path) -> None:
     def write(version: int, *, start: str = "true", schema: int = 1, policy: str = "") -> None:
         (tmp_path / "compose.yaml").write_text(FILE.format(version=version, start=start, schema=schema) + policy)
 
     with temporary_lab(3, 0) as lab:
         provide_web_image(lab)
-        page, policy = Page(RELEASING, lab, tmp_path), block_of(f"{RELEASING}#rehearse-a-release")
+        shell, policy = in_lab(lab.name, tmp_path), block_of(f"{RELEASING}#rehearse-a-release")
+        page = Page(RELEASING, shell, without=(RESTORE, PASSWORD, UPGRADE))
         write(1)
         lab.swarmctl("stack", "deploy", "-c", str(tmp_path / "compose.yaml"), "shop", timeout=300)
         write(2)
@@ -71,22 +74,15 @@ def test_the_guides_show_the_real_output(provide_web_image: Callable[[TestLab], 
         eventually(lambda: "later writes" in " ".join(lab.run("status").stdout.split()), timeout=60, period=1)
         eventually(lambda: len(lab.services()) == 3, timeout=60, period=1)  # the clone is gone
         commands = " ".join(page.example().split()).partition("later writes: swarmctl ")[2]
-        assert page.is_done()
         lab.shell(commands.replace("swarmctl ", f"{SWARMCTL} "))
         lab.wait_running("shop_web", 2)
 
-        lab.swarmctl(
-            "volume", "rm", *(each for each in lab.swarmctl("volume", "ls", "-q").split() if ".before-" in each)
-        )
-        lab.use_default_heartbeat()
-        page, (database,) = Page(TROUBLE, lab, tmp_path), lab.running("shop_db")
-        eventually(lambda: lab.json("volume", "inspect", "shop_data")[0]["copies"], timeout=120, period=1)
-        lab.kill(database.node)
-        eventually(lambda: "waits for its data" in " ".join(lab.run("status").stdout.split()), timeout=120, period=1)
-        eventually(
-            lambda: len(lab.running("shop_web")) == 2 and "shop_web" not in lab.run("status").stdout, timeout=120
-        )
-        page.example(1)
+        write(6, policy=policy)
+        with ThreadPoolExecutor(1) as thread:
+            deployed = thread.submit(shell, "swarmctl stack deploy shop")
+            eventually(lambda: len(lab.services()) > 3, timeout=120)  # the rehearsal has begun
+            lab.swarmctl("service", "update", "--detach", "--env-add", "DEBUG=1", "shop_web")
+            assert deployed.result().returncode
+        page.example()  # the requests
         page.example()
         assert page.is_done()
-        lab.wait_running("shop_db", 1)

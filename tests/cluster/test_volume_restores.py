@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import re
-import shlex
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -11,11 +9,10 @@ from pathlib import Path
 from swarm.v1.control_pb2 import GetClusterRequest
 
 from tests.cluster.test_backups import PASSWORD, beside_registry
-from tests.support import manual, s3
+from tests.support import s3
 from tests.support.lab import TestLab, temporary_lab
 from tests.support.waiting import eventually
 
-PAGE = "docs/guides/total-loss.md#bring-the-sites-back"
 # `web` stores a file, and then asks `db` on another node to store its row. At its start, it drops a file without a row.
 COMPOSE = """
 services:
@@ -56,10 +53,6 @@ def found_at_start(lab: TestLab, node: str = "") -> tuple[int, ...]:
     """The numbers of files and rows, and the version."""
     said = eventually(lambda: lab.swarmctl("exec", "shop_web", "cat", "/found", node=node), timeout=90, period=1)
     return tuple(map(int, said.split()))
-
-
-def without_times(text: str) -> list[str]:
-    return re.sub(r" of \S+Z \(.*\)| on \w+:", "", text).splitlines()
 
 
 def test_rows_keep_their_files_through_a_restore_and_the_loss_of_all_hosts(
@@ -105,12 +98,10 @@ def test_rows_keep_their_files_through_a_restore_and_the_loss_of_all_hosts(
         eventually(is_state_backed_up, timeout=120, period=1)
         lab.kill("m1")
         lab.kill("w1")
-        install, *commands = manual.block_of(PAGE).splitlines()
-        assert install.startswith("apt-get") and len(commands) <= 4
-        said = ""
-        for line in commands:
-            words = shlex.split(line.replace("s3:https://s3.example.com", host).replace("vault.txt", str(vault)))
-            said += lab.swarmctl(*words[1:], node="w2", timeout=300)
-        assert set(without_times(manual.text_of(PAGE).split("```")[3].strip())) <= set(without_times(said))
+        source = "--from", f"{host}/swarm", "--secret-file", str(vault)
+        lab.swarmctl("swarm", "snapshot", "restore", *source, node="w2", timeout=300)
+        said = lab.swarmctl("stack", "restore", "--yes", "shop", node="w2", timeout=300)
+        assert "shop_cache on w2: no files, because it is lost and has no backup" in said
+        lab.swarmctl("swarm", "resume", node="w2")
         files, rows, version = found_at_start(lab, "w2")
         assert rows > 0 and files - rows in (0, 1) and version == 3

@@ -78,6 +78,7 @@ SHARDS = (
         "cluster/test_team* cluster/test_attacks.py cluster/test_audit.py cluster/test_contexts.py cluster/test_users.py",
         "orchestrator/teams/* orchestrator/identity/*",
     ),
+    Shard("guides", "cluster/test_*_guide*", f"{_RELEASES} orchestrator/cli/* orchestrator/findings/* docs/guides/*"),
     Shard(
         "stacks",
         "cluster/test_stack* cluster/test_clone* cluster/test_following* cluster/test_previews.py cluster/test_rehearsal* "

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from tests import ROOT
 
 
@@ -9,7 +11,9 @@ def text_of(part: str) -> str:
     """The section that a link leads to."""
     page, _, anchor = part.partition("#")
     sections = (ROOT / page).read_text().split("\n## ")
-    return next(text for text in sections if text.lower().replace(" ", "-").startswith(f"{anchor}\n"))
+    return next(
+        text for text in sections if re.sub(r"[^\w\s-]", "", text.lower()).replace(" ", "-").startswith(f"{anchor}\n")
+    )
 
 
 def block_of(part: str) -> str:

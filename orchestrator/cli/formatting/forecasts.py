@@ -20,7 +20,7 @@ from orchestrator.wording.words import wrapped
 TIMEOUT = 60.0  # seconds
 BRIEF_TIMEOUT = 3.0
 _VERBS = {
-    NEEDS_PERSON: "needs a person",
+    NEEDS_PERSON: "does not return by itself",
     LOSES_DATA: "is back by itself",
     UNKNOWN: "has an unknown outcome",
     RETURNS: "is back by itself",
@@ -38,8 +38,9 @@ def note_forecast(managers: Caller[OverviewStub], stack: str = "") -> None:
     """Prints the summary. The command has done its work, so it does not fail if the managers are older or busy."""
     with suppress(SwarmError):
         if summary := get_forecast(managers, ForecastRequest(brief=True, stack=stack)).summary:
-            for line in wrapped(f"Forecast: {summary}: swarmctl status --without each", text_width()):
+            for line in wrapped(f"Forecast: {summary}.", text_width()):
                 output.note(line)
+            output.note("For details and remedies: swarmctl status --without each")
 
 
 def print_forecast(managers: Caller[OverviewStub], request: ForecastRequest) -> None:

@@ -1,4 +1,4 @@
-"""Runs the commands of docs/guides/going-live.md. The laptop is also the Git and S3 server.
+"""Takes compose-examples/production live as docs/guides/going-live.md does. The laptop is also the Git and S3 server.
 
 The servers have the package already, which saves minutes. `test_journey.py` lets the same command install it.
 """
@@ -14,16 +14,16 @@ from pathlib import Path
 import pytest
 
 from orchestrator.lab.monitoring import IMPORT_FLAGS, image_archive
-from tests import ROOT
 from tests.support import production, s3
 from tests.support.examples import DEBIAN, debian_image
 from tests.support.programs import program
 from tests.support.servers import Host, Site, servers
 from tests.support.servers.floating import ADDRESS, DOMAIN, cut_power
 from tests.support.sops import new_age_key
+from tests.support.transcripts import Page
 from tests.support.waiting import eventually
 
-GUIDE = (ROOT / "docs/guides/going-live.md").read_text()
+GUIDE = "docs/guides/going-live.md"
 REPOSITORY = """
 git config --global user.name Ann
 git config --global user.email ann@example.test
@@ -31,16 +31,18 @@ git init --quiet --bare --initial-branch=main shop.git
 git clone --quiet shop.git shop
 """
 NO_LIMITS = "--limit-pids 0 --limit-build-memory 0"  # test servers may lack these cgroup controllers
+STEPS = f"""
+swarmctl monitoring enable --image prometheus
+swarmctl secret create vault ~/vault.txt
+swarmctl swarm update --backup-to {{storage}}/swarm --backup-secret vault --backup-images
+swarmctl team create shop --domain {DOMAIN} --allow egress={{laptop}} {NO_LIMITS} --allow volume-backup={{storage}}/shop
+grep -E '^(RESTIC|AWS)' .env | swarmctl secret create shop-backups -
+sops encrypt --in-place --encrypted-regex 'PASSWORD|KEY' --age "$(swarmctl team key shop),{{key}}" .env
+git add . .env && git commit -m "Add the shop" && git push
+swarmctl stack follow --prune ann@{{laptop}}:shop.git
+"""
 TIMEOUT = 600
 soon = partial(eventually, timeout=TIMEOUT, period=3)
-
-
-def commands(replacements: dict[str, str]) -> list[str]:
-    text = "".join(re.findall(r"```\n(.*?)```", GUIDE, re.DOTALL))
-    for example, own in replacements.items():
-        assert example in text
-        text = text.replace(example, own)
-    return text.splitlines()
 
 
 def run(laptop: Host, line: str) -> str:
@@ -72,25 +74,22 @@ def stand_in_for_registries(manager: Host, directory: Path) -> None:
     manager.swarmctl("image", "build", "--tag", production.POSTGRES, "postgres", timeout=TIMEOUT)
 
 
-def follow_the_guide(laptop: Host, manager: Host, storage: str, directory: Path) -> None:
+def follow_the_guide(site: Site, storage: str, directory: Path) -> None:
+    laptop = site.laptop
     prepare(laptop, storage, directory / "shop")
-    init, *others, follow, sync = commands(
-        {
-            "root@a --ssh root@b --ssh root@c": "root@server1 --ssh root@server2 --ssh root@server3",
-            "192.0.2.100": ADDRESS,
-            "s3:https://s3.example.com": storage,
-            "shop.example.com": f"{DOMAIN} --allow egress={laptop.address} {NO_LIMITS}",
-            "monitoring enable": "monitoring enable --image prometheus",
-            "YOUR_KEY": new_age_key(directory / "key"),
-            "git@git.example.com:acme/": f"ann@{laptop.address}:",
-        }
-    )
-    run(laptop, init)
-    stand_in_for_registries(manager, directory)
+    page = Page(GUIDE, partial(laptop.run, check=False, timeout=TIMEOUT), only=["1. Create the swarm"])
+    site.hosts[2].run("systemctl stop ssh")
+    page.example(5)
+    site.hosts[2].run("systemctl start ssh")
+    page.example()
+    assert page.is_done()
+    stand_in_for_registries(site.hosts[0], directory)
+    own = {"storage": storage, "laptop": laptop.address, "key": new_age_key(directory / "key")}
+    *others, follow = STEPS.format(**own).strip().splitlines()
     for line in others:
         run(laptop, line)
     laptop.put(".ssh/authorized_keys", re.findall(r"ssh-ed25519 \S+", run(laptop, follow))[0])
-    run(laptop, sync)
+    run(laptop, "swarmctl source sync shop")
 
 
 def visit(site: Site, path: str, options: str = "") -> str:
@@ -105,7 +104,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
         laptop = made.laptop
         enter = ("nsenter", f"--target={laptop.systemd}", "--net")
         with s3.serving(tmp_path_factory.mktemp("s3"), laptop.address, *enter) as storage:
-            follow_the_guide(laptop, made.hosts[0], storage, tmp_path_factory.mktemp("guide"))
+            follow_the_guide(made, storage, tmp_path_factory.mktemp("guide"))
             laptop.run("swarmctl route ca >routes.pem")
             soon(lambda: "release 1" in visit(made, "/"))
             visit(made, "/orders", "-d item=umbrella")

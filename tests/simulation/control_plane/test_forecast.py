@@ -260,7 +260,7 @@ def test_monitoring_does_not_hide_the_users_services_in_the_summary() -> None:
     world.create_service(PROMETHEUS_SERVICE, prometheus)
     world.create_service("web", service_spec(1))
     world.run(30)
-    for brief, expected in ((True, "web would be down briefly"), (False, "prometheus would need a person")):
+    for brief, expected in ((True, "web would be down briefly"), (False, "prometheus would not return by itself")):
         request, caller = ForecastRequest(brief=brief), Peer("m", Role.MANAGER, "c")
         assert expected in asyncio.run(Forecasts().get(world.snapshot, request, managers(), caller, world.now)).summary
 

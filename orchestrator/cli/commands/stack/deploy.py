@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from functools import partial
 from typing import Annotated
@@ -10,7 +10,8 @@ from typing import Annotated
 import typer
 from swarm.errors import AlreadyExists, FailedPrecondition
 from swarm.feature_levels import CLONES, FINISH_UPGRADE, KEPT_REPLICAS, REQUESTS, has_defaults
-from swarm.names import CLONE_LABEL
+from swarm.names import CLONE_LABEL, DATABASE_LABEL
+from swarm.specs.storage.writers import written_data
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import DeployStackRequest
@@ -40,6 +41,11 @@ from orchestrator.stacks.model import CurrentObjects, Stack
 from orchestrator.stacks.older_managers import adapt
 from orchestrator.stacks.plan import Plan, plan
 from orchestrator.stacks.replicas import keep_replicas
+
+_ABOUT_ROLES = (
+    "Only databases get a snapshot before each new image. "
+    f"If a guess is wrong, label that service {DATABASE_LABEL}=true or false."
+)
 
 
 @dataclass
@@ -131,7 +137,7 @@ def deploy_stack(context: typer.Context, stack: Stack, options: DeployFlags, att
             return
         follower = Follower(managers, released, options)
         follower.until_written()
-        show_notes()
+        show_notes(follower.roles())
         follower.until_finished()
         if released.is_new and not (options.quiet or options.detach or is_temporary):
             note_forecast(made.overview(), stack.name)
@@ -163,9 +169,14 @@ def _check_first(managers: Managers, stack: Stack, planned: Plan, current: Curre
         show_warnings(list(replaced_secrets(stack, current, checked.changed)))
 
 
-def _show_notes(stack: Stack, notes: list[str], current: CurrentObjects, *, quiet: bool) -> None:
-    for note in notes:
-        output.note(note)
+def _show_notes(
+    stack: Stack, notes: list[str], current: CurrentObjects, roles: Iterable[tuple[str, str]] = (), *, quiet: bool
+) -> None:
+    """A service's role is news only if it has written no data so far."""
+    writers = {name for name, service in current.by_name("service").items() if written_data(service.spec)}
+    news = [f"{name} counts as {role}" for name, role in roles if name not in writers]
+    for note in (*news, *([_ABOUT_ROLES] if news else []), *notes):
+        output.long_note(note)
     if not quiet:
         for spec in stack.services:
             note_routes(spec, current.by_name("service").get(spec.name, types.Service()).spec)

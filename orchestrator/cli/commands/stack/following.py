@@ -56,6 +56,10 @@ class Follower:
         if has_failed(self._release) and not self._release.failed_service:
             self._report()
 
+    def roles(self) -> list[tuple[str, str]]:
+        """The changed services that write data. Each comes with the reason why it is a database, or not."""
+        return [(each.name, each.role) for each in self._release.services if each.role]
+
     def until_finished(self) -> None:
         """With --detach it waits only for what the release removes at once."""
         if self._flags.detach:
@@ -167,7 +171,4 @@ class Follower:
         if is_own:
             for line in release.steps[len(known.steps) :]:
                 output.line(line)
-            for service in release.services[len(known.services) :]:
-                if service.role:
-                    output.note(f"{service.name} counts as {service.role}")
         show_warnings(release.warnings[len(known.warnings) :])

@@ -162,8 +162,8 @@ def test_the_code_names_pages_and_headings_that_exist() -> None:
 
 
 def test_a_missing_page_or_heading_is_noticed() -> None:
-    text = "See docs/gone.md, docs/guides/tutorial.md#gone and docs/guides/tutorial.md#in-a-lab."
-    assert missing_pages(text) == [("docs/gone.md", ""), ("docs/guides/tutorial.md", "gone")]
+    text = "See docs/gone.md, docs/guides/going-live.md#gone and docs/guides/going-live.md#in-a-lab."
+    assert missing_pages(text) == [("docs/gone.md", ""), ("docs/guides/going-live.md", "gone")]
 
 
 @cache

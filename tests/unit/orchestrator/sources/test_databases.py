@@ -47,6 +47,13 @@ def pushes(swarm: Swarm, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(type(swarm.api.service), "_pin_all", staticmethod(as_push))
 
 
+def test_only_the_first_deployment_says_what_counts_as_a_database(swarm: Swarm) -> None:
+    text = COMPOSE.replace("'web:1',", f"'web:1', {DATABASE},")
+    assert "label a service swarm.database=true or false" in swarm.deploy(text)
+    said = swarm.deploy(text.replace("'web:1',", "'web:1', hostname: other,"))
+    assert "Updating service s_web" in said and "database" not in said
+
+
 def test_a_push_keeps_the_digest_of_a_database(swarm: Swarm, pushes: None) -> None:
     text = COMPOSE.replace("'web:1',", f"'web:1', {DATABASE},")
     assert "s_web counts as a database: its label" in swarm.deploy(text)

@@ -122,14 +122,16 @@ def uploads(managers: ServedApi) -> None:
 def test_forecasts_name_the_remedy_and_change_nothing(managers: ServedApi, run: Run) -> None:
     before = managers.api.snapshot.index
     expected = """Without w1:
-! service web needs a person: it needs the volume uploads
-! volume uploads needs a person: no copy or backup of it is known to be left
+! service web does not return by itself: it needs the volume uploads
+! volume uploads does not return by itself: no copy or backup of it is known to be left
   → swarmctl volume create --copies 1 --failover 30s uploads
 """
     assert run("status", "--without", "w1") == run("status", "--without", "zone=a") == (0, expected)
     each = json.loads(run("status", "--without", "each", "--format", "json")[1])["forecasts"]
     assert [(one["nodes"], one["keeps_quorum"]) for one in each] == [(["host1"], False), (["w1"], True)]
-    assert "service web needs a person" in run("node", "drain", "--dry-run", "w1")[1], "w1 is too old to send volumes"
+    assert "service web does not return by itself" in run("node", "drain", "--dry-run", "w1")[1], (
+        "w1 is too old to send volumes"
+    )
     assert "loses all data: it starts empty" in run("node", "rm", "--dry-run", "--force", "w1")[1]
     for refused in (
         "status --without w9",
@@ -147,7 +149,7 @@ def test_plain_status_sums_up_the_forecast_unless_the_swarm_is_large(
     managers: ServedApi, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main.run(["--host", managers.host, "status"]) == 0
-    assert "Forecast: without w1, web would need a person" in capsys.readouterr().err
+    assert "Forecast: without w1, web would not return by itself" in capsys.readouterr().err
     managers.commit([Create(worker(f"w{number}", number)) for number in range(3, 60)])
     assert main.run(["--host", managers.host, "status"]) == 0
     assert not capsys.readouterr().err

@@ -1,0 +1,152 @@
+"""Runs the manual's risky procedures on the shop of docs/guides/going-live.md, with real PostgreSQL 15 and 17."""
+
+from __future__ import annotations
+
+import shutil
+import textwrap
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import yaml
+
+from orchestrator.lab.layout import load
+from tests.support import production, programs
+from tests.support.examples import base_image
+from tests.support.lab import TestLab, temporary_lab
+from tests.support.manual import block_of, text_of
+from tests.support.transcripts import Page, in_lab
+from tests.support.waiting import eventually
+
+RELEASING, TOTAL_LOSS = "docs/guides/releasing.md", "docs/guides/total-loss.md"
+RESTORE, PASSWORD = "Get earlier data back", "Change a database's password"
+UPGRADE = "Upgrade a database to a major version"
+FILE = block_of("docs/guides/going-live.md#3-describe-the-application")
+# The image `examples` has PostgreSQL 15 and the shop's libraries. So it stands in for both, which saves minutes.
+POSTGRES_SETTINGS = ('CMD ["postgres-server"]', "USER postgres", "STOPSIGNAL SIGINT")
+DOCKERFILE = f"""
+FROM {production.POSTGRES}
+USER root
+COPY shop shop
+RUN install -d -o www-data /uploads
+ENV DJANGO_SETTINGS_MODULE=shop.settings
+USER www-data
+STOPSIGNAL SIGTERM
+"""
+CLIENT = (
+    "import sys, urllib.request as r; print(r.urlopen(sys.argv[1], *map(str.encode, sys.argv[2:])).read().decode())"
+)
+
+
+def visit(lab: TestLab, path: str, *body: str) -> str:
+    words = "exec", "shop_web", "python3", "-c", CLIENT, f"http://127.0.0.1:8000{path}", *body
+    return eventually(lambda: lab.swarmctl(*words), timeout=120, period=1)
+
+
+@contextmanager
+def shop(directory: Path) -> Iterator[TestLab]:
+    """It runs on one host, and has one order and one upload. The backups go to the directories `shop` and `swarm`."""
+    shutil.copytree(production.EXAMPLE / "app", directory / "app")
+    (directory / "app/Dockerfile").write_text(DOCKERFILE)
+    (directory / "compose.yaml").write_text(FILE.replace("x-copies:", "# x-copies:"))
+    (directory / ".env").write_text(production.settings(DOMAIN="shop.localhost", BACKUPS=str(directory / "shop")))
+    (directory / "vault.txt").write_text("RESTIC_PASSWORD=sesame\n")
+    for name in ("shop", "swarm"):
+        (directory / name).mkdir()
+    with temporary_lab(1, 0, with_registry=False) as lab:
+        changes = (f"--change={each}" for each in POSTGRES_SETTINGS)
+        lab.swarmctl("image", "import", "--quiet", *changes, str(base_image()), production.POSTGRES, timeout=600)
+        lab.swarmctl("secret", "create", "shop-backups", str(directory / "vault.txt"))
+        lab.swarmctl("stack", "deploy", "-c", str(directory / "compose.yaml"), "shop", timeout=600)
+        visit(lab, "/orders", "item=umbrella")
+        visit(lab, "/uploads/receipt", "paid")
+        yield lab
+
+
+def add_postgres_17(lab: TestLab, context: Path) -> None:
+    """Programs from conda-forge contain their own path, so the image has them there too."""
+    source = programs.directory("postgres17")
+    unused = shutil.ignore_patterns("*.a", "doc", "man", "locale", "terminfo")
+    for name in ("bin", "lib", "share"):
+        shutil.copytree(source / name, context / "17" / name, symlinks=True, ignore=unused)
+    steps = f"FROM {production.POSTGRES}\nCOPY 17 {source}\nENV PATH={source}/bin:/usr/bin\n"
+    (context / "Dockerfile").write_text(
+        f"{steps}USER root\nRUN chmod a+x {' '.join(map(str, source.parents))}\nUSER postgres\n"
+    )
+    lab.swarmctl("image", "build", "--quiet", "--tag", "postgres:17", str(context), timeout=600)
+
+
+def test_the_shop_works_with_a_new_password(tmp_path: Path) -> None:
+    settings = tmp_path / ".env"
+    with shop(tmp_path) as lab:
+        page = Page(RELEASING, in_lab(lab.name, tmp_path), only=[PASSWORD])
+        for _ in range(4):
+            page.example()
+        password = lab.swarmctl("exec", "shop_web", "printenv", "PGPASSWORD").strip()
+        assert password != "change-me" and "umbrella" in visit(lab, "/orders")
+        production.edit(settings, password, "unknown-to-the-database")
+        page.example(7)
+        assert page.is_done() and "umbrella" in visit(lab, "/orders")
+
+
+def test_a_major_upgrade_keeps_the_rows(tmp_path: Path) -> None:
+    file = tmp_path / "compose.yaml"
+    with shop(tmp_path) as lab:
+        page = Page(RELEASING, in_lab(lab.name, tmp_path), only=[UPGRADE])
+        add_postgres_17(lab, tmp_path / "image")
+        production.edit(file, "postgres:15", "postgres:17")
+        page.example(7)
+        production.edit(file, "postgres:17", "postgres:15")
+        assert "umbrella" in visit(lab, "/orders")
+        added = text_of(f"{RELEASING}#upgrade-a-database-to-a-major-version").split("```yaml\n")[1].split("```")[0]
+        service, volume = textwrap.dedent(added).removeprefix("services:\n").split("volumes:\n")
+        production.edit(file, "\nvolumes:\n", f"{service}\nvolumes:\n")
+        production.edit(file, "\nsecrets:\n", f"{volume}\nsecrets:\n")
+        for _ in range(4):
+            page.example()
+        production.edit(file, "PGHOST: db", "PGHOST: db17")
+        production.edit(file, "db: {condition", "db17: {condition")
+        page.example()
+        project = yaml.safe_load(file.read_text())
+        del project["services"]["db"], project["volumes"]["data"]
+        file.write_text(yaml.safe_dump(project))
+        page.example()
+        assert page.is_done()
+        visit(lab, "/orders", "item=boots")
+        assert "shop_db" not in lab.services() and "umbrella" in visit(lab, "/orders")
+        query = "SELECT current_setting('server_version'), count(*) FROM shop_order"
+        assert lab.swarmctl("exec", "shop_db17", "psql", "-Atc", query).strip() == "17.6|2"
+
+
+def test_the_shop_returns_after_a_mistake_and_after_the_loss_of_everything(tmp_path: Path) -> None:
+    vault, backups = tmp_path / "vault.txt", tmp_path / "shop"
+    with shop(tmp_path) as lab:
+        shell, own = in_lab(lab.name, tmp_path), {"s3:https://s3.example.com": str(tmp_path)}
+        lab.swarmctl("secret", "create", "vault", str(vault))
+        lab.swarmctl("swarm", "update", f"--backup-to={tmp_path}/swarm", "--backup-secret=vault", "--backup-images")
+        lab.swarmctl("stack", "backups", "--now", "shop", timeout=300)
+        visit(lab, "/orders", "item=mistake")
+        page = Page(RELEASING, shell, own, only=[RESTORE])
+        page.example()
+        page.example()
+        assert "umbrella" in visit(lab, "/orders") and "mistake" not in visit(lab, "/orders")
+        away = backups.rename(tmp_path / "away")
+        page.example(10)
+        away.rename(backups)
+        assert page.is_done()
+        eventually(lambda: "swarm state" in lab.run("status").stdout, timeout=300, period=1)
+
+        for line in block_of(f"{TOTAL_LOSS}#practise-it").splitlines():
+            assert shell(line).returncode == 0, line
+        lab.layout = load(lab.name)
+        failure = Page(TOTAL_LOSS, shell, own, only=["If a command fails"])
+        production.edit(vault, "sesame", "wrong")
+        failure.example(10)
+        production.edit(vault, "wrong", "sesame")
+        page = Page(TOTAL_LOSS, shell, own, without=["If a command fails"])
+        for _ in range(3):
+            page.example()
+        assert "umbrella" in visit(lab, "/orders") and visit(lab, "/uploads/receipt") == "paid\n"
+        eventually(lambda: lab.swarmctl("status"), timeout=120, period=1)
+        page.example()
+        assert page.is_done() and failure.is_done()

@@ -1,0 +1,81 @@
+"""The guide to outages shows what the commands really print, and its remedies work."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+
+from tests.support.lab import HEARTBEAT, TestLab, temporary_lab
+from tests.support.transcripts import Page, in_lab
+from tests.support.waiting import eventually
+
+FILE = """
+services:
+  db:
+    image: web
+    volumes: ["data:/data"]
+  web:
+    image: web
+    deploy: {replicas: 2}
+  mailer:
+    image: web
+    stop_signal: KILL
+    entrypoint: [sh, -c]
+    command: ["until test -e /switch/off; do sleep 1; done; echo SMTPError: the login was refused; exit 1"]
+    volumes: ["SWITCH:/switch:ro"]
+volumes:
+  data: {x-copies: 1}
+"""
+
+
+def test_the_guide_shows_the_real_output(provide_web_image: Callable[[TestLab], None], tmp_path: Path) -> None:
+    def wait_for(words: str, *, without: str = "\0") -> None:
+        def is_reported() -> bool:
+            said = lab.run("status")
+            text = " ".join((said.stdout + said.stderr).split())
+            assert words in text and without not in text, text
+            return True
+
+        eventually(is_reported, timeout=180, period=1)
+
+    switch = tmp_path / "switch"
+    switch.mkdir()
+    (tmp_path / "compose.yaml").write_text(FILE.replace("SWITCH", str(switch)))
+    with temporary_lab(3, 0) as lab:
+        provide_web_image(lab)
+        page = Page("docs/guides/troubleshooting.md", in_lab(lab.name, tmp_path))
+        lab.swarmctl("stack", "deploy", "-c", str(tmp_path / "compose.yaml"), "shop", timeout=300)
+        (switch / "off").touch()
+        wait_for("keeps failing")
+        page.example(1)
+        page.example()
+        (switch / "off").unlink()
+        page.example()
+        lab.swarmctl("service", "rm", "shop_mailer")
+
+        lab.lead("m1")
+        if (first := lab.running("shop_db")[0].node) != "m3":
+            lab.swarmctl("service", "move", "shop_db", "m3", timeout=180)
+            lab.run("volume", "rm", "--node", first, "shop_data")
+        lab.use_default_heartbeat()
+        eventually(lambda: lab.json("volume", "inspect", "shop_data")[0]["copies"], timeout=120, period=1)
+        lab.kill("m3")
+        wait_for("waits for its data")
+        lab.wait_running("shop_web", 2, timeout=120)
+        wait_for("continues from", without="shop_web")
+        page.example(1)
+        page.example()
+        lab.wait_running("shop_db", 1)
+        lab.swarmctl("swarm", "update", "--dispatcher-heartbeat", HEARTBEAT)
+        lab.add("w1")
+        page.example()
+
+        lab.lead("m1")
+        lab.kill("m2")
+        lab.kill("w1")
+        wait_for("no leader")
+        page.example(1)
+        page.example()
+        page.example()
+        assert page.is_done()
+        lab.wait_running("shop_web", 2, timeout=120)
