@@ -14,7 +14,7 @@ from swarm.specs.containers.task_parts import configs_of, containers_of
 from swarm.specs.https.conflicts import route_conflicts
 from swarm.specs.https.secrets import check_contents
 from swarm.specs.networking.networks import RESERVED, partner_of
-from swarm.specs.scheduling.modes import mode_name
+from swarm.specs.scheduling.modes import is_job, mode_name
 from swarm.specs.storage.volumes import asks_to_spread, binds, plugin_of
 from swarm.specs.storage.writers import is_same_program
 from swarm.specs.templates import in_service
@@ -322,7 +322,7 @@ def notes(stack: Stack, current: CurrentObjects) -> Iterator[str]:
             for mount in _volume_mounts(spec)
             if binds(mount.volume.spec, declared.get(mount.source, types.VolumeSpec()))
         )
-        if names and spec.name not in existing and not mode_name(spec).startswith("global"):
+        if names and spec.name not in existing and not (is_job(spec) or mode_name(spec).startswith("global")):
             data = in_service(", ".join(names), spec.name)
             if _SLOT in data:
                 yield f"each replica of {spec.name} stays on its first node, with its data: {data.replace(_SLOT, 'N')}"

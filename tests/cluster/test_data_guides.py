@@ -28,7 +28,7 @@ DOCKERFILE = f"""
 FROM {production.POSTGRES}
 USER root
 COPY shop shop
-RUN install -d -o www-data /uploads
+RUN mkdir /uploads && chown www-data /uploads
 ENV DJANGO_SETTINGS_MODULE=shop.settings
 USER www-data
 STOPSIGNAL SIGTERM
@@ -109,7 +109,7 @@ def test_a_major_upgrade_keeps_the_rows(tmp_path: Path) -> None:
         page.example()
         project = yaml.safe_load(file.read_text())
         del project["services"]["db"], project["volumes"]["data"]
-        file.write_text(yaml.safe_dump(project))
+        file.write_text(yaml.safe_dump(project, sort_keys=False))
         page.example()
         assert page.is_done()
         visit(lab, "/orders", "item=boots")
@@ -126,7 +126,7 @@ def test_the_shop_returns_after_a_mistake_and_after_the_loss_of_everything(tmp_p
         lab.swarmctl("swarm", "update", f"--backup-to={tmp_path}/swarm", "--backup-secret=vault", "--backup-images")
         lab.swarmctl("stack", "backups", "--now", "shop", timeout=300)
         visit(lab, "/orders", "item=mistake")
-        page = Page(RELEASING, shell, own, only=[RESTORE])
+        page = Page(RELEASING, shell, {"/backups": str(tmp_path)}, only=[RESTORE])
         page.example()
         page.example()
         assert "umbrella" in visit(lab, "/orders") and "mistake" not in visit(lab, "/orders")

@@ -21,8 +21,7 @@ services:
     image: web
     stop_signal: KILL
     entrypoint: [sh, -c]
-    command: ["until test -e /switch/off; do sleep 1; done; echo SMTPError: the login was refused; exit 1"]
-    volumes: ["SWITCH:/switch:ro"]
+    command: ["until wget -qO- db/refuse 2>/dev/null; do sleep 1; done; echo SMTPError: the login was refused; exit 1"]
 volumes:
   data: {x-copies: 1}
 """
@@ -38,18 +37,16 @@ def test_the_guide_shows_the_real_output(provide_web_image: Callable[[TestLab], 
 
         eventually(is_reported, timeout=180, period=1)
 
-    switch = tmp_path / "switch"
-    switch.mkdir()
-    (tmp_path / "compose.yaml").write_text(FILE.replace("SWITCH", str(switch)))
+    (tmp_path / "compose.yaml").write_text(FILE)
     with temporary_lab(3, 0) as lab:
         provide_web_image(lab)
         page = Page("docs/guides/troubleshooting.md", in_lab(lab.name, tmp_path))
         lab.swarmctl("stack", "deploy", "-c", str(tmp_path / "compose.yaml"), "shop", timeout=300)
-        (switch / "off").touch()
+        lab.swarmctl("exec", "shop_db", "touch", "/www/refuse")
         wait_for("keeps failing")
         page.example(1)
         page.example()
-        (switch / "off").unlink()
+        lab.swarmctl("exec", "shop_db", "rm", "/www/refuse")
         page.example()
         lab.swarmctl("service", "rm", "shop_mailer")
 
@@ -70,7 +67,6 @@ def test_the_guide_shows_the_real_output(provide_web_image: Callable[[TestLab], 
         lab.add("w1")
         page.example()
 
-        lab.lead("m1")
         lab.kill("m2")
         lab.kill("w1")
         wait_for("no leader")

@@ -12,7 +12,7 @@ from tests.support.manual import block_of
 from tests.support.transcripts import Page, in_lab
 from tests.support.waiting import eventually
 
-RELEASING = "docs/guides/releasing.md"
+RELEASING, APPROVAL = "docs/guides/releasing.md", "Approve a push"
 FILE = """
 x-app: &app {{image: web, entrypoint: [sh, -c], stop_signal: KILL}}
 services:
@@ -56,7 +56,7 @@ def test_the_guide_shows_the_real_output(provide_web_image: Callable[[TestLab], 
     with temporary_lab(3, 0) as lab:
         provide_web_image(lab)
         shell, policy = in_lab(lab.name, tmp_path), block_of(f"{RELEASING}#rehearse-a-release")
-        page = Page(RELEASING, shell, without=(RESTORE, PASSWORD, UPGRADE))
+        page = Page(RELEASING, shell, without=(RESTORE, PASSWORD, UPGRADE, APPROVAL))
         write(1)
         lab.swarmctl("stack", "deploy", "-c", str(tmp_path / "compose.yaml"), "shop", timeout=300)
         write(2)
@@ -76,13 +76,22 @@ def test_the_guide_shows_the_real_output(provide_web_image: Callable[[TestLab], 
         commands = " ".join(page.example().split()).partition("later writes: swarmctl ")[2]
         lab.shell(commands.replace("swarmctl ", f"{SWARMCTL} "))
         lab.wait_running("shop_web", 2)
-
-        write(6, policy=policy)
-        with ThreadPoolExecutor(1) as thread:
-            deployed = thread.submit(shell, "swarmctl stack deploy shop")
-            eventually(lambda: len(lab.services()) > 3, timeout=120)  # the rehearsal has begun
-            lab.swarmctl("service", "update", "--detach", "--env-add", "DEBUG=1", "shop_web")
-            assert deployed.result().returncode
-        page.example()  # the requests
-        page.example()
         assert page.is_done()
+
+
+def test_a_request_waits_for_approval(tmp_path: Path) -> None:
+    file = "services: {{web: {{image: base, command: [sleep, {}], stop_signal: KILL}}}}"
+    with temporary_lab(1, 0, with_registry=False) as lab, ThreadPoolExecutor(1) as thread:
+        shell = in_lab(lab.name, tmp_path)
+        lab.import_busybox("base", "sleep")
+        (tmp_path / "compose.yaml").write_text(file.format("1d"))
+        assert shell("swarmctl stack deploy shop").returncode == 0
+        (tmp_path / "compose.yaml").write_text(file.format("2d"))
+        deployed = thread.submit(shell, "swarmctl stack deploy --rehearse shop")
+        eventually(lambda: len(lab.services()) > 1, timeout=120)  # the rehearsal has begun
+        lab.swarmctl("service", "update", "--detach", "--env-add", "DEBUG=1", "shop_web")
+        assert deployed.result().returncode
+        page = Page(RELEASING, shell, only=[APPROVAL])
+        page.example()
+        page.example()
+        assert page.is_done() and "2d" in lab.swarmctl("service", "inspect", "shop_web")

@@ -78,7 +78,8 @@ SHARDS = (
         "cluster/test_team* cluster/test_attacks.py cluster/test_audit.py cluster/test_contexts.py cluster/test_users.py",
         "orchestrator/teams/* orchestrator/identity/*",
     ),
-    Shard("guides", "cluster/test_*_guide*", f"{_RELEASES} orchestrator/cli/* orchestrator/findings/* docs/guides/*"),
+    Shard("guides-data", "cluster/test_data_guides.py", f"{_RELEASES} docs/guides/*"),
+    Shard("guides", "cluster/test_*_guide.py", f"{_RELEASES} orchestrator/findings/* docs/guides/*"),
     Shard(
         "stacks",
         "cluster/test_stack* cluster/test_clone* cluster/test_following* cluster/test_previews.py cluster/test_rehearsal* "

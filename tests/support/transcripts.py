@@ -1,7 +1,8 @@
 """Runs the examples of the manual, and compares their output with the page.
 
-An example is a block `console` whose lines with `$` are commands. Ids, times, sizes, node names and line breaks may differ.
-A line `…` stands for any lines. Pages leave out the lines of progress, and the forecast.
+An example is a block `console` whose lines with `$` are commands. Ids, times, sizes, addresses, node names, counts of
+running tasks and line breaks may differ. A line `…` stands for any lines.
+Pages leave out the lines of progress, and the forecast.
 With SWARM_WRITE_MANUAL=1, an example that differs gets the output instead.
 """
 
@@ -22,19 +23,20 @@ Shell = Callable[[str], subprocess.CompletedProcess[str]]
 TIMEOUT = 600  # seconds for each command
 _BLOCK = re.compile(r"^( *)```console\n(.*?)^ *```$", re.DOTALL | re.MULTILINE)
 _PROGRESS = re.compile(
-    r"^( *(overall progress|job progress|verify):.*|Forecast:[\s\S]*?--without each|Waiting for service .*| +\S+B of \S+B"
-    r"|#\d+ .*|.*Still waiting after .*)\n",
+    r"^( *(overall progress|job progress|verify):.*|Forecast:[\s\S]*?--without each|Waiting for service .*"
+    r"| +\S+B (of \S+B|so far)|#\d+ .*|Sent .* of the build context|.*Still waiting after .*)\n",
     re.MULTILINE,
 )
 _VARYING = re.compile(
-    r"\b[0-9a-z]{25}\b|\b[0-9a-z]{12}\b|\b[0-9a-f]{7,}\b|-rehearsal-\w+|\b([mw]|server)\d\b"
-    r"|\d{4}-\d\d-\d\d[T ][\d:]+( UTC|Z)?|\b198\.18\.\d+\.\d+|\[ *[\d.]+ s\]|\d+ times|ssh-ed25519 \S+|SHA256:\S+"
+    r"\b[0-9a-z]{25}\b|\b[0-9a-z]{12}\b|\b[0-9a-f]{7,}\b|-(rehearsal|restore)-\w+|\b([mw]|server)\d\b"
+    r"|\d{4}-\d\d-\d\d[T ][\d:]+(\.\d+)?( UTC|Z)?|\b(198\.18|10\.\d+)\.\d+\.\d+|\[ *[\d.]+ s\]"
+    r"|entry \d+|\d+ (of \d+ )?running|ssh-ed25519 \S+|SHA256:\S+"
     r"|([Ll]ess than a|[Aa]bout an?|[\d.]+) ?(second|minute|hour|day|s|[kKMG]i?B|B)s?\b( ago)?|\b\d+m\d+s\b"
 )
 
 
 def comparable(text: str) -> str:
-    return _VARYING.sub("*", " ".join(text.split()))
+    return _VARYING.sub("*", " ".join(text.split())).replace(" (for *)", "")
 
 
 def matches(shown: str, said: str) -> bool:

@@ -55,6 +55,11 @@ class Restic:
         self._credentials = credentials(repository.plan, repository.secret)
         self._path = f"volumes/{repository.volume}" if repository.volume else "swarm"
         self._ours = f"--host={repository.cluster_id}"
+        self._about_password = (  # a host outside a swarm reads the secret from a file
+            f"put the earlier RESTIC_PASSWORD back: swarmctl secret rotate {self._plan.secret} FILE"
+            if repository.cluster_id
+            else f"correct RESTIC_PASSWORD in {self._plan.secret}"
+        )
 
     async def prepare(self) -> None:
         """Creates the repository if there surely is none, and removes the locks of backups that were killed.
@@ -191,7 +196,7 @@ class Restic:
             if "unable to start the sftp session" in reason:  # restic does not always pass on what ssh said
                 reason = "ssh cannot log in; check the address, the user and both keys"
             elif WRONG_PASSWORD in reason:
-                reason += f"; put the earlier RESTIC_PASSWORD back: swarmctl secret rotate {self._plan.secret} FILE"
+                reason += f"; {self._about_password}"
             elif skipped := [line for line in lines if line.startswith("ignoring error for ")]:
                 reason = f"{reason}; the first: {skipped[0].removeprefix('ignoring error for ')}"
             elif any(_LOCKED in line for line in lines):

@@ -49,7 +49,7 @@ def pushes(swarm: Swarm, monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_only_the_first_deployment_says_what_counts_as_a_database(swarm: Swarm) -> None:
     text = COMPOSE.replace("'web:1',", f"'web:1', {DATABASE},")
-    assert "label a service swarm.database=true or false" in swarm.deploy(text)
+    assert "label that service swarm.database=true or false" in swarm.deploy(text)
     said = swarm.deploy(text.replace("'web:1',", "'web:1', hostname: other,"))
     assert "Updating service s_web" in said and "database" not in said
 
@@ -72,7 +72,9 @@ def test_a_push_keeps_a_built_database_until_its_recipe_changes(
     results: list[BuildResult] = []
     monkeypatch.setattr(images, "plan_parts", lambda *_, **__: has_parts)
     monkeypatch.setattr(images, "build_image", lambda *_, **__: results.pop(0))
-    monkeypatch.setattr(images, "build_parts", lambda *_: BuildResult(digest=results[0].digest, parts=[results.pop(0)]))
+    monkeypatch.setattr(
+        images, "build_parts", lambda *_, **__: BuildResult(digest=results[0].digest, parts=[results.pop(0)])
+    )
 
     def push(number: int, base: str, own: str) -> list[str]:
         digest = f"sha256:{number:064}"
