@@ -43,6 +43,7 @@ from orchestrator.consensus import Consensus, Member
 from orchestrator.controllers.progress import TaskCounts
 from orchestrator.findings import Observed, all_findings
 from orchestrator.findings.backups import backup_ages
+from orchestrator.findings.finding import STEP
 from orchestrator.findings.leaderless import missing_tasks
 from orchestrator.findings.managers import voters
 from orchestrator.findings.observer import Observer
@@ -281,18 +282,22 @@ def status_of(
     snapshot: Snapshot, observed: Observed, now: float, caller: Peer = LOCAL_PEER
 ) -> overview_pb2.GetStatusResponse:
     """`now` is the wall-clock time."""
-    counts, sight = TaskCounts(snapshot), Sight(snapshot, caller)
-    findings = seen_findings(snapshot, all_findings(snapshot, observed, now), caller, now)
     services = [service for service in seen_by(snapshot, caller).services if not service.removing]
-    missing = Counter(task.service_id for task in missing_tasks(snapshot, observed.answers))
-    return overview_pb2.GetStatusResponse(
-        findings=findings[:MAX_FINDINGS],
+    status = overview_pb2.GetStatusResponse(
         leader=snapshot.nodes.name_of(observed.consensus.leader_id),
         managers=len(voters(observed.consensus)),
         nodes=len(snapshot.nodes),
         services=len(services),
-        running_tasks=sum(counts.of(service).running - missing[service.id] for service in services),
-        encryption=views.encryption(snapshot),
         only_teams=is_member(caller),
-        backups=[each for each in backup_ages(snapshot) if sight.sees("stack", each.name)],
     )
+    guard = observed.own_faults.guard
+    with guard("the summary of the swarm"):
+        counts, sight = TaskCounts(snapshot), Sight(snapshot, caller)
+        missing = Counter(task.service_id for task in missing_tasks(snapshot, observed.answers))
+        for service in services:
+            with guard(STEP, kinds.SERVICE, service.id):
+                status.running_tasks += counts.of(service).running - missing[service.id]
+        status.encryption.CopyFrom(views.encryption(snapshot))
+        status.backups.extend(each for each in backup_ages(snapshot) if sight.sees("stack", each.name))
+    status.findings.extend(seen_findings(snapshot, all_findings(snapshot, observed, now), caller, now)[:MAX_FINDINGS])
+    return status

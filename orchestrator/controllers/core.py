@@ -43,9 +43,9 @@ from orchestrator.controllers.nodes import orphan_tasks
 from orchestrator.controllers.reaper import reap_service, reap_versions
 from orchestrator.controllers.services import reconcile_service
 from orchestrator.controllers.team_limits import renew_limits
-from orchestrator.controllers.volumes.primaries import VolumePrimaries
+from orchestrator.controllers.volumes.primaries import VOLUMES_STEP, VolumePrimaries
 from orchestrator.images.holders import ImageHolders
-from orchestrator.queries.pods import Pod, pods_of
+from orchestrator.queries.pods import Pod, check_pod, pods_of
 from orchestrator.scheduler.volumes.contents import may_conflict
 from orchestrator.store import Change, Create, Decision, ObjectChange, Snapshot, Update, earliest, kinds, merge_changes
 from orchestrator.store.changes import key_of_change
@@ -250,7 +250,8 @@ class ControlCore:
             elif fault.kind is kinds.NODE:
                 self._node_wakes[fault.id] = now
                 self.node_cache.touch(fault.id)
-            elif fault.kind is None:
+            else:
+                self._volumes_at = now
                 self.image_holders.touch_all()
 
     def _renew_limits(self, snapshot: Snapshot) -> tuple[Change, ...]:
@@ -263,8 +264,8 @@ class ControlCore:
 
     def _move_volumes(self, snapshot: Snapshot, now: float, steady: float) -> Sequence[Change]:
         if self._volumes_at is not None and self._volumes_at <= now:
-            with self.faults.guard("the controller of volumes"):
-                primaries = self.volume_primaries.step(snapshot, now, steady)
+            with self.faults.guard(VOLUMES_STEP):
+                primaries = self.volume_primaries.step(snapshot, now, steady, self.faults)
                 self._volumes_at = primaries.wake_at
                 return primaries.changes
         return ()
@@ -360,6 +361,7 @@ class ControlCore:
         if service is None or service.removing:  # this reads no spec, so a service that is set aside can be removed
             decision = reap_service(snapshot, service_id, agenda.take(snapshot, service_id))
         else:
+            check_pod(snapshot, service_id)
             decision = reconcile_service(
                 snapshot, service_id, now, agenda, new_id=self.new_id, budget=self.budget, room=room
             )

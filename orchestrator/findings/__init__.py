@@ -7,14 +7,16 @@ images, volumes, and the swarm itself. May import `controllers`, `identity` and 
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable
+
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.findings.backups import backup_findings, restore_findings, set_findings
 from orchestrator.findings.clones import clone_findings, without_alerts_of_clones
 from orchestrator.findings.data import anonymous_data_findings
 from orchestrator.findings.encryption import encryption_findings
-from orchestrator.findings.faults import fault_findings, state_findings
-from orchestrator.findings.finding import Observed, most_urgent_first
+from orchestrator.findings.faults import fault_findings, state_findings, unchecked_findings
+from orchestrator.findings.finding import STEP, Observed, most_urgent_first
 from orchestrator.findings.fitness import fitness_findings
 from orchestrator.findings.floating import floating_findings
 from orchestrator.findings.images import image_findings
@@ -46,40 +48,52 @@ __all__ = ["Observed", "all_findings"]
 
 def all_findings(snapshot: Snapshot, observed: Observed, now: float) -> list[Finding]:
     """The most urgent first. `now` is the wall-clock time."""
-    found = [
-        *fitness_findings(snapshot),
-        *manager_findings(snapshot, observed, now),
-        *leaderless_findings(snapshot, observed.answers),
-        *node_findings(snapshot, observed, now),
-        *fault_findings(snapshot, observed.faults),
-        *state_findings(snapshot, observed),
-        *plugin_findings(snapshot),
-        *path_findings(snapshot, reported_paths(snapshot, now)),
-        *encryption_findings(snapshot, now),
-        *service_findings(snapshot, now),
-        *memory_findings(snapshot, now),
-        *release_findings(snapshot, now),
-        *source_findings(snapshot),
-        *clone_findings(snapshot, now),
-        *listener_findings(snapshot),
-        *traffic_findings(snapshot, observed.failing),
-        *proxy_findings(snapshot),
-        *floating_findings(snapshot),
-        *record_findings(snapshot, observed),
-        *site_findings(snapshot, now),
-        *image_findings(snapshot, now),
-        *trust_findings(snapshot),
-        *volume_findings(snapshot, now),
-        *anonymous_data_findings(snapshot),
-        *backup_findings(snapshot, now),
-        *set_findings(snapshot),
-        *restore_findings(snapshot),
-        *team_limit_findings(snapshot),
-        *limit_findings(snapshot, now),
-        *subnet_findings(snapshot),
-        *unfinished_findings(snapshot),
-        *swarm_findings(snapshot, observed, now),
-    ]
-    found = list(without_alerts_of_clones(snapshot, found))
+    faults = observed.own_faults
+    found: list[Finding] = []
+    for subject, check in _checks(snapshot, observed, now).items():
+        with faults.guard(f"{STEP} with {subject}"):
+            found += check()  # an exception keeps the earlier ones
+    with faults.guard(f"{STEP} with clones"):
+        found = list(without_alerts_of_clones(snapshot, found))
+    faults.end_round()
+    found += unchecked_findings(snapshot, faults.found)
     once = {finding.SerializeToString(): finding for finding in found}  # services may share a volume
     return with_teams(snapshot, most_urgent_first(once.values()))
+
+
+def _checks(snapshot: Snapshot, observed: Observed, now: float) -> dict[str, Callable[[], Iterable[Finding]]]:
+    """By their subjects, which users see if one raises."""
+    return {
+        "unfit nodes": lambda: fitness_findings(snapshot),
+        "managers": lambda: manager_findings(snapshot, observed, now),
+        "tasks without a leader": lambda: leaderless_findings(snapshot, observed.answers),
+        "nodes": lambda: node_findings(snapshot, observed, now),
+        "objects that are set aside": lambda: fault_findings(snapshot, observed.faults),
+        "the managers' states": lambda: state_findings(snapshot, observed),
+        "plugins": lambda: plugin_findings(snapshot),
+        "paths between nodes": lambda: path_findings(snapshot, reported_paths(snapshot, now)),
+        "encryption": lambda: encryption_findings(snapshot, now),
+        "services": lambda: service_findings(snapshot, now, observed.own_faults),
+        "kills for memory": lambda: memory_findings(snapshot, now),
+        "releases": lambda: release_findings(snapshot, now),
+        "sources": lambda: source_findings(snapshot),
+        "clones": lambda: clone_findings(snapshot, now),
+        "listeners": lambda: listener_findings(snapshot),
+        "traffic": lambda: traffic_findings(snapshot, observed.failing),
+        "proxies": lambda: proxy_findings(snapshot),
+        "floating addresses": lambda: floating_findings(snapshot),
+        "DNS records": lambda: record_findings(snapshot, observed),
+        "sites": lambda: site_findings(snapshot, now),
+        "images": lambda: image_findings(snapshot, now),
+        "trust rules": lambda: trust_findings(snapshot),
+        "volumes": lambda: volume_findings(snapshot, now, observed.own_faults),
+        "anonymous volumes": lambda: anonymous_data_findings(snapshot),
+        "backups": lambda: backup_findings(snapshot, now),
+        "backup sets": lambda: set_findings(snapshot),
+        "restores": lambda: restore_findings(snapshot),
+        "limits of teams": lambda: team_limit_findings(snapshot),
+        "limits": lambda: limit_findings(snapshot, now),
+        "subnets": lambda: subnet_findings(snapshot),
+        "unfinished deployments": lambda: unfinished_findings(snapshot),
+        "the swarm's settings": lambda: swarm_findings(snapshot, observed, now),
+    }

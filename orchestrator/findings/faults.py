@@ -1,4 +1,4 @@
-"""Bugs of our own: objects that the managers have set aside, and managers whose state differs."""
+"""Bugs of our own: objects that the managers have set aside or could not check, and managers whose state differs."""
 
 from __future__ import annotations
 
@@ -7,19 +7,21 @@ from collections.abc import Iterable, Iterator
 
 from swarm.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
+from swarm.v1.types_pb2 import Node, Service, Task, Volume
 
-from orchestrator.findings.finding import NOTE, Observed, finding
+from orchestrator.findings.finding import NOTE, Compared, Observed, finding
 from orchestrator.queries.advice import reference
-from orchestrator.store import Snapshot, kinds
+from orchestrator.store import Snapshot
 from orchestrator.store.faults import Fault
 from orchestrator.store.hashes import Difference
 
 REPORT = f"This is a bug: please report it with the file of `{swarmctl('doctor --report FILE')}`"
-MISSES = 2  # comparisons in a row; a restart of a manager may cost one
+# Comparisons that have failed in a row. There is one each minute, and a restart of a manager may cost one.
+MISSES_FOR_NOTE, MISSES_FOR_WARNING = 2, 10
 
 
 def fault_findings(snapshot: Snapshot, faults: Iterable[Fault]) -> Iterator[Finding]:
-    """One for each object. A task's fault counts as that of its service."""
+    """One for each object."""
     found: dict[tuple[str, str], Finding] = {}
     for fault in faults:
         each = _set_aside(snapshot, fault)
@@ -27,41 +29,56 @@ def fault_findings(snapshot: Snapshot, faults: Iterable[Fault]) -> Iterator[Find
     return iter(found.values())
 
 
+def unchecked_findings(snapshot: Snapshot, faults: Iterable[Fault]) -> Iterator[Finding]:
+    """For the faults in the computation of findings."""
+    for fault in faults:
+        type_, name = _subject(snapshot, fault)
+        start = "may have further problems" if name else "This list may be incomplete"
+        problem = f"{start}, because {fault.step} fails{' on it' if name else ''} ({fault.error})"
+        yield finding(type_, name, "not-checked", problem, REPORT)
+
+
+def _subject(snapshot: Snapshot, fault: Fault) -> tuple[str, str]:
+    """The type and the name for a finding. A task's fault counts as that of its service."""
+    found = snapshot.table(fault.kind).get(fault.id) if fault.kind else None
+    if isinstance(found, Task):
+        found = snapshot.services.get(found.service_id)
+    if isinstance(found, Node):
+        return "node", snapshot.nodes.name_of(found.id)
+    if isinstance(found, Service | Volume):
+        return "service" if isinstance(found, Service) else "volume", found.spec.name
+    return "swarm", ""
+
+
 def _set_aside(snapshot: Snapshot, fault: Fault) -> Finding:
-    task = snapshot.tasks.get(fault.id) if fault.kind is kinds.TASK else None
-    service = snapshot.services.get(task.service_id if task else fault.id if fault.kind is kinds.SERVICE else "")
-    problem = f"is set aside, because {fault.step} fails on it ({fault.error})"
-    if service is not None:
-        name = service.spec.name
-        advice = f"an update may end it; to undo the last one: {swarmctl('service rollback {}', name)}"
-        advice = advice if service.previous_revision_id else "an update of the service may end it"
+    type_, name = _subject(snapshot, fault)
+    problem, advice = f"is set aside, because {fault.step} fails on it ({fault.error})", REPORT
+    if type_ == "service":
         problem += ": its tasks keep running, but it may get no new ones"
-        return finding("service", name, "set-aside", problem, f"{advice}. {REPORT}")
-    if fault.kind is kinds.NODE and fault.id in snapshot.nodes:
-        return finding("node", snapshot.nodes.name_of(fault.id), "set-aside", problem, REPORT)
-    what = (
-        f"The {fault.kind.name} {fault.id} {problem}"
-        if fault.kind
-        else f"On the leader, {fault.step} fails ({fault.error})"
-    )
-    return finding("swarm", "", "set-aside", what, REPORT)
+        advice = f"an update of the service may end it. {REPORT}"
+        if (service := snapshot.services.by_name(name)) and service.previous_revision_id:
+            advice = f"an update may end it; to undo the last one: {swarmctl('service rollback {}', name)}. {REPORT}"
+    elif type_ == "volume":
+        problem += ": it neither moves nor fails over"
+    elif fault.kind is None:
+        problem = f"On the leader, {fault.step} fails ({fault.error})"
+    elif type_ == "swarm":
+        problem = f"The {fault.kind.name} {fault.id} {problem}"
+    return finding(type_, name, "set-aside", problem, advice)
 
 
 def state_findings(snapshot: Snapshot, observed: Observed) -> Iterator[Finding]:
     """The state of a majority counts as right. Without one, that of the leader does, because it is in force."""
-    members = observed.consensus.members
+    voters = [each for each in observed.consensus.members if not each.learner]
     differences: dict[str, Difference] = {observed.consensus.leader_id: frozenset()}
-    for each in members:
-        if (compared := observed.compared.get(each.member)) is None:
-            continue
+    for each in voters:
+        compared = observed.compared.get(each.member, Compared())
         if compared.difference is not None:
             differences[each.member.node_id] = compared.difference
-        if compared.misses >= MISSES and each.reachable:
-            name = snapshot.nodes.name_of(each.member.node_id)
-            problem = f"has a state that was not compared with the leader's: {compared.why}"
-            yield finding("manager", name, "not-compared", problem, "the leader tries each minute", severity=NOTE)
+        if compared.misses >= MISSES_FOR_NOTE and each.reachable:
+            yield _not_compared(snapshot.nodes.name_of(each.member.node_id), compared)
     ((common, count),) = Counter(differences.values()).most_common(1)
-    has_majority = 2 * count > sum(not each.learner for each in members)
+    has_majority = 2 * count > len(voters)
     right: Difference = common if has_majority else frozenset()
     for node_id, found in sorted(differences.items()):
         if found != right and (node := snapshot.nodes.get(node_id)) is not None:
@@ -69,10 +86,22 @@ def state_findings(snapshot: Snapshot, observed: Observed) -> Iterator[Finding]:
             others = "most managers" if has_majority else "the leader, and no majority shows which is right"
             name = reference(snapshot, node)
             rejoin = f"{swarmctl('node demote {}', name)} && {swarmctl('node promote {}', name)}"
-            yield finding(
-                "manager",
-                snapshot.nodes.name_of(node_id),
-                "state-differs",
-                f"has another state ({what}) than {others}",
-                f"give it a fresh copy; on another manager, run: {rejoin}. {REPORT}",
-            )
+            advice = f"give it a fresh copy; on another manager, run: {rejoin}"
+            if not has_majority and len(differences) < len(voters):  # this one may have the last good copy
+                advice = "demote no manager until the leader has compared all; they must be up and run the same version"
+            problem = f"has another state ({what}) than {others}"
+            yield finding("manager", snapshot.nodes.name_of(node_id), "state-differs", problem, f"{advice}. {REPORT}")
+
+
+def _not_compared(name: str, compared: Compared) -> Finding:
+    """Different versions are normal during an upgrade, however long it takes."""
+    problem = f"has a state that was not compared with the leader's: {compared.why}"
+    if compared.is_other_version:
+        advice = "the leader compares it when both run the same version"
+    elif compared.misses < MISSES_FOR_WARNING:
+        advice = "the leader tries each minute"
+    else:
+        problem = f"has a state that was not compared with the leader's in {compared.misses} attempts: {compared.why}"
+        advice = f"a difference would go unnoticed; check its host with `{swarmctl('doctor')}`, or restart swarmd there"
+        return finding("manager", name, "not-compared", problem, advice)
+    return finding("manager", name, "not-compared", problem, advice, severity=NOTE)

@@ -13,7 +13,7 @@ from swarm.v1.system_pb2 import Running
 from swarm.v1.types_pb2 import HostProblem
 
 from orchestrator.consensus import ConsensusStatus, Member
-from orchestrator.store.faults import Fault
+from orchestrator.store.faults import STRICT, Fault, Faults
 from orchestrator.store.hashes import Difference
 
 # Severities, the most urgent first. A note is not a problem: the state is intended or temporary.
@@ -21,6 +21,7 @@ CRITICAL = "critical"  # a service, data or the control of the swarm is lost, or
 WARNING = "warning"
 NOTE = "note"
 SEVERITIES = (CRITICAL, WARNING, NOTE)
+STEP = "the search for problems"  # for faults
 
 # `tests/simulation/advice/test_kinds.py` says for each kind how its advice is tried.
 Kind = Literal[
@@ -39,7 +40,7 @@ Kind = Literal[
     "restore-unfinished", "rolled-back", "server-errors", "size-limit", "stalled", "standby", "starting", "stopped",
     "superseded", "team-constraint", "unconnected", "unfit", "unreachable", "unstable", "untrusted-image", "update-paused",
     "out-of-memory", "upgrade-running", "upgrade-unfinished", "waits-for-data", "wireguard-go", "without-vote",
-    "not-compared", "set-aside", "state-differs",
+    "not-checked", "not-compared", "set-aside", "state-differs",
 ]  # fmt: skip
 OpenKind = NewType("OpenKind", str)  # one that has a port or a role in it, or that an agent or an issuer reports
 
@@ -60,9 +61,10 @@ class Failing(NamedTuple):
 class Compared(NamedTuple):
     """How the state of a follower compares with the leader's."""
 
-    difference: Difference | None = None  # of the last comparison; None if there was none
-    misses: int = 0  # attempts that have failed since
+    difference: Difference | None = None  # None if it is not known
+    misses: int = 0  # failed attempts in a row, while the follower was reachable
     why: str = ""  # the last of them failed
+    is_other_version: bool = False  # the cause of all these misses
 
 
 @dataclass(frozen=True)
@@ -79,7 +81,8 @@ class Observed:
     answers: Answers = field(default_factory=dict)  # only without a leader
     # Of this manager, by its node id. Its agent reports them too, but a failed loop may keep that report from the store.
     problems: Mapping[str, Sequence[HostProblem]] = field(default_factory=dict)
-    faults: Sequence[Fault] = ()
+    faults: Sequence[Fault] = ()  # of the control loop and the assignments
+    own_faults: Faults = STRICT  # guards the computation of these findings
     compared: Mapping[Member, Compared] = field(default_factory=dict)  # only on the leader
 
 

@@ -13,10 +13,10 @@ from swarm.task_causes import has_left, has_only_lost_tunnels, is_out_of_service
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, Kind, Observed, OpenKind, finding
+from orchestrator.findings.finding import CRITICAL, NOTE, STEP, WARNING, Kind, Observed, OpenKind, finding
 from orchestrator.findings.managers import lost_managers, to_give_up, way_back
 from orchestrator.queries.advice import reference
-from orchestrator.store import Snapshot
+from orchestrator.store import Snapshot, kinds
 from orchestrator.store.history import History
 from orchestrator.store.tables import node_name
 
@@ -37,38 +37,42 @@ def losses(history: History, now: float) -> Counter[str]:
 def node_findings(snapshot: Snapshot, observed: Observed, now: float) -> Iterator[Finding]:
     lost = lost_managers(observed.consensus)
     for node in sorted(snapshot.nodes, key=node_name):
-        state = node_state(snapshot, node, now)
-        if state is not None and node.id not in lost:
-            yield state
-        yield from _host_problems(node, observed.problems.get(node.id, ()))
-        if node.status.state == types.NODE_STATE_READY:
-            yield from _port_conflicts(node)
-            if (
-                snapshot.cluster is not None
-                and snapshot.cluster.spec.firewall
-                and level_of_node(node.description) < FIREWALL
-            ):
-                problem = "runs a version that does not know --firewall, so its cluster ports are not protected"
-                yield finding("node", node_name(node), "firewall", problem, swarmctl("swarm upgrade"))
-            if observed.losses.get(node.id, 0) >= FLAPS and node.spec.availability != types.AVAILABILITY_DRAIN:
-                drain = swarmctl("node update --availability drain {}", reference(snapshot, node))
-                yield finding(
-                    "node",
-                    node_name(node),
-                    "unstable",
-                    f"was lost {observed.losses[node.id]} times in the last hour",
-                    f"look at its host and network, or drain it: {drain}",
-                )
-        if node.spec.availability in (types.AVAILABILITY_DRAIN, types.AVAILABILITY_PAUSE):
-            drained = node.spec.availability == types.AVAILABILITY_DRAIN
+        with observed.own_faults.guard(STEP, kinds.NODE, node.id):
+            if node.id not in lost and (state := node_state(snapshot, node, now)) is not None:
+                yield state
+            yield from _of_node(snapshot, observed, node)
+
+
+def _of_node(snapshot: Snapshot, observed: Observed, node: types.Node) -> Iterator[Finding]:
+    yield from _host_problems(node, observed.problems.get(node.id, ()))
+    if node.status.state == types.NODE_STATE_READY:
+        yield from _port_conflicts(node)
+        if (
+            snapshot.cluster is not None
+            and snapshot.cluster.spec.firewall
+            and level_of_node(node.description) < FIREWALL
+        ):
+            problem = "runs a version that does not know --firewall, so its cluster ports are not protected"
+            yield finding("node", node_name(node), "firewall", problem, swarmctl("swarm upgrade"))
+        if observed.losses.get(node.id, 0) >= FLAPS and node.spec.availability != types.AVAILABILITY_DRAIN:
+            drain = swarmctl("node update --availability drain {}", reference(snapshot, node))
             yield finding(
                 "node",
                 node_name(node),
-                "drained" if drained else "paused",
-                "is drained and gets no tasks" if drained else "is paused and gets no new tasks",
-                swarmctl("node update --availability active {}", reference(snapshot, node)),
-                severity=NOTE,
+                "unstable",
+                f"was lost {observed.losses[node.id]} times in the last hour",
+                f"look at its host and network, or drain it: {drain}",
             )
+    if node.spec.availability in (types.AVAILABILITY_DRAIN, types.AVAILABILITY_PAUSE):
+        drained = node.spec.availability == types.AVAILABILITY_DRAIN
+        yield finding(
+            "node",
+            node_name(node),
+            "drained" if drained else "paused",
+            "is drained and gets no tasks" if drained else "is paused and gets no new tasks",
+            swarmctl("node update --availability active {}", reference(snapshot, node)),
+            severity=NOTE,
+        )
 
 
 def node_state(snapshot: Snapshot, node: types.Node, now: float) -> Finding | None:

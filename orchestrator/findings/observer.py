@@ -20,7 +20,7 @@ from orchestrator.findings.finding import Compared, Failing
 from orchestrator.findings.nodes import losses
 from orchestrator.findings.traffic import SHORT_WINDOW, failing_services, has_errors, newest_sufficient
 from orchestrator.store import Snapshot, Store
-from orchestrator.store.faults import Faults
+from orchestrator.store.faults import STRICT, Faults
 from orchestrator.store.threads import in_thread
 
 TRAFFIC_INTERVAL = 5.0  # seconds between two questions to the proxies
@@ -38,7 +38,10 @@ class Observer:
         clock: Clock,
         problems: Callable[[], Mapping[str, Sequence[HostProblem]]] = dict,
         certificate_expiry: Callable[[], float] = lambda: math.inf,
+        *,
+        faults: Faults = STRICT,
     ) -> None:
+        self._faults = faults
         self._certificate_expiry = certificate_expiry
         self._problems = problems
         self._store = store
@@ -63,6 +66,7 @@ class Observer:
             reached_at=self._reached_at,
             problems=self._problems(),
             faults=(*self.control_faults.found, *self.assignment_faults.found),
+            own_faults=self._faults.fork(),
             compared=dict(self.compared),
         )
 

@@ -20,7 +20,7 @@ from orchestrator.controllers.disruption import lasting_hold
 from orchestrator.controllers.progress import Counts, TaskCounts
 from orchestrator.controllers.runs import is_skipped
 from orchestrator.controllers.stall_reason import is_of_earlier_run, stall_reason
-from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, finding
+from orchestrator.findings.finding import CRITICAL, NOTE, STEP, WARNING, finding
 from orchestrator.findings.outages import start_timeout, unready_task, why_down
 from orchestrator.findings.releases import crashing_finding, paused_advice
 from orchestrator.findings.volumes import copy_that_takes_over, has_conflict, other_contents
@@ -31,25 +31,27 @@ from orchestrator.scheduler.volumes.primaries import local_volumes
 from orchestrator.scheduler.volumes.waits import remedy_of
 from orchestrator.services.crashes import crash_loop, has_steady_task, late_crashes, newest_failed
 from orchestrator.services.verdicts import crashing_release
-from orchestrator.store import Snapshot
+from orchestrator.store import Snapshot, kinds
+from orchestrator.store.faults import STRICT, Faults
 from orchestrator.store.states import has_run, is_live
 
 ROLLED_BACK_FOR = 86400.0  # seconds for which a rollback is mentioned
 MOVED_FOR = 86400.0  # seconds for which data that stayed on another node is mentioned
 
 
-def service_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
+def service_findings(snapshot: Snapshot, now: float, faults: Faults = STRICT) -> Iterator[Finding]:
     """`now` is the wall-clock time."""
     counts = TaskCounts(snapshot)
     for service in sorted(snapshot.services, key=lambda service: service.spec.name):
         if not service.removing and not service.spec.task.HasField("one_off"):
-            yield from _service(snapshot, counts, service, now)
-            if service.stopped:
-                yield _stopped(service)
-            if closed := _in_maintenance(service.spec):
-                yield _maintenance(snapshot, service.spec, closed)
-            if service.HasField("canary"):
-                yield _canary(snapshot, counts, service, now)
+            with faults.guard(STEP, kinds.SERVICE, service.id):
+                yield from _service(snapshot, counts, service, now)
+                if service.stopped:
+                    yield _stopped(service)
+                if closed := _in_maintenance(service.spec):
+                    yield _maintenance(snapshot, service.spec, closed)
+                if service.HasField("canary"):
+                    yield _canary(snapshot, counts, service, now)
 
 
 def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now: float) -> Iterator[Finding]:

@@ -43,11 +43,17 @@ def with_teams(snapshot: Snapshot, findings: list[Finding]) -> list[Finding]:
 
 
 def seen_findings(snapshot: Snapshot, findings: Sequence[Finding], caller: Peer, now: float) -> list[Finding]:
-    """A member gets those of the own teams, and those of the nodes that hold their tasks."""
+    """A member gets those of the own teams, and those of the nodes that hold their tasks.
+
+    A member also learns of a check that has failed as a whole, because it may hide problems of the team."""
     if not is_member(caller):
         return list(findings)
     sight = Sight(snapshot, caller)
-    own = (each for each in findings if sight.sees(each.type, each.name))
+    own = (
+        each
+        for each in findings
+        if sight.sees(each.type, each.name) or (each.type, each.kind) == ("swarm", "not-checked")
+    )
     return most_urgent_first([*_of_nodes(snapshot, findings, sight.view(), now), *own])
 
 

@@ -21,7 +21,7 @@ from swarm.volume_versions import Relation, compare
 from orchestrator.controllers.volumes.copies import awaited_until, can_receive
 from orchestrator.controllers.volumes.primaries import successor_copy
 from orchestrator.findings.data import return_to_snapshots
-from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, Kind, finding
+from orchestrator.findings.finding import CRITICAL, NOTE, STEP, WARNING, Kind, finding
 from orchestrator.queries.advice import origin_of, reference
 from orchestrator.scheduler.volumes.contents import candidates, conflict_on, on_node
 from orchestrator.scheduler.volumes.placement import (
@@ -46,6 +46,7 @@ from orchestrator.scheduler.volumes.remedies import (
 )
 from orchestrator.scheduler.volumes.sets import ahead_of, failover_time
 from orchestrator.store import Snapshot, kinds
+from orchestrator.store.faults import STRICT, Faults
 from orchestrator.store.tables import node_name
 
 LATE = 600.0  # seconds, or five periods of the volume, after which a copy should have been made
@@ -56,26 +57,31 @@ _CONFLICT: Kind = "contents-conflict"
 _NODES = f"{swarmctl('node ls')} shows which nodes are up"
 
 
-def volume_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
+def volume_findings(snapshot: Snapshot, now: float, faults: Faults = STRICT) -> Iterator[Finding]:
     """`now` is the wall-clock time."""
     for volume in sorted(snapshot.table(kinds.VOLUME), key=lambda volume: volume.spec.name):
-        if problem := _without_contents(snapshot, volume):
-            yield problem
-        if now - seconds_of(volume.rewind.at) < MENTIONED_FOR:
-            yield from _others_ahead(snapshot, volume)
-        if problem or not volume.home.node_id:
-            continue
-        if volume.home.next_node_id:
-            yield _moving(snapshot, volume)
-        if volume.spec.copies.count and (found := _late(snapshot, volume, now) or _useless(snapshot, volume)):
-            yield found
-        if slow := slow_copies(snapshot, volume, volume.spec.copies):
-            yield slow
-        is_restored = seconds_of(volume.rewind.at) > (since := seconds_of(volume.home.since))
-        if volume.home.HasField("contents_at") and now - since < MENTIONED_FOR and not is_restored:
-            yield _replaced(snapshot, volume)
-        yield from other_contents(snapshot, volume.spec.name, volume.home.node_id)
+        with faults.guard(STEP, kinds.VOLUME, volume.id):
+            yield from _of_volume(snapshot, volume, now)
     yield from _set_aside(snapshot)
+
+
+def _of_volume(snapshot: Snapshot, volume: types.Volume, now: float) -> Iterator[Finding]:
+    if problem := _without_contents(snapshot, volume):
+        yield problem
+    if now - seconds_of(volume.rewind.at) < MENTIONED_FOR:
+        yield from _others_ahead(snapshot, volume)
+    if problem or not volume.home.node_id:
+        return
+    if volume.home.next_node_id:
+        yield _moving(snapshot, volume)
+    if volume.spec.copies.count and (found := _late(snapshot, volume, now) or _useless(snapshot, volume)):
+        yield found
+    if slow := slow_copies(snapshot, volume, volume.spec.copies):
+        yield slow
+    is_restored = seconds_of(volume.rewind.at) > (since := seconds_of(volume.home.since))
+    if volume.home.HasField("contents_at") and now - since < MENTIONED_FOR and not is_restored:
+        yield _replaced(snapshot, volume)
+    yield from other_contents(snapshot, volume.spec.name, volume.home.node_id)
 
 
 def _without_contents(snapshot: Snapshot, volume: types.Volume) -> Finding | None:

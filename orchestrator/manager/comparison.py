@@ -35,6 +35,10 @@ CATCH_UP_POLL = 0.02  # seconds; an entry that changes nothing wakes no watch
 Ask = Callable[[Member, HashStateRequest], Awaitable[StateHashes]]
 
 
+class _OtherVersion(Unavailable):
+    """Its hashes are not comparable."""
+
+
 class ManagerStateService(ManagerStateServicer):
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -77,24 +81,33 @@ class StateComparer:
             self.results.clear()
 
     async def compare_all(self) -> None:
-        followers = [each.member for each in self.consensus.status().members if not each.leader and not each.learner]
-        for gone in self.results.keys() - set(followers):
-            del self.results[gone]
-        for member in followers:
-            before = self.results.get(member, Compared())
-            try:
-                self.results[member] = Compared(await self._compare(member))
-            except SwarmError as error:
-                self.results[member] = Compared(before.difference, before.misses + 1, str(error))
-            if (found := self.results[member].difference) and not before.difference:
-                log.error("the state of manager %s differs from the leader's: %s", member.node_id, sorted(dict(found)))
+        """Publishes the results together. Those of two rounds could make a majority for the wrong state."""
+        results = {}
+        for each in self.consensus.status().members:
+            if not each.leader and not each.learner:
+                before = self.results.get(each.member, Compared())
+                unknown = Compared(before.difference or None)  # only a difference outlasts its round
+                results[each.member] = await self._attempt(each.member, before) if each.reachable else unknown
+        self.results.clear()
+        self.results.update(results)
+
+    async def _attempt(self, member: Member, before: Compared) -> Compared:
+        try:
+            found = await self._compare(member)
+        except SwarmError as error:
+            is_other_version = isinstance(error, _OtherVersion)
+            earlier = before.misses if is_other_version == before.is_other_version else 0
+            return Compared(before.difference or None, earlier + 1, str(error), is_other_version)
+        if found and not before.difference:
+            log.error("the state of manager %s differs from the leader's: %s", member.node_id, sorted(dict(found)))
+        return Compared(found)
 
     async def _compare(self, member: Member) -> Difference:
         """Raises SwarmError if the states were not compared."""
         with self.store.recording() as states:
             theirs = await self.ask(member, HashStateRequest(min_index=states[0].index))
             if theirs.method != METHOD:
-                raise Unavailable(f"it runs {theirs.method or 'an older version'}, and the leader {METHOD}")
+                raise _OtherVersion(f"it runs {theirs.method or 'an older version'}, and the leader {METHOD}")
             await self.consensus.read_barrier(timeout=TIMEOUT)  # now this manager has applied that index too
             own = [each for each in states if each.index <= theirs.index][-1]
             if len(states) == MAX_RECORDED and states[-1].index < theirs.index:

@@ -150,6 +150,7 @@ class Manager:
             self._clock,
             lambda: {me.name: supervisor.problems()},
             lambda: keys().peer.expires_at,
+            faults=Faults(),
         )
         self._notifier = Notifier(
             self.store, self._transactions, self.consensus, self._observer, clock=self._clock, rng=self._rng

@@ -41,16 +41,21 @@ class Pod(NamedTuple):
         return (self.main, *self.sidecars)
 
 
+class _Found(NamedTuple):
+    pods: Mapping[str, Pod]
+    undecided: Mapping[
+        str, tuple[Service, Service]
+    ]  # a sidecar and its partner for which `_follows` raised, by both ids
+
+
 # Each round asks for these, and the tables seldom change.
-_PODS: WeakKeyDictionary[ServiceTable, Mapping[str, Pod]] = WeakKeyDictionary()
+_PODS: WeakKeyDictionary[ServiceTable, _Found] = WeakKeyDictionary()
 _UPGRADED: WeakKeyDictionary[NodeTable, bool] = WeakKeyDictionary()
 
 
 def possible_pods(snapshot: Snapshot) -> Mapping[str, Pod]:
     """Like `pods_of`, as if all managers and nodes were new enough."""
-    if (pods := _PODS.get(snapshot.services)) is None:
-        pods = _PODS[snapshot.services] = _find(snapshot.services)
-    return pods
+    return _found(snapshot.services).pods
 
 
 def pods_of(snapshot: Snapshot) -> Mapping[str, Pod]:
@@ -71,14 +76,33 @@ def main_of(snapshot: Snapshot, service_id: str) -> Service | None:
     return pod.main if pod is not None and pod.main.id != service_id else None
 
 
-def _find(services: ServiceTable) -> dict[str, Pod]:
+def check_pod(snapshot: Snapshot, service_id: str) -> None:
+    """Raises the exception that may have kept the service out of a pod.
+
+    The queries above raise nothing, because all services share them, and users must be able to update this one."""
+    if pair := _found(snapshot.services).undecided.get(service_id):
+        _follows(*pair)
+
+
+def _found(services: ServiceTable) -> _Found:
+    if (found := _PODS.get(services)) is None:
+        found = _PODS[services] = _find(services)
+    return found
+
+
+def _find(services: ServiceTable) -> _Found:
     members: dict[str, list[Service]] = {}
+    undecided = {}
     for sidecar in sorted(services.sidecars(), key=lambda each: each.spec.name):
-        main = services.by_name(partner_of(sidecar.spec.task))
-        if main is not None and _follows(sidecar, main):
-            members.setdefault(main.id, []).append(sidecar)
+        if (main := services.by_name(partner_of(sidecar.spec.task))) is None:
+            continue
+        try:
+            if _follows(sidecar, main):
+                members.setdefault(main.id, []).append(sidecar)
+        except Exception:  # noqa: BLE001 – `check_pod` raises it again
+            undecided[sidecar.id] = undecided[main.id] = sidecar, main
     pods = (Pod(services[main_id], sidecars) for main_id, sidecars in members.items())
-    return {service.id: pod for pod in pods for service in pod.services}
+    return _Found({service.id: pod for pod in pods for service in pod.services}, undecided)
 
 
 def _follows(sidecar: Service, main: Service) -> bool:

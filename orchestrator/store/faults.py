@@ -1,8 +1,8 @@
 """Keeps an exception in our own code from stopping the work on other objects.
 
-The control loop and the assignments work in rounds, and handle each object inside a `guard`. If that raises, the object is set
-aside: the round leaves it as it is, and continues with the others. The next round must try it again. So a fault ends with the
-first round in which it does not recur, for example after an update of the object.
+The control loop, the assignments and the findings work in rounds, and handle each object inside a `guard`. If that raises, the
+object is set aside: the round leaves it as it is, and continues with the others. The next round must try it again. So a fault
+ends with the first round in which it does not recur, for example after an update of the object.
 """
 
 from __future__ import annotations
@@ -31,6 +31,12 @@ class Faults:
         self._raises = raises
         self._new: dict[Fault, None] = {}
         self._logged: set[tuple[str, str]] = set()  # one bug may hit thousands of objects in each round
+
+    def fork(self) -> Faults:
+        """For one round that may run beside others. All forks together log each bug once."""
+        forked = Faults(raises=self._raises)
+        forked._logged = self._logged
+        return forked
 
     def guard(self, step: str, kind: Kind[Any] | None = None, id_: str = "") -> Guard:
         """The block must do what may raise before it changes any state that other objects share."""

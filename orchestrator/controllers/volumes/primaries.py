@@ -23,7 +23,7 @@ leader starts counting again. Clocks of different hosts are never compared.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 from google.protobuf.timestamp_pb2 import Timestamp
@@ -59,6 +59,7 @@ from orchestrator.scheduler.volumes.placement import (
 )
 from orchestrator.scheduler.volumes.sets import copy_sets, failover_time, others_in_set
 from orchestrator.store import Change, Decision, Snapshot, Update, copy_of, earliest, features, kinds
+from orchestrator.store.faults import Faults
 from orchestrator.store.states import has_run, is_live, is_wanted
 
 RECENT = 300.0  # seconds, or two copy periods; with an older copy, the tasks do not stop for a move yet
@@ -66,6 +67,7 @@ RECENT = 300.0  # seconds, or two copy periods; with an older copy, the tasks do
 FINAL_SYNC_TIMEOUT = 600.0
 FAILING_SYNC_TIMEOUT = 30.0  # the same if the old primary reports a problem
 HOLD_CHECK_INTERVAL = 2.0  # seconds; changes of tasks do not trigger a look at the volumes
+VOLUMES_STEP = "the controller of volumes"
 
 
 @dataclass
@@ -74,22 +76,27 @@ class VolumePrimaries:
 
     _leaving: dict[str, tuple[bytes, float]] = field(default_factory=dict)  # volume → what was seen, and since when
 
-    def step(self, snapshot: Snapshot, now: float, steady: float) -> Decision:
+    def step(self, snapshot: Snapshot, now: float, steady: float, faults: Faults) -> Decision:
         """Decides for all volumes. `now` is the wall-clock time, `steady` the monotonic time, both in seconds."""
         if awaited_node(snapshot) is not None:
             return Decision()
         changes: list[Change] = []
         wakes: list[float | None] = []
-        sets = copy_sets(snapshot)
-        for volume in sorted(snapshot.table(kinds.VOLUME), key=lambda volume: volume.id):
-            if has_primary(volume) and not has_unknown_backups(snapshot, volume):
+        volumes = sorted(snapshot.table(kinds.VOLUME), key=lambda volume: volume.id)
+        sets: Mapping[str, str] = {volume.id: volume.copy_set for volume in volumes}
+        with faults.guard(VOLUMES_STEP):  # otherwise the sets stay as they are
+            sets = copy_sets(snapshot)
+        for volume in volumes:
+            with faults.guard(VOLUMES_STEP, kinds.VOLUME, volume.id):
+                if not has_primary(volume) or has_unknown_backups(snapshot, volume):
+                    continue
                 changed = copy_of(volume)
                 changed.copy_set = sets.get(volume.id, "")
                 waited = self._waited(volume, steady)
                 wakes += [decide_primary(snapshot, changed, now, waited), _renew_copies(snapshot, changed, now)]
                 if changed != volume:
+                    snapshot = snapshot.with_changes([Update(changed)])  # the volume's siblings follow it
                     changes.append(Update(changed))
-                    snapshot = snapshot.with_changes(changes[-1:])  # the volume's siblings follow it
         return Decision(tuple(changes), earliest(wakes))
 
     def _waited(self, volume: Volume, steady: float) -> float:

@@ -21,11 +21,12 @@ NOT_RUN = {
     "it has no command: users wait, or repair their program, image or files": """
         certificate:ca-rotation image:image-lost image:image-one-holder service:anonymous-data service:not-listening
         service:unreachable service:untrusted-image stack:not-removed stack:restoring volume:others-ahead
-        manager:not-compared""",
+        swarm:not-checked""",
     "it acts on a host, its network or its version": """
-        manager:certificate-expired manager:no-leader manager:unreachable node:cannot-encrypt node:firewall node:no-console
-        node:unconnected node:unfit swarm:address-doubled swarm:key-rotation swarm:mixed-versions swarm:no-relay
-        swarm:upgrade-running swarm:upgrade-unfinished swarm:wireguard-go nodes:* paths:*""",
+        manager:certificate-expired manager:no-leader manager:not-compared manager:unreachable node:cannot-encrypt
+        node:firewall node:no-console node:unconnected node:unfit swarm:address-doubled swarm:key-rotation
+        swarm:mixed-versions swarm:no-relay swarm:upgrade-running swarm:upgrade-unfinished swarm:wireguard-go
+        nodes:* paths:*""",
 }  # MODULE:* stands for the open kinds of that module
 IN_A_LAB = {  # these cluster tests run the printed advice, and see the finding end
     "manager:state-differs": "test_own_faults.py::test_a_swarm_contains_its_own_faults",

@@ -10,11 +10,16 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.allocator.step import _Allocation
 from orchestrator.controllers import core
+from orchestrator.controllers.volumes import primaries
 from orchestrator.findings.faults import fault_findings
+from orchestrator.queries import pods
 from orchestrator.scheduler import node_cache
 from orchestrator.scheduler.step import _Group
 from orchestrator.store import Create, Decision
 from orchestrator.store.faults import Faults
+from tests.simulation.control_plane.copying import CopyingWorld
+from tests.simulation.control_plane.pods import pod
+from tests.simulation.control_plane.test_pods import deployed
 from tests.simulation.control_plane.world import World, service_spec
 
 Breaks = Callable[[pytest.MonkeyPatch, str], None]
@@ -110,6 +115,47 @@ def test_other_simulations_fail(breaks: Breaks, monkeypatch: pytest.MonkeyPatch)
     world.scale(bad, 4)
     with pytest.raises(Exception, match=r"a bug|exists already"):
         world.run(10)
+
+
+def test_only_a_pod_that_raises_is_set_aside_and_keeps_its_tasks(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = catching(deployed(pod("A", "A"), nodes=3))
+    web, proxy = (world.snapshot.services.by_name(name).id for name in ("shop_web", "shop_proxy"))
+    survivors = {task.id for id_ in (web, proxy) for task in world.serving(id_) if task.node_id != "n3"}
+    raising(monkeypatch, pods, "_follows", lambda *_: True)
+    good = world.create_service("good", service_spec(6))
+    world.run(10)
+    world.crash("n3")
+    world.run(40)
+    assert len([task for task in world.serving(good) if task.node_id != "n3"]) == 6
+    assert {task.id for id_ in (web, proxy) for task in world.serving(id_) if task.node_id != "n3"} == survivors
+    assert sorted(named(world)) == ["service shop_proxy", "service shop_web"]
+    world.remove_service(proxy)
+    world.run(30)
+    assert len([task for task in world.serving(web) if task.node_id != "n3"]) == 3 and not named(world)
+
+
+def test_other_simulations_fail_on_a_pod(monkeypatch: pytest.MonkeyPatch) -> None:
+    raising(monkeypatch, pods, "_follows", lambda *_: True)
+    with pytest.raises(KeyError, match="a bug"):
+        deployed(pod("A", "A"))
+
+
+@pytest.mark.parametrize(("function", "set_aside"), [("decide_primary", "volume bad"), ("copy_sets", "swarm")])
+def test_a_volume_fails_over_beside_one_that_raises(
+    function: str, set_aside: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world = catching(CopyingWorld(1, failover=0))
+    world.run(130)
+    lost = world.volume.home.node_id
+    raising(monkeypatch, primaries, function, lambda _, *volume: not volume or volume[0].spec.name == "bad")
+    world._api([Create(types.Volume(id="0", spec={"name": "bad", "copies": {"count": 1}}))])
+    world.cut(lost)
+    world.run(60)
+    assert [task.node_id != lost for task in world.serving(world.db)] == [True]
+    assert named(world) == [set_aside]
+    monkeypatch.undo()
+    world.run(2)
+    assert not named(world)
 
 
 def test_a_node_that_cannot_be_counted_gets_no_tasks(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 
 import pytest
 from swarm.errors import Unavailable
 from swarm.v1.raft_pb2 import HashStateRequest, StateHashes
 
 from orchestrator.consensus import Member
-from orchestrator.findings.faults import state_findings
+from orchestrator.findings.faults import MISSES_FOR_WARNING, state_findings
 from orchestrator.findings.finding import Observed
 from orchestrator.manager.comparison import ManagerStateService, StateComparer
 from orchestrator.store import Create, Store
@@ -105,17 +106,57 @@ async def test_another_version_is_no_alarm_and_no_pass(answer: StateHashes) -> N
     swarm = await managers()
     swarm.answers["n2"] = answer
     assert await swarm.found() == []
-    assert await swarm.found() == [("host2", "not-compared")]
-    assert swarm.findings[0].note and "it runs" in swarm.findings[0].problem
+    for _ in range(2 * MISSES_FOR_WARNING):
+        assert await swarm.found() == [("host2", "not-compared")]
+        assert swarm.findings[0].note and "it runs" in swarm.findings[0].problem
+    del swarm.answers["n2"]
+    await swarm.commit(Create(node(9)))  # it lags after its upgrade
+    assert await swarm.found() == []
 
 
-async def test_a_manager_that_lags_is_not_compared() -> None:
+async def test_a_comparison_that_keeps_failing_becomes_a_warning() -> None:
     swarm = await managers(followers=1)
     await swarm.commit(Create(node(9)))
-    await swarm.found()
-    assert await swarm.found() == [("host2", "not-compared")]
+    severities = []
+    for _ in range(MISSES_FOR_WARNING):
+        await swarm.found()
+        severities.append([each.severity for each in swarm.findings])
+    assert severities == [[], *[["note"]] * (MISSES_FOR_WARNING - 2), ["warning"]]
+    assert "it lags" in swarm.findings[0].problem and "swarmctl doctor" in swarm.findings[0].advice
     asyncio.get_running_loop().call_later(1, swarm.replicate)
     assert await swarm.found() == []
+
+
+async def test_a_manager_that_was_down_returns_without_a_warning(monkeypatch: pytest.MonkeyPatch) -> None:
+    swarm = await managers(followers=1)
+    await swarm.commit(Create(node(9)))
+    up = swarm.log.status()
+    down = replace(up, members=tuple(replace(each, reachable=each.leader) for each in up.members))
+    monkeypatch.setattr(swarm.log, "status", lambda: down)
+    for _ in range(MISSES_FOR_WARNING):
+        assert await swarm.found() == []
+    monkeypatch.undo()
+    assert await swarm.found() == []
+
+
+async def test_an_earlier_pass_is_no_vote_against_the_last_good_copy() -> None:
+    swarm = await managers()
+    await swarm.found()
+    swarm.answers["n3"] = StateHashes()
+    swarm.alter("n1")
+    assert await swarm.found() == [("host2", "state-differs")]
+    assert "no majority" in swarm.findings[0].problem and "node demote" not in swarm.findings[0].advice
+
+
+async def test_status_never_sees_half_a_round() -> None:
+    async def look() -> None:
+        assert not any(each.difference for each in swarm.comparer.results.values())
+
+    swarm = await managers()
+    await swarm.found()
+    swarm.alter("n1")
+    swarm.meanwhile = look
+    assert await swarm.found() == [("host1", "state-differs")]
 
 
 async def test_more_writes_than_the_leader_records_are_no_alarm() -> None:
