@@ -59,7 +59,7 @@ def _set_aside(snapshot: Snapshot, fault: Fault) -> Finding:
         if (service := snapshot.services.by_name(name)) and service.previous_revision_id:
             advice = f"an update may end it; to undo the last one: {swarmctl('service rollback {}', name)}. {REPORT}"
     elif type_ == "volume":
-        problem += ": it neither moves nor fails over"
+        problem += ": it may not move or fail over"
     elif fault.kind is None:
         problem = f"On the leader, {fault.step} fails ({fault.error})"
     elif type_ == "swarm":

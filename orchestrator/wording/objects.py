@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from datetime import datetime
 
+from swarm.errors import InvalidArgument
+from swarm.names import some_of
 from swarm.task_causes import cause_of
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
@@ -27,6 +30,14 @@ def name_of(node: types.Node) -> str:
 def identity_of(node: types.Node) -> str:
     """For a decision about its role. A host chooses its name itself."""
     return f"node {node.id} at {node.description.address}"
+
+
+def only_node(found: Sequence[types.Node], reference: str) -> types.Node | None:
+    """Raises InvalidArgument if two nodes have the name, because any host can take it."""
+    if len(found) > 1:
+        choices = some_of([identity_of(each) for each in found])
+        raise InvalidArgument(f'node "{reference}" is ambiguous; give the id of {choices}')
+    return next(iter(found), None)
 
 
 def short_line(event: types.Event) -> str:

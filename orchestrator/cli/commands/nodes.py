@@ -9,7 +9,6 @@ from typing import Annotated, Any
 
 import typer
 from swarm.errors import InvalidArgument, NotFound, SwarmError, Unavailable
-from swarm.names import some_of
 from swarm.specs.syntax.fields import labels
 from swarm.task_causes import has_left, why_unfit
 from swarm.v1 import control_pb2 as control
@@ -41,7 +40,7 @@ from orchestrator.cli.startup.lazy import takes
 from orchestrator.client import contexts
 from orchestrator.client.calls import listed
 from orchestrator.client.objects import AVAILABILITIES, SELF, change_node, get_node, resolve_self, self_id
-from orchestrator.wording.objects import identity_of, manager_statuses, name_of
+from orchestrator.wording.objects import identity_of, manager_statuses, name_of, only_node
 
 COLUMNS = ("ID", "HOSTNAME", "STATUS", "AVAILABILITY", "MANAGER STATUS", "ENGINE VERSION", "ADDRESS")
 DEMOTION_TIMEOUT = 30.0  # seconds to wait until a demoted manager is a worker
@@ -223,14 +222,13 @@ def _set_role(context: typer.Context, nodes: list[str], role: int, done: str) ->
 
 
 def _to_promote(managers: Managers, reference: str) -> str:
-    """Shows the node, and returns its id. Raises InvalidArgument if two nodes have the name, because any host can take it."""
+    """Shows the node, and returns its id. Raises InvalidArgument if two nodes have the name."""
     node = get_node(managers, resolve_self(managers, reference))
     if node.spec.desired_role == types.NODE_ROLE_MANAGER:
         return node.id
     if not node.id.startswith(reference):
         pages = listed(managers, lambda stub: stub.ListNodes)
-        if len(named := [identity_of(each) for page in pages for each in page.nodes if name_of(each) == reference]) > 1:
-            raise InvalidArgument(f'node "{reference}" is ambiguous; give the id of {some_of(named)}')
+        only_node([each for page in pages for each in page.nodes if name_of(each) == reference], reference)
     output.note(f"Promoting {name_of(node)}: {identity_of(node)}.")
     return node.id
 

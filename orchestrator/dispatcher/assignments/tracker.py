@@ -84,7 +84,7 @@ class Mirrors:
         self._mesh = wire.changed_mesh(snapshot.cluster)
         # node → its standalone containers, with their networks
         self._attachments: dict[str, frozenset[tuple[str, str]]] = {}
-        self._volume_places = VolumeLocations()
+        self._volume_places = VolumeLocations(self._faults)
         self._image_holders: dict[str, set[str]] = {}
         followed: list[Kind[Any]] = [
             kinds.NODE,

@@ -11,14 +11,17 @@ from collections.abc import Iterable, Mapping
 from swarm.specs.storage.volumes import is_single_writer
 from swarm.v1 import types_pb2 as types
 
+from orchestrator.dispatcher.assignments.needs import STEP
 from orchestrator.store import Snapshot, kinds
+from orchestrator.store.faults import Faults
 from orchestrator.store.tables import reported_volumes
 
 
 class VolumeLocations:
     """The nodes of each volume, by volume id. Keep it up to date with `observe`."""
 
-    def __init__(self) -> None:
+    def __init__(self, faults: Faults) -> None:
+        self._faults = faults
         self._reported: dict[str, frozenset[str]] = {}  # node → the names of the volumes that it reports
         self._holders: dict[str, set[str]] = {}  # name → the nodes that report it
         self._locations: dict[str, frozenset[str]] = {}  # volume → nodes
@@ -34,8 +37,9 @@ class VolumeLocations:
         changed = {}
         for volume_id in sorted(volumes):
             volume = snapshot.table(kinds.VOLUME).get(volume_id)
-            before = self._locations.pop(volume_id, frozenset())
-            after = self._nodes_of(volume) if volume is not None else frozenset()
+            before = after = self._locations.pop(volume_id, frozenset())
+            with self._faults.guard(STEP, kinds.VOLUME, volume_id):
+                after = self._nodes_of(volume) if volume is not None else frozenset()
             if after:
                 self._locations[volume_id] = after
             if before != after:

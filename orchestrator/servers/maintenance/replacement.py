@@ -13,7 +13,6 @@ from dataclasses import dataclass
 
 from swarm.advice import swarmctl
 from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
-from swarm.names import some_of
 from swarm.specs.https.proxies import ADDRESS_LABEL
 from swarm.specs.scheduling.constraints import parse_constraint
 from swarm.task_causes import is_out_of_service
@@ -30,7 +29,7 @@ from swarm.v1.types_pb2 import (
     Service,
 )
 
-from orchestrator.wording.objects import identity_of, name_of
+from orchestrator.wording.objects import name_of, only_node
 
 # Labels of the new node. A repeated command needs them after the old node has lost its role, or was removed.
 OLD_ID, OLD_NAME, OLD_ROLE = "swarm.replaces.id", "swarm.replaces.name", "swarm.replaces.role"
@@ -60,14 +59,6 @@ def _named(nodes: Sequence[Node], reference: str) -> list[Node]:
     return exact or [node for node in nodes if reference and reference in (name_of(node), node.description.hostname)]
 
 
-def _only(found: Sequence[Node], reference: str) -> Node | None:
-    if len(found) > 1:
-        raise InvalidArgument(
-            f'node "{reference}" is ambiguous; give the id of {some_of(list(map(identity_of, found)))}'
-        )
-    return next(iter(found), None)
-
-
 def find_joined(nodes: Sequence[Node], host: str, old: str) -> Node | None:
     """The node that HOST names. None if it is an address for ssh, as the name of the dead node may be.
 
@@ -78,12 +69,12 @@ def find_joined(nodes: Sequence[Node], host: str, old: str) -> Node | None:
         if any(node not in _named(nodes, old) for node in found):
             raise FailedPrecondition(f'node "{host}" is down; start it, or name another host')
         return None
-    return _only(chosen or found, host)
+    return only_node(chosen or found, host)
 
 
 def find_old(nodes: Sequence[Node], reference: str, new: Node) -> Node | None:
     """None if an earlier run has removed it. Raises NotFound, InvalidArgument."""
-    if old := _only([node for node in _named(nodes, reference) if node.id != new.id], reference):
+    if old := only_node([node for node in _named(nodes, reference) if node.id != new.id], reference):
         return old
     if reference in (new.spec.labels.get(OLD_ID), new.spec.labels.get(OLD_NAME)):
         return None

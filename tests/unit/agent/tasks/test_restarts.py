@@ -125,6 +125,7 @@ async def test_these_stay_failed(node: Node, case: str) -> None:
     arrange(node)
     await node.crash()
     assert (node.status.state, node.status.container.exit_code, node.starts) == (FAILED, 1, 1)
+    assert bool(node.host.sink.waited) == (case == "a failed restart")  # the others must not even try
 
 
 async def test_a_clean_exit_is_no_failure(node: Node) -> None:

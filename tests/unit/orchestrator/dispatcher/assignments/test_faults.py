@@ -5,8 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from swarm.v1.types_pb2 import Volume
 
-from orchestrator.dispatcher.assignments import proxies, task_records, tracker
+from orchestrator.dispatcher.assignments import proxies, task_records, tracker, volumes
 from orchestrator.dispatcher.assignments.tracker import Mirrors
 from orchestrator.findings.faults import fault_findings
 from orchestrator.store import Create, kinds
@@ -70,6 +71,14 @@ async def test_a_manager_starts_and_continues_beside_an_object_that_raises(
     mirrors.apply(snapshot := await world.commit(of_db("t4", 8)), [(kinds.TASK, "t4")])
     assert not faults.found
     assert complete(mirrors, "n1").objects == complete(Mirrors(snapshot), "n1").objects
+
+
+async def test_a_volume_that_raises_keeps_no_task_from_the_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
+    world, faults = await two_services(), Faults()
+    snapshot = await world.commit(Create(Volume(id="v", spec={"name": "bad"})))
+    raising(monkeypatch, volumes, "is_single_writer", lambda _: True)
+    assert complete(Mirrors(snapshot, faults=faults), "n1").names(TASK) == {"t1", "t2"}
+    assert [(each.type, each.name) for each in fault_findings(snapshot, faults.found)] == [("volume", "bad")]
 
 
 async def test_mirrors_that_an_exception_left_half_updated_are_rebuilt(monkeypatch: pytest.MonkeyPatch) -> None:
