@@ -23,16 +23,19 @@ def inject():
     while not hasattr(sys.modules.get("orchestrator.manager.process"), "Manager"):
         time.sleep(0.05)
     from orchestrator.controllers import core
+    from orchestrator.findings import services
     from orchestrator.manager import comparison
     from orchestrator.store import Store
 
-    reconcile, snapshot = core.reconcile_service, Store.snapshot
+    reconcile, check, snapshot = core.reconcile_service, services.crashing_release, Store.snapshot
     mark = HERE / ("alter-" + re.search(r"/(m[123])\\b", " ".join(sys.argv))[1])
 
-    def raising(state, service_id, *arguments, **options):
-        if state.services[service_id].spec.name == "bad" and (HERE / "raise").exists():
+    def fail(service):
+        if service.spec.name == "bad" and (HERE / "raise").exists():
             raise KeyError("injected")
-        return reconcile(state, service_id, *arguments, **options)
+
+    def raising(state, service_id, *arguments, **options):
+        return fail(state.services[service_id]) or reconcile(state, service_id, *arguments, **options)
 
     def altered(store):
         if mark.exists():
@@ -41,6 +44,7 @@ def inject():
         return snapshot(store)
 
     core.reconcile_service, Store.snapshot = raising, altered
+    services.crashing_release = lambda state, service: fail(service) or check(state, service)
     comparison.FIRST_DELAY = comparison.PERIOD = 0.5
 
 if "orchestrator.manager" in sys.orig_argv and "run" in sys.orig_argv:
@@ -54,7 +58,7 @@ def found(lab: TestLab, kind: str) -> dict[str, str]:
     return {each["name"]: each["advice"] for each in findings if each["kind"] == kind}
 
 
-@pytest.mark.logs_error("the controller failed, and sets the service .* aside")
+@pytest.mark.logs_error("the (controller|search for problems) failed, and sets the service .* aside")
 def test_a_swarm_contains_its_own_faults(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "sitecustomize.py").write_text(BUGS)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
@@ -70,7 +74,7 @@ def test_a_swarm_contains_its_own_faults(tmp_path: Path, monkeypatch: pytest.Mon
         lab.kill("w1")
         eventually(lambda: sum(task.node != "w1" for task in lab.running("good")) == 4, timeout=90)
         assert {task.id for task in lab.running("bad") if task.node != "w1"} == survivors
-        assert found(lab, "set-aside").keys() == {"bad"}
+        assert found(lab, "set-aside").keys() == found(lab, "not-checked").keys() == {"bad"}
         assert not found(lab, "state-differs") and not found(lab, "not-compared")
 
         (tmp_path / "alter-m3").touch()
