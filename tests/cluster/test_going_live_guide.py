@@ -113,11 +113,11 @@ def test_the_steps_for_git_show_the_real_output(tmp_path: Path) -> None:
             "git@git.example.com:acme/shop.git": repository.ssh_url,
         }
         (project / "compose.yaml").write_text(FILE.replace("x-copies:", "# x-copies:"))
-        shell, origin = in_lab(lab.name, project), repository.https_url.replace("//", f"//{USER}:{PASSWORD}@")
-        settings = "user.name Ann", "user.email ann@example.test", f"http.sslCAInfo {server.ca_file}"
+        shell = in_lab(lab.name, project, GIT_SSL_CAINFO=str(server.ca_file))
+        origin = repository.https_url.replace("//", f"//{USER}:{PASSWORD}@")
         for line in (
             f"git init --initial-branch=main && git remote add origin {origin}",
-            *(f"git config {each}" for each in (*settings, "push.default current")),
+            *(f"git config {each}" for each in ("user.name Ann", "user.email ann@example.test", "push.default current")),
             "swarmctl secret create shop-backups ../vault.txt && swarmctl stack deploy shop",
         ):
             assert shell(line).returncode == 0, line
@@ -125,9 +125,9 @@ def test_the_steps_for_git_show_the_real_output(tmp_path: Path) -> None:
         page.example()  # the team
         lab.swarmctl("team", "update", "--allow-add", f"egress={lab.layout.gateway}", "shop")
         key = re.findall(r"ssh-ed25519 \S+", page.example())[0]
-        page.example(7)
+        page.example(10)
         repository.add_deploy_key(key)
         page.example()
         assert page.is_done()
-        assert "change-me" not in shell("git show origin/main:.env").stdout
+        assert "DB_PASSWORD=ENC[" in shell("git show origin/main:.env").stdout
         assert lab.swarmctl("exec", "shop_web", "sh", "-c", "echo $PGPASSWORD") == "change-me\n"
