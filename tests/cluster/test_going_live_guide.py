@@ -117,7 +117,10 @@ def test_the_steps_for_git_show_the_real_output(tmp_path: Path) -> None:
         origin = repository.https_url.replace("//", f"//{USER}:{PASSWORD}@")
         for line in (
             f"git init --initial-branch=main && git remote add origin {origin}",
-            *(f"git config {each}" for each in ("user.name Ann", "user.email ann@example.test", "push.default current")),
+            *(
+                f"git config {each}"
+                for each in ("user.name Ann", "user.email ann@example.test", "push.default current")
+            ),
             "swarmctl secret create shop-backups ../vault.txt && swarmctl stack deploy shop",
         ):
             assert shell(line).returncode == 0, line

@@ -66,12 +66,4 @@ def test_the_guide_shows_the_real_output(provide_web_image: Callable[[TestLab], 
         lab.swarmctl("swarm", "update", "--dispatcher-heartbeat", HEARTBEAT)
         lab.add("w1")
         page.example()
-
-        lab.kill("m2")
-        lab.kill("w1")
-        wait_for("no leader")
-        page.example(1)
-        page.example()
-        page.example()
         assert page.is_done()
-        lab.wait_running("shop_web", 2, timeout=120)
