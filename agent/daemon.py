@@ -62,6 +62,7 @@ from agent.node.docker_socket import DockerSocket
 from agent.node.host_usage import host_usage
 from agent.node.member import Member
 from agent.node.membership import Membership
+from agent.node.memory.keeper import MemoryKeeper
 from agent.node.options import Options
 from agent.node.parts import NodeParts
 from agent.node.paths import PathProbes
@@ -119,6 +120,7 @@ class Daemon:
         use_registry: Callable[[str], None],
         supervisor: Supervisor,
         peers: Peers | None = None,
+        memory: MemoryKeeper | None = None,
     ) -> None:
         self._options = options
         self._runtime = runtime
@@ -183,6 +185,7 @@ class Daemon:
             use_registry=use_registry,
             supervisor=supervisor,
             peers=peers,
+            memory=memory,
             follow_routes=follow_routes,
             probes=PathProbes(data_plane.overlays),
             counters=self._metrics.tasks,

@@ -10,7 +10,7 @@ import sys
 from collections.abc import Sequence
 from contextlib import nullcontext
 
-from swarm.host import footprint, logs
+from swarm.host import footprint, logs, oom
 from swarm.host.python import start_again
 
 from agent.node.options import Options, parse
@@ -48,6 +48,8 @@ def main(arguments: Sequence[str] | None = None) -> None:
             shutdown.expect(sys.argv[1:] if arguments is None else arguments)
         become_subreaper()
         raise_open_files()
+        if oom.own_score() == oom.ORDINARY:  # any other is the operator's choice
+            oom.set_score(os.getpid(), oom.DAEMON)
         with lock, kept_in_unit(options.cgroup_parent) if unit else nullcontext():
             with_host, restarts = loop.run(_run(options))
             if with_host and unit == systemd.MAIN_UNIT:
@@ -72,8 +74,11 @@ async def _run(options: Options) -> tuple[bool, bool]:
     from agent.host.layout import Directories
     from agent.images.store import BuildahImages
     from agent.network.plane import LinuxDataPlane
+    from agent.node.memory.keeper import MemoryKeeper
+    from agent.node.memory.kills import KernelLog
     from agent.node.succession.replacement import MARK, THIS_CODE, replace_outdated
     from agent.runtime.apparmor import load_profile
+    from agent.runtime.cgroups import hierarchies
     from agent.runtime.oci import OciRuntime
     from agent.tasks.files import open_store
 
@@ -103,6 +108,7 @@ async def _run(options: Options) -> tuple[bool, bool]:
         use_registry=images.use_registry,
         supervisor=supervisor,
         peers=images.peers,
+        memory=MemoryKeeper(options.run, options.cgroup_parent, hierarchies(), KernelLog()),
     )
     with stalls.reported(asyncio.get_running_loop()):
         with_host = await daemon.run()

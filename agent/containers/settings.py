@@ -287,6 +287,7 @@ def container_settings(
         memory_swappiness=limits.memory_swappiness if limits.HasField("memory_swappiness") else -1,
         pids=limits.pids,
         cpu_shares_nano=spec.reservations.nano_cpus,
+        reserved_bytes=spec.reservations.memory_bytes,
         devices=devices,
         terminal=container.tty,
         init=container.init,

@@ -12,7 +12,7 @@ from typing import Any
 
 from swarm.errors import InternalError, kind_named
 from swarm.escaping import as_text
-from swarm.host.process import kill_group
+from swarm.host.process import kill_group, start_helper
 from swarm.v1 import containers_pb2 as containers
 
 from agent.runtime.interface import BindMount, Program, TmpfsMount, own_program
@@ -120,7 +120,7 @@ async def _response(stream: asyncio.StreamReader, timeout: float | None = _STATU
 
 @asynccontextmanager
 async def _running(program: Program) -> AsyncIterator[asyncio.subprocess.Process]:
-    process = await asyncio.create_subprocess_exec(
+    process = await start_helper(
         *program.arguments,
         stdin=asyncio.subprocess.PIPE,
         stdout=asyncio.subprocess.PIPE,

@@ -17,7 +17,7 @@ from agent.runtime import cgroups
 from agent.runtime.host import choose_runtime
 from agent.runtime.host import program as find_program
 
-PROGRAMS = ("conmon", "buildah", "nsenter", "mount")
+PROGRAMS = ("conmon", "buildah", "nsenter", "mount", "choom")
 CONNECT_TIMEOUT = 3.0
 COMMAND_TIMEOUT = 20.0
 # Each is tried in a temporary network namespace.

@@ -19,10 +19,7 @@ def host_usage(state: Path, proc: Path = Path("/proc")) -> HostUsage:
     """`state`: the directory of the agent. Of its disks, the fullest one counts."""
     cpus = re.findall(r"^cpu(\d*) (.*)$", (proc / "stat").read_text(), re.MULTILINE)
     ticks = [int(word) for word in cpus[0][1].split()[:_COLUMNS]]  # the first line is the sum
-    memory = {
-        name: int(size) * 1024
-        for name, size in re.findall(r"^(\w+):\s+(\d+) kB", (proc / "meminfo").read_text(), re.MULTILINE)
-    }
+    memory = memory_sizes(proc)
     used, size = max((_space(place) for place in disks(state)), key=lambda space: space[0] / max(1, space[1]))
     return HostUsage(
         at=time.monotonic(),
@@ -33,6 +30,12 @@ def host_usage(state: Path, proc: Path = Path("/proc")) -> HostUsage:
         disk_bytes=used,
         disk_limit=size,
     )
+
+
+def memory_sizes(proc: Path = Path("/proc")) -> dict[str, int]:
+    """The bytes of `MemTotal`, `MemAvailable` and the other entries of /proc/meminfo."""
+    found = re.findall(r"^(\w+):\s+(\d+) kB", (proc / "meminfo").read_text(), re.MULTILINE)
+    return {name: int(size) * 1024 for name, size in found}
 
 
 def _space(place: Path) -> tuple[int, int]:

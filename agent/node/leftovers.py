@@ -50,9 +50,13 @@ async def wipe(parts: NodeParts) -> None:
     async def local_route() -> None:
         await parts.follow_routes("")
 
+    async def memory_limit() -> None:
+        if parts.memory is not None:
+            await asyncio.to_thread(parts.memory.turn, on=False)
+
     networking = (proxy, parts.data_plane.clear, parts.firewall.clear, local_route)
     runtime, plugins = parts.engine.backends.runtime, PluginKeeper(parts.engine.backends)
-    for remove in (plugins.remove_all, *networking, image_holds, root_filesystems, runtime.clear):
+    for remove in (plugins.remove_all, *networking, image_holds, root_filesystems, memory_limit, runtime.clear):
         try:
             await remove()
         except SwarmError as error:

@@ -17,6 +17,7 @@ from functools import partial
 from swarm.addresses import join_address, split_address, with_default_port
 from swarm.clock import timestamp
 from swarm.errors import NodeRemoved, ResourceExhausted, SwarmError
+from swarm.feature_levels import PRODUCTION_FIRST
 from swarm.host.logs import one_line
 from swarm.identity.peers import TlsFiles
 from swarm.mesh import HOSTS, address_in, agent_host
@@ -43,6 +44,7 @@ from agent.network.firewall.keeper import Members
 from agent.node.description import describe, is_own
 from agent.node.fitness.watch import FitnessWatch
 from agent.node.host_problems import (
+    MEMORY_SHORT,
     HostProblems,
     certificate_problems,
     clock_problems,
@@ -51,6 +53,7 @@ from agent.node.host_problems import (
     manager_problems,
     memory_problems,
 )
+from agent.node.memory.keeper import task_memory
 from agent.node.parts import NodeParts
 from agent.node.paths import PathWatch, Port, neighbour_ports
 from agent.node.record import NodeFile, NodeRecord, is_unknown_manager
@@ -366,6 +369,8 @@ class Member:
         if self._repair is not None:
             description.last_repair.CopyFrom(self._repair)
         description.contents.extend(self.volumes.contents())
+        if self._parts.memory is not None:
+            self._parts.memory.describe(description)
         return description
 
     def has_defaults(self, level: int) -> bool:
@@ -445,9 +450,16 @@ class Member:
                 for problem in found:
                     log.warning("this host %s", problem.problem)
                 self.session.reopen()
-            for worker in self.tasks.running():
-                await worker.report_memory_kills()
+            await self._check_memory()
             await self._parts.sleep(HOST_CHECK_INTERVAL)
+
+    async def _check_memory(self) -> None:
+        for worker in self.tasks.running():
+            await worker.report_memory_kills()
+        if (memory := self._parts.memory) is not None:
+            tasks, is_stalled = task_memory(self.tasks.workers.values()), MEMORY_SHORT in self._host_problems.kinds
+            if await asyncio.to_thread(memory.check, tasks, self.clock.wall(), is_stalled=is_stalled):
+                self.session.describe()
 
     def _neighbours(self, tunnel_port: int) -> list[list[Port]]:
         """None without a session: the node is then cut off itself, and forgets what failed."""
@@ -489,6 +501,8 @@ class Member:
         await self._parts.images.verifier.use(settings.trust)
         self._parts.images.logins.use(settings.logins)
         self.defaults_level = settings.defaults_level
+        if self._parts.memory is not None:
+            await asyncio.to_thread(self._parts.memory.turn, on=self.defaults_level >= PRODUCTION_FIRST)
         self.plugins.use(settings.plugins)
         self.role.settings(settings)
         self._fitness.take_verdict(is_unfit=is_out_of_service(settings.node))

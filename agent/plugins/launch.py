@@ -23,6 +23,7 @@ from agent.images.interface import Image
 from agent.network.dns.host_files import on_host
 from agent.network.interface import ContainerNetwork
 from agent.runtime.interface import ContainerSettings
+from agent.runtime.order import Rank
 
 SOCKETS = "/run/docker/plugins"  # inside the container
 _PROPAGATIONS = ("private", "slave", "shared")
@@ -66,7 +67,8 @@ class PluginLaunch(Launch):
             device_rules=["a *:* rwm"] if config.linux.allow_all_devices else [],
             security_options=["seccomp=unconfined", "apparmor=unconfined"],
         )
-        return replace(common, access=access, without_network=config.network.type != "host")
+        # Databases may need it for their volumes.
+        return replace(common, access=access, without_network=config.network.type != "host", rank=Rank.DATABASE)
 
 
 def _container(config: PluginConfig, paths: PluginPaths) -> types.ContainerSpec:

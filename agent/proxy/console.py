@@ -16,7 +16,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from swarm.errors import DeadlineExceeded, InternalError
-from swarm.host.process import kill_group
+from swarm.host.process import kill_group, start_helper
 from swarm.host.python import python
 from swarm.pulse import Pulse
 from swarm.specs.https.console import ConsoleSettings
@@ -80,7 +80,7 @@ class ConsoleProcess:
 
 async def _start(listener: socket.socket) -> Process:
     variables = {name: value for name, value in os.environ.items() if name.startswith("PYTHON")}
-    return await asyncio.create_subprocess_exec(
+    return await start_helper(
         *python(unprivileged.__file__, MODULE, str(listener.fileno())),
         stdin=PIPE,
         stdout=PIPE,

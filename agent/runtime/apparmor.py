@@ -11,7 +11,9 @@ import asyncio
 import contextlib
 import logging
 import re
+from collections.abc import Mapping
 from pathlib import Path
+from typing import Any
 
 from swarm.errors import SwarmError
 from swarm.host.durable import write_atomically
@@ -20,8 +22,8 @@ from swarm.host.process import run
 from agent.runtime.host import program
 
 PROFILE_NAME = "swarm-default"
-# With no-new-privileges, crun stacks this profile on its own one, which AppArmor 4 ships.
-_LABELS = (PROFILE_NAME, f"crun//&{PROFILE_NAME}", f"{PROFILE_NAME}//&crun")
+# Some labels are stacks: see `stacks_profiles`. On Ubuntu's kernels, the `exec` of runc can add `unconfined`.
+_LABELS = (PROFILE_NAME, f"crun//&{PROFILE_NAME}", f"{PROFILE_NAME}//&*")
 _OWN_KIND = "\n".join(f'  signal (send) peer="{label}",\n  ptrace (read, trace) peer="{label}",' for label in _LABELS)
 # "deny" rules override the others. This is the oldest ABI, which all supported hosts have. Newer ABIs need explicit
 # rules for things that this one allows by default.
@@ -89,6 +91,13 @@ async def load_profile(enabled: Path = _ENABLED, profiles: Path = _PROFILES) -> 
         log.warning("containers with no-new-privileges may have no network; crun's profile is unchanged: %s", error)
         await asyncio.to_thread(remove_crun_rule, profiles)  # so that the next start tries again
     return PROFILE_NAME
+
+
+def stacks_profiles(process: Mapping[str, Any], profiles: Path = _PROFILES) -> bool:
+    """Whether crun would add the process's profile to its own one, which AppArmor 4 ships, instead of replacing that.
+
+    The host's profiles for programs such as `tar` would then confine the programs of the container too."""
+    return bool(process["noNewPrivileges"] and process.get("apparmorProfile")) and (profiles / "crun").exists()
 
 
 async def _add_crun_rule(profiles: Path) -> None:

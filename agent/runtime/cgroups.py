@@ -114,6 +114,35 @@ def memory_kills(host: Hierarchies, parent: str, name: str) -> int:
     return counters(events).get("oom_kill", 0)
 
 
+def has_reached_limit(host: Hierarchies, parent: str, name: str) -> bool | None:
+    """Whether the container has ever needed more memory than its own limit. None if its group is gone."""
+    group = group_of(host, "memory", parent, name)
+    if group is None or not group.is_dir():
+        return None
+    if host.version_2_only:
+        return counters(group / "memory.events").get("oom", 0) > 0
+    return any(int(file.read_text()) for file in (*group.glob("memory.failcnt"), *group.glob("memory.memsw.failcnt")))
+
+
+def provide(host: Hierarchies, controller: str, parent: str, name: str) -> Path | None:
+    """Creates a group with the files of a controller. None if the host lacks that controller. Raises OSError."""
+    root, group = host.controller(controller), group_of(host, controller, parent, name)
+    if root is not None and group is not None:
+        group.mkdir(parents=True, exist_ok=True)
+        for above in reversed(group.relative_to(root).parents if host.version_2_only else ()):
+            (root / above / "cgroup.subtree_control").write_text(f"+{controller}")
+    return group
+
+
+def weigh_disk(host: Hierarchies, parent: str, name: str, weight: int) -> None:
+    """Gives a container its share of busy disks, if the kernel has weights. An OCI runtime would fail on other kernels."""
+    controller = "io" if host.version_2_only else "blkio"
+    with contextlib.suppress(OSError):
+        if (group := provide(host, controller, parent, name)) is not None:
+            for file in (*group.glob(f"{controller}.weight"), *group.glob(f"{controller}.bfq.weight")):
+                file.write_text(str(weight))
+
+
 def processes(host: Hierarchies, parent: str, name: str) -> set[int]:
     """Returns the pids of all processes of the container, from all hierarchies."""
     found: set[int] = set()

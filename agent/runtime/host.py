@@ -8,7 +8,9 @@ import shutil
 from pathlib import Path
 
 from swarm.errors import FailedPrecondition
+from swarm.host import oom
 from swarm.host.durable import write_atomically
+from swarm.host.labs import memory_in_lab
 from swarm.host.process import missing_program
 from swarm.names import ALL_CAPABILITIES
 
@@ -43,12 +45,18 @@ def facts(apparmor_profile: str = "") -> HostFacts:
         may_raise_limits="CAP_SYS_RESOURCE" in held,
         capabilities=held,
         hard_limits=limits,
-        oom_score=int(Path("/proc/self/oom_score_adj").read_text()),
+        oom_score=oom.own_score(),
+        memory_bytes=memory_in_lab() or os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"),
         init_program=Path(init).resolve() if init is not None else None,
         apparmor_profile=apparmor_profile,
         cpus=os.cpu_count() or 1,
         gpu_hook=Path(gpu_hook) if gpu_hook is not None else None,
     )
+
+
+def order_switch(run_dir: Path) -> Path:
+    """The file that exists while `HostFacts.keeps_order` holds. The swarm's defaults decide that."""
+    return run_dir / "production-first"
 
 
 def program(name: str) -> Path:

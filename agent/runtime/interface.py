@@ -15,6 +15,7 @@ from swarm.v1.containers_pb2 import HostAccess
 
 from agent.runtime.cdi import Edits
 from agent.runtime.devices import DeviceNode
+from agent.runtime.order import Rank
 
 
 @dataclass(frozen=True)
@@ -75,7 +76,8 @@ class ContainerSettings:
         str, ...
     ] = ()  # of the same: those that nobody chose; they go if the host cannot enforce them
     cpu_shares_nano: int = 0  # reservation in billionths of a CPU, used as a weight
-    yields: bool = False  # it gets little CPU time while other containers need it
+    reserved_bytes: int = 0  # of memory
+    rank: Rank = Rank.TASK
     read_only: bool = oci("root.readonly", False)
     no_new_privileges: bool = oci("process.noNewPrivileges", False)
     oom_score_adj: int = oci("process.oomScoreAdj", 0)
@@ -239,7 +241,9 @@ class Runtime(Protocol):
         ...
 
     def move_out_of_agent(self, pid: int) -> None:
-        """Moves a process out of the agent's cgroup, so that it survives the agent. Call it before it forks."""
+        """Moves a process out of the agent's cgroup, so that it survives the agent. Call it before it forks.
+
+        It also loses the agent's OOM score."""
         ...
 
     async def pause(self, container_id: str) -> None:

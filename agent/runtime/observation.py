@@ -122,7 +122,9 @@ class Observation:
         code = int(text) if text.removeprefix("-").isdigit() else KILLED
         reason = ""
         if memory and code == KILLED:
-            reason = "a process was killed because the memory limit was reached"
+            is_own = cgroups.has_reached_limit(cgroups.hierarchies(), self._parent(container_id), container_id)
+            why = "its host ran out of memory" if is_own is False else "the memory limit was reached"
+            reason = f"a process was killed because {why}"
         elif (files.bundle / "lost").exists():
             reason = MONITOR_LOST
         # The monitor records a negative code if it lost track of the container.

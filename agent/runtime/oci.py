@@ -19,6 +19,7 @@ from pathlib import Path
 
 from swarm.clock import SystemClock
 from swarm.errors import AlreadyExists, DeadlineExceeded, FailedPrecondition, InternalError, NotFound, SwarmError
+from swarm.host import oom
 from swarm.host.process import run
 from swarm.supervision import Supervisor
 from swarm.v1.containers_pb2 import HostAccess
@@ -28,7 +29,7 @@ from agent.host.disk import disk_error
 from agent.host.inotify import SharedWatch
 from agent.host.layout import Owner
 from agent.logs.rotation import Rotation
-from agent.runtime import cgroups, host, monitor, mount_points
+from agent.runtime import apparmor, cgroups, host, monitor, mount_points
 from agent.runtime.devices import all_devices
 from agent.runtime.execution import execute, new_pid_file
 from agent.runtime.interface import (
@@ -43,11 +44,12 @@ from agent.runtime.interface import (
 )
 from agent.runtime.monitor import MonitorFiles
 from agent.runtime.observation import KILLED, MONITOR_LOST, Observation, no_container
+from agent.runtime.order import ORDINARY_WEIGHT
 from agent.runtime.release import made_by_crun, release
 from agent.runtime.secret_variables import SecretVariables
 from agent.runtime.spec.access import Peer, apply_cdi_edits, grant_all, peers_of, updated_limits, with_access
 from agent.runtime.spec.compiled_filters import CompiledFilters
-from agent.runtime.spec.document import HostFacts, Specification, exec_process, specification
+from agent.runtime.spec.document import HostFacts, Specification, exec_process, share_on, specification
 from agent.runtime.spec.dry_run import dry_run
 from agent.runtime.spec.users import Identity, identity
 
@@ -99,13 +101,16 @@ class OciRuntime(Observation):
         try:
             place = partial(_place_monitor, self._parent(settings.id))
             with self._secret_variables(settings.id).revealed(files.configuration, self._runtime_state(settings.id)):
-                await monitor.start(words, files, place, self._group(settings.id))
+                pid = await monitor.start(words, files, place, self._group(settings.id))
         except BaseException as error:
             # BaseException includes cancellation, which must not leave a half-created container behind either.
             await asyncio.shield(self.delete(settings.id))
             if isinstance(error, OSError):
                 raise _disk_error(error, files.bundle) from error
             raise
+        oom.set_score(pid, spec.document["process"]["oomScoreAdj"])  # crun 1.8 skips 0, which would leave it ours
+        if (share := share_on(self._programs()[2], settings)) and share.disk_weight != ORDINARY_WEIGHT:
+            cgroups.weigh_disk(cgroups.hierarchies(), self._parent(settings.id), settings.id, share.disk_weight)
         self._filters.learn(spec.document, self._runtime_state(settings.id))
         return spec.warnings
 
@@ -123,6 +128,9 @@ class OciRuntime(Observation):
         conmon, runtime, facts = self._programs()
         who = identity(settings.rootfs, settings.user, settings.groups)
         spec = self._specification(settings, who, facts)
+        if self._wanted_runtime is None and apparmor.stacks_profiles(spec.document["process"]):
+            with contextlib.suppress(FailedPrecondition):  # two profiles are better than no container
+                runtime = host.program("runc")
         for mount in spec.document["mounts"]:
             if "rro" in mount["options"] and not Path(mount["source"]).is_dir():
                 mount["options"].remove("rro")  # crun 1.8 fails on a file with it
@@ -186,7 +194,8 @@ class OciRuntime(Observation):
             conmon = host.program("conmon")
             runtime = host.choose_runtime(self._wanted_runtime, self._directories.state)
             self._found = conmon, runtime, host.facts(self._apparmor_profile)
-        return self._found
+        conmon, runtime, facts = self._found
+        return conmon, runtime, replace(facts, keeps_order=host.order_switch(self._directories.run).exists())
 
     def _runtime_of(self, container_id: str) -> tuple[str, ...]:
         """Returns the command of the OCI runtime that made the container. This host may prefer another one by now."""
@@ -199,6 +208,7 @@ class OciRuntime(Observation):
     def move_out_of_agent(self, pid: int) -> None:
         """See `Runtime`."""
         _place_monitor(self._roots[Owner.TASK].cgroup, pid)
+        oom.unprotect(pid)
 
     async def start(self, container_id: str) -> ContainerState:
         """Executes the container's command. Does nothing if it already runs."""
@@ -350,7 +360,8 @@ class OciRuntime(Observation):
         process = exec_process(self._secret_variables(container_id).added_to(document["process"]), settings, who)
         if settings.privileged:
             grant_all(process, self._programs()[2])
-        return Program(self._runtime_of(container_id), process, container_id)
+        scored = oom.with_score(process.get("oomScoreAdj", oom.ORDINARY))  # `crun exec` passes its own score on
+        return Program((*scored, *self._runtime_of(container_id)), process, container_id)
 
     def attachment(self, container_id: str) -> Program:
         """See `Runtime`. Raises NotFound, FailedPrecondition (not running)."""

@@ -31,6 +31,7 @@ from agent.images.peers.acquisition import Undelivered, until_delivered
 from agent.network.dns.host_files import on_host
 from agent.network.interface import ContainerNetwork
 from agent.runtime.interface import ContainerSettings
+from agent.runtime.order import Rank
 from agent.tasks import files, sidecars
 from agent.tasks.events import PrepareProgress
 from agent.tasks.host import TaskHost
@@ -178,8 +179,10 @@ class TaskLaunch(Launch):
             common = replace(common, access=access)
         if task.team_id:
             common = replace(common, capabilities_drop=(*common.capabilities_drop, RAW_SOCKETS))
-        if task.team_limits.copies_host_paths:  # it is of a clone, so it loses first if CPUs or memory run short
-            common = replace(common, yields=True, cpu_shares_nano=0, oom_score_adj=1000)
+        if task.team_limits.copies_host_paths:  # it is of a clone
+            common = replace(common, rank=Rank.CLONE, cpu_shares_nano=0, oom_score_adj=0)
+        elif task.is_database:
+            common = replace(common, rank=Rank.DATABASE)
         if task.team_limits.pids:
             common = replace(common, team_limits=("pids",))
         if task.team_limits.pids_by_default and not self._service.task.limits.pids:

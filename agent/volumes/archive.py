@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import IO
 
 from swarm.errors import InternalError, InvalidArgument, ResourceExhausted
-from swarm.host.process import kill_group, missing_program
+from swarm.host.process import kill_group, missing_program, start_helper
 
 CHUNK_BYTES = 256 << 10
 END = bytes(1024)  # every complete tar archive ends like this
@@ -80,7 +80,7 @@ async def _tar(*arguments: str) -> AsyncIterator[_Tar]:
     pipe = asyncio.subprocess.PIPE
     with tempfile.TemporaryFile() as errors:
         try:
-            process = await asyncio.create_subprocess_exec(
+            process = await start_helper(
                 "tar", "--file=-", *arguments, stdin=pipe, stdout=pipe, stderr=errors, start_new_session=True
             )
         except FileNotFoundError as error:

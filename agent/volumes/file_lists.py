@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import IO
 
 from swarm.errors import Conflict, InternalError, InvalidArgument
-from swarm.host.process import CommandFailed, kill_group, run
+from swarm.host.process import CommandFailed, kill_group, run, start_helper
 from swarm.host.python import python
 
 from agent.host.disk import remove_tree
@@ -67,7 +67,7 @@ async def comparing(
         processes = []
         for index in range(shares):
             words = *_LISTING, "compare", *map(str, (source, listing.fileno(), index, shares))
-            process = await asyncio.create_subprocess_exec(
+            process = await start_helper(
                 *words, stdin=pipe, stdout=pipe, stderr=pipe, pass_fds=[listing.fileno()], start_new_session=True
             )
             stack.push_async_callback(_stop, process)

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from swarm.advice import swarmctl
 from swarm.clock import seconds_of
 from swarm.feature_levels import FIREWALL, level_of_node
-from swarm.names import DISK_FULL
+from swarm.names import DISK_FULL, MEMORY_RAN_OUT, NO_MEMORY_RESERVE
 from swarm.task_causes import has_left, has_only_lost_tunnels, is_out_of_service
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
@@ -108,7 +108,7 @@ def _host_problems(node: types.Node, observed: Sequence[types.HostProblem]) -> I
             OpenKind(problem.kind),
             problem.problem + (", so it gets no new tasks" if full else ""),
             problem.advice,
-            severity=CRITICAL if full else WARNING,
+            severity=CRITICAL if full else NOTE if problem.kind in (MEMORY_RAN_OUT, NO_MEMORY_RESERVE) else WARNING,
             since=seconds_of(problem.since),
         )
 

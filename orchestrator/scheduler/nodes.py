@@ -102,7 +102,7 @@ def tally(snapshot: Snapshot, node: Node, without: str = "") -> NodeTally:
 
     The tasks of the revision `without` hold nothing. For those of clones, see `yielding`."""
     resources = node.description.resources
-    made = NodeTally(node, resources.nano_cpus, resources.memory_bytes, 0)
+    made = NodeTally(node, resources.nano_cpus, resources.memory_bytes - node.description.memory_reserve_bytes, 0)
     for (revision_id, is_wanted), count in snapshot.tasks.loads(node.id).items():
         made.tasks += count * is_wanted
         revision = snapshot.revisions.get(revision_id)

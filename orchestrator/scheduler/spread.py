@@ -5,6 +5,9 @@ goes to the branch with the fewest tasks of its service. In the leaf, it goes to
 revision, then of its service, then of all services. The revision comes first because a rolling update soon stops the tasks of
 the old revision.
 
+Among the nodes with equally few tasks of the revision, those with free memory come first. So a shortage of memory never puts
+all replicas on one node.
+
 Nodes that run other services with the same volumes come first, because the data is there. Nodes with services that
 should stay apart from this one come last.
 
@@ -33,7 +36,7 @@ from orchestrator.store import Snapshot
 from orchestrator.store.task_table import slot_key
 
 Refuses = Callable[[NodeTally], bool]
-Rank = tuple[bool, int, int, int, int, int, int, str]
+Rank = tuple[bool, int, int, int, int, int, int, int, str]
 
 AVOIDED_FROM = 3  # recent failures of a revision on a node before the node is avoided
 FAILURE_WINDOW = 300.0  # seconds for which a failure counts against its node
@@ -103,6 +106,7 @@ class SpreadTree:
             else 0,
             tally.by_revision.get(revision.id, 0) + failures,
             failures,
+            tally.node.description.memory_shortage,
             tasks,
             tally.tasks,
             node_id,

@@ -1,6 +1,6 @@
 """Clones of stacks never keep another task from a node. Pure.
 
-Their reservations of CPUs and memory do not count, because nodes give them only what others leave (`ContainerSettings.yields`).
+Their reservations of CPUs and memory do not count, because nodes give them only what others leave (`agent.runtime.order`).
 GPUs and other generic resources cannot be divided that way. So clones are placed last, and stop if another task needs theirs.
 """
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 
-from swarm.feature_levels import DATA_UPGRADES, has_defaults, level_of_node
+from swarm.feature_levels import DATA_UPGRADES, PRODUCTION_FIRST, has_defaults, level_of_node
 from swarm.names import SNAPSHOT_LABEL, STACK_LABEL, some_of
 from swarm.specs.networking.networks import partner_of
 from swarm.specs.storage.volumes import is_directory, volume_mounts
@@ -25,10 +25,14 @@ from orchestrator.store.task_table import slot_key
 
 
 def with_data_settings(snapshot: Snapshot, service: types.Service, new: types.Task) -> types.Task:
-    """Sets `new.hostname` and `new.upgrade`."""
+    """Sets `new.hostname`, `new.upgrade` and `new.is_database`."""
     spec = (snapshot.revisions.get(new.revision_id) or service).spec
     if not databases.may_be_database(spec) or features.level_of(snapshot.cluster) < DATA_UPGRADES:
         return new
+    if has_defaults(snapshot.cluster, PRODUCTION_FIRST):
+        # Without a limit, a team's service could take the memory of all other teams, and be killed last.
+        is_bounded = bool(spec.task.limits.memory_bytes) or snapshot.teams.owner_of(spec.name) is None
+        new.is_database = is_bounded and databases.is_database(snapshot, service)
     if service.keeps_hostnames and written_volumes(spec) and not partner_of(spec.task):
         key = spec.name.removeprefix(f"{spec.labels.get(STACK_LABEL, '')}_")  # so a clone has the same
         new.hostname = f"{re.sub('[^a-z0-9]', '-', key.lower())[:40]}-slot{new.slot or new.node_id[:8]}"

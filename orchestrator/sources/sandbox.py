@@ -19,7 +19,7 @@ from pathlib import Path
 
 import swarm
 from swarm.errors import DeadlineExceeded, ResourceExhausted
-from swarm.host.process import kill_group
+from swarm.host.process import kill_group, start_helper
 from swarm.host.python import python
 from swarm.ids import id_source
 from swarm.rpc.cancellation import cancelled
@@ -103,7 +103,7 @@ class Sandbox:
     async def _start(self, *descriptors: int) -> asyncio.subprocess.Process:
         launching = Path(__file__).with_name("confined") / "launching.py"
         try:
-            return await asyncio.create_subprocess_exec(
+            return await start_helper(
                 *_UNSHARE,
                 *python("-I", "-S", str(launching), *map(str, descriptors)),
                 stdin=asyncio.subprocess.PIPE,

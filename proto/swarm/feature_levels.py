@@ -48,6 +48,7 @@ RELEASE_RULES = 9  # requests store their state; as defaults: see the five rules
 KEPT_REPLICAS = 9  # as a default: a deployment keeps a replica count that its files do not state
 COPY_SETS = 9  # `Volume.copy_set` and `rewind`; as a default: the volumes of a set are promoted at one time
 MEMORY_KILLS = 9  # as a default: repeated kills for memory are a problem, and not only a note
+PRODUCTION_FIRST = 9  # as a default: one order of who loses on a full host, and a reserve of memory for the host
 LIBRARY_RESTARTS = 9  # as a default: `swarmd` restarts after an update of its libraries
 DEFAULT_PIDS = 9  # `TaskLimits.pids_by_default`
 CHECKED_OPTIONS = 9  # as a default: a node refuses a volume that it has with other options

@@ -67,6 +67,8 @@ NODE_LEFT = "the node left the swarm"  # status message of a node that is down b
 NO_PROXY = "cannot run its proxy"  # begins the text of a node's problem
 DISK_FILLING = "disk-filling"  # kind of the `HostProblem` that precedes the next one
 DISK_FULL = "disk-full"  # kind of the `HostProblem` that keeps new tasks away from a node
+MEMORY_RAN_OUT = "memory-ran-out"  # kind of a `HostProblem` that is only a note
+NO_MEMORY_RESERVE = "no-memory-reserve"  # the same
 
 # TLS names that a peer's certificate must carry (subject alternative names, in addition to the node's id).
 MANAGER_TLS_NAME = "swarm-manager"

@@ -87,7 +87,7 @@ CREATED = [
     Row("tty", None, ENVIRONMENT, r"TERM=xterm\n"),
     Row("mount", "type=tmpfs,target=/scratch,tmpfs-size=1m", MOUNTS, r" /scratch .*size=1024k"),
     Row("limit-cpu", "0.5", "CGROUP cpu/cpu.cfs_quota_us cpu.max", r"^50000\b"),
-    Row("reserve-cpu", "0.25", "CGROUP cpu/cpu.shares cpu.weight", r"^(256|10|9)\n"),
+    Row("reserve-cpu", "0.25", "CGROUP cpu/cpu.shares cpu.weight", r"^(1280|125)\n"),
     Row("limit-memory", "64m", "CGROUP memory/memory.limit_in_bytes memory.max", r"^67108864\n"),
     Row("memory-swap", "1g", "CGROUP memory/memory.memsw.limit_in_bytes memory.swap.max", r"^(1140850688\n|1073741824\n|$)"),
     Row("memory-swappiness", "7", "CGROUP memory/memory.swappiness -", r"^(7\n|$)"),

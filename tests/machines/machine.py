@@ -53,7 +53,7 @@ class Machine:
     def _ssh_port(self) -> int:
         return 22220 + self.number
 
-    def start(self, image: Path, *, online: bool) -> subprocess.Popen[bytes]:
+    def start(self, image: Path, *, online: bool, memory: int) -> subprocess.Popen[bytes]:
         """Boots from a new disk upon `image`. Only a machine that is `online` reaches more than the other machines."""
         disk = f"{self.directory}/{self.name}.qcow2"
         execute(["qemu-img", "create", "-q", "-f", "qcow2", "-b", f"{image}/disk.img", "-F", "raw", disk], "qemu-img")
@@ -62,7 +62,7 @@ class Machine:
         )
         return subprocess.Popen(
             [
-                "qemu-system-x86_64", "-accel", ACCELERATOR, "-cpu", CPU, "-smp", "2", "-m", "3072",
+                "qemu-system-x86_64", "-accel", ACCELERATOR, "-cpu", CPU, "-smp", "2", "-m", str(memory),
                 "-display", "none", "-monitor", "none", "-serial", f"file:{self.directory}/{self.name}.log",
                 "-kernel", f"{image}/vmlinuz", "-initrd", f"{image}/initrd.img", "-append", options,
                 "-drive", f"file={disk},if=virtio,format=qcow2,cache=unsafe",  # it is not kept
@@ -103,8 +103,10 @@ class Machine:
 
 
 @contextlib.contextmanager
-def running(images: Sequence[Path], directory: Path, *, online: bool = False) -> Iterator[list[Machine]]:
-    """A booted machine for each image. `directory` gets a program `ssh` that knows them by name."""
+def running(
+    images: Sequence[Path], directory: Path, *, online: bool = False, memory: int = 3072
+) -> Iterator[list[Machine]]:
+    """A booted machine for each image, with `memory` MiB. `directory` gets a program `ssh` that knows them by name."""
     machines = [Machine(number + 1, directory) for number in range(len(images))]
     (directory / "config").write_text("".join(machine.ssh_settings for machine in machines))
     (directory / "ssh").write_text(f'#!/bin/sh\nexec /usr/bin/ssh -F "{directory}/config" "$@"\n')
@@ -115,7 +117,7 @@ def running(images: Sequence[Path], directory: Path, *, online: bool = False) ->
     try:
         eventually((switch / "ctl").exists)
         for machine, image in zip(machines, images, strict=True):
-            processes.append(machine.start(image, online=online))
+            processes.append(machine.start(image, online=online, memory=memory))
         for machine in machines:
             machine.wait()
         yield machines

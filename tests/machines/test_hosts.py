@@ -69,11 +69,11 @@ def test_apparmor_confines_containers(swarm: list[Machine]) -> None:
 
 
 def test_processes_without_new_privileges_can_signal_each_other(swarm: list[Machine]) -> None:
-    """The crun of Debian 13 stacks our AppArmor profile on its own for these."""
+    """The crun of Debian 13 would stack our AppArmor profile on its own for these."""
     script = "cat /proc/self/attr/current; sleep 100 & kill $! && wait $!; echo rc=$?"
     for host in swarm:
         said = host.run(f"swarmctl run --rm --security-opt no-new-privileges web sh -c '{script}'")
-        assert "swarm-default" in said and "rc=143" in said, said
+        assert "swarm-default (enforce)" in said.splitlines() and "rc=143" in said, said
 
 
 def test_doctor_passes_with_real_containers(swarm: list[Machine]) -> None:

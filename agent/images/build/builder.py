@@ -32,6 +32,7 @@ from agent.images.build.run.containers import StepContainers
 from agent.images.build.run.network import BuildNetworks
 from agent.images.build.transfer.kept import KeptContexts
 from agent.images.interface import CacheRecord
+from agent.runtime.host import order_switch
 
 if TYPE_CHECKING:
     from agent.images.build.bases import BaseStore
@@ -61,7 +62,7 @@ class Builder:
         self._namespaces = run_dir / "builds"
         self.cache = BuildCache(state_dir / "build-cache", max_bytes=cache_bytes, boot_id=partial(boot_id, run_dir))
         self.contexts = KeptContexts(state_dir / "build-contexts", boot_id=partial(boot_id, run_dir))
-        self._containers = StepContainers(state_dir, cgroup_parent, apparmor_profile)
+        self._containers = StepContainers(state_dir, cgroup_parent, apparmor_profile, order_switch(run_dir).exists)
         self._networks = BuildNetworks(self._namespaces)
         self._mounter = OverlayMounter(self._work)
         self._tidying: asyncio.Task[None] | None = None

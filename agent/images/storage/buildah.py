@@ -25,7 +25,7 @@ from swarm.errors import (
     SwarmError,
 )
 from swarm.host import durable
-from swarm.host.process import kill_group, missing_program
+from swarm.host.process import kill_group, missing_program, start_helper
 from swarm.identity.peers import TlsFiles
 
 from agent.host import mounting
@@ -188,7 +188,7 @@ class Buildah:
             temporary.mkdir(mode=0o700)
         self._running.add(temporary)
         try:
-            process = await asyncio.create_subprocess_exec(
+            process = await start_helper(
                 *arguments,
                 stdin=asyncio.subprocess.DEVNULL,
                 stdout=asyncio.subprocess.PIPE,

@@ -22,7 +22,7 @@ from pathlib import Path
 
 from swarm.errors import InternalError, NotFound, SwarmError, is_disk_full, is_host_exhausted
 from swarm.host import durable
-from swarm.host.process import kill_group, run
+from swarm.host.process import kill_group, run, start_helper
 
 from agent.host import mounting
 from agent.host.disk import REMOVAL_TIMEOUT
@@ -203,7 +203,7 @@ async def copy_tree(tree: Path, target: Path) -> None:
 async def archive_of(root: Path, subject: str) -> AsyncGenerator[bytes, None]:
     """Yields a tar archive of a root filesystem. Names have no leading dot, as in Docker."""
     names = "\0".join(sorted(await asyncio.to_thread(os.listdir, root)))
-    process = await asyncio.create_subprocess_exec(
+    process = await start_helper(
         *("tar", "--create", "--numeric-owner", "--one-file-system", "--sparse", "--warning=none"),
         *("--null", "--verbatim-files-from", "--files-from=-"),
         cwd=root,

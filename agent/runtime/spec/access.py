@@ -166,6 +166,8 @@ def _limit(resources: dict[str, Any], access: HostAccess, host: HostFacts, warni
     wanted = {name: value for name, value in cpu.items() if value}
     if wanted:
         resources.setdefault("cpu", {}).update(wanted)
+    if access.cpu_shares:
+        resources.pop("unified", None)  # the weight of its rank
     if access.memory_reservation:
         resources.setdefault("memory", {})["reservation"] = access.memory_reservation
     if access.no_oom_kill:

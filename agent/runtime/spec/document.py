@@ -18,11 +18,12 @@ from swarm.host.seccomp import profile
 from swarm.names import ALL_CAPABILITIES, DEFAULT_CAPABILITIES, capability_name, is_capability, is_container_sysctl
 
 from agent.runtime.interface import BindMount, ContainerSettings, ExecSettings, TmpfsMount
+from agent.runtime.order import ORDINARY_WEIGHT, Rank, Share, share_of
 from agent.runtime.spec.users import Identity
 
 DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 INIT_TARGET = "/sbin/docker-init"
-YIELDING_SHARES = 20  # against 1024 of an ordinary container
+ORDINARY_SHARES = 1024  # the weight of a cgroup of version 1
 CPU_PERIOD = 100_000  # µs, the kernel's default
 MINIMUM_CPU_QUOTA = 1000  # µs, the kernel's minimum
 MINIMUM_MEMORY = 6 << 20  # bytes, Docker's minimum; a process cannot start with less
@@ -61,6 +62,8 @@ class HostFacts:
     missing_controllers: tuple[str, ...] = ()  # of the cgroups `cpu`, `memory` and `pids`
     counts_swap: bool = False  # whether the kernel can limit swap
     oom_score: int = 0  # our own; containers cannot get a lower one without CAP_SYS_RESOURCE
+    memory_bytes: int = 0
+    keeps_order: bool = False  # see `order`; without it, only clones yield
     init_program: Path | None = None  # a statically linked init, for example tini
     apparmor_profile: str = ""  # profile for containers; "": none
     cpus: int = 1
@@ -71,6 +74,16 @@ class HostFacts:
 class Specification:
     document: dict[str, Any]  # config.json
     warnings: tuple[str, ...]
+
+
+def share_on(host: HostFacts, settings: ContainerSettings) -> Share | None:
+    """None if the container has no place in the order, as in Docker."""
+    if not host.keeps_order and settings.rank is not Rank.CLONE:
+        return None
+    reserved = min(settings.reserved_bytes, settings.memory_bytes or settings.reserved_bytes)
+    return share_of(
+        settings.rank, reserved, settings.cpu_shares_nano, host_bytes=host.memory_bytes, daemon_score=host.oom_score
+    )
 
 
 def specification(settings: ContainerSettings, who: Identity, host: HostFacts, cgroup_path: str) -> Specification:
@@ -84,6 +97,7 @@ def specification(settings: ContainerSettings, who: Identity, host: HostFacts, c
         if host.init_program is None:
             raise InvalidArgument("the container needs an init, but this host has none; install the package tini")
         arguments = [INIT_TARGET, "--", *arguments]
+    share, ordinary = share_on(host, settings), 0 if host.may_raise_limits else max(0, host.oom_score)
     process: dict[str, Any] = {
         "terminal": settings.terminal,
         "user": {"uid": who.uid, "gid": who.gid, "additionalGids": list(who.groups)},
@@ -93,7 +107,7 @@ def specification(settings: ContainerSettings, who: Identity, host: HostFacts, c
         "capabilities": dict.fromkeys(("bounding", "effective", "permitted"), capabilities),
         "rlimits": _rlimits(settings, host, warnings),
         "noNewPrivileges": False,
-        "oomScoreAdj": 0 if host.may_raise_limits else max(0, host.oom_score),
+        "oomScoreAdj": share.oom_score if share else ordinary,
     }
     if host.apparmor_profile:
         process["apparmorProfile"] = host.apparmor_profile
@@ -248,7 +262,8 @@ def resources_of(settings: ContainerSettings, host: HostFacts, warnings: list[st
         for node in settings.devices
     ]
     resources: dict[str, Any] = {"devices": devices}
-    if cpu := _cpu(settings, host):
+    share = share_on(host, settings)
+    if cpu := _cpu(settings, is_weighted=share is not None):
         resources["cpu"] = cpu
     if settings.memory_bytes:
         if settings.memory_bytes < MINIMUM_MEMORY:
@@ -269,18 +284,30 @@ def resources_of(settings: ContainerSettings, host: HostFacts, warnings: list[st
             resources.setdefault("memory", {})["swappiness"] = settings.memory_swappiness
     if settings.pids:
         resources["pids"] = {"limit": settings.pids}
+    if share is not None:
+        _add_share(resources, share, host, warnings)
     return resources
 
 
-def _cpu(settings: ContainerSettings, host: HostFacts) -> dict[str, int]:
+def _add_share(resources: dict[str, Any], share: Share, host: HostFacts, warnings: list[str]) -> None:
+    if share.cpu_weight != ORDINARY_WEIGHT and "cpu" not in host.missing_controllers:
+        if host.cgroup_version_2:  # many runtimes turn 1024 shares into the weight 39, and not 100
+            resources["unified"] = {"cpu.weight": str(share.cpu_weight)}
+        else:
+            resources.setdefault("cpu", {})["shares"] = share.cpu_weight * ORDINARY_SHARES // ORDINARY_WEIGHT
+    if share.protected_bytes and "memory" in host.missing_controllers:
+        warnings.append("the kernel does not protect the reserved memory, because the cgroup controller memory is off")
+    elif share.protected_bytes:
+        resources.setdefault("memory", {})["reservation"] = share.protected_bytes
+
+
+def _cpu(settings: ContainerSettings, *, is_weighted: bool) -> dict[str, int]:
     cpu: dict[str, int] = {}
     if settings.nano_cpus:
         cpu["period"] = CPU_PERIOD
         cpu["quota"] = max(MINIMUM_CPU_QUOTA, settings.nano_cpus * CPU_PERIOD // 1_000_000_000)
-    if settings.cpu_shares_nano:
-        cpu["shares"] = min(262_144, max(2, settings.cpu_shares_nano * 1024 // 1_000_000_000))
-    elif settings.yields and "cpu" not in host.missing_controllers:
-        cpu["shares"] = YIELDING_SHARES
+    if settings.cpu_shares_nano and not is_weighted:
+        cpu["shares"] = min(262_144, max(2, settings.cpu_shares_nano * ORDINARY_SHARES // 1_000_000_000))
     return cpu
 
 

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import IO
 
 from swarm.errors import InternalError, ResourceExhausted
-from swarm.host.process import kill_group, missing_program, run
+from swarm.host.process import kill_group, missing_program, run, start_helper
 from swarm.rpc.cancellation import cancelled
 
 from agent.volumes.archive import DISK_FULL
@@ -130,7 +130,7 @@ async def _started(*words: str, directory: Path | None = None, writes_to_socket:
         files.callback(ours.close)
         with theirs:
             try:
-                process = await asyncio.create_subprocess_exec(
+                process = await start_helper(
                     *words,
                     stdin=theirs.fileno(),
                     stdout=theirs.fileno() if writes_to_socket else asyncio.subprocess.DEVNULL,

@@ -2,6 +2,9 @@
 
 The choice stays the same while the node is ready and has room. So its layers and its build cache speed up later builds and
 pushes, and an image that was built is there when it is pushed.
+
+A deployment asks once, and then names that node in each call. So it can prefer one with free memory. Other calls cannot: a
+build may itself fill its node, and the next call would then miss its image. With several platforms, each build asks again.
 """
 
 from __future__ import annotations
@@ -10,6 +13,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Sequence
 
 from swarm.errors import FailedPrecondition
+from swarm.feature_levels import PRODUCTION_FIRST, level_of_node
 from swarm.names import DISK_FULL
 from swarm.specs.images.platforms import architecture_of, runs_on
 from swarm.specs.scheduling.constraints import parse_constraint
@@ -37,13 +41,13 @@ def image_hosts(nodes: Iterable[types.Node], request: ListImageHostsRequest) -> 
     for (system, architecture), members in sorted(by_platform.items()):
         host = ImageHost(platform=types.Platform(os=system, architecture=architecture))
         host.needed = any(_is_active(node) and _meets(node, request.placements) for node in members)
-        if (best := _best(members, request.preferred_node_id)) is not None:
+        if (best := _best(members, request.preferred_node_id, by_memory=len(by_platform) == 1)) is not None:
             host.node_id, host.node_name = best.id, node_name(best)
         response.hosts.append(host)
     return response
 
 
-def _best(nodes: Iterable[types.Node], preferred_id: str = "") -> types.Node | None:
+def _best(nodes: Iterable[types.Node], preferred_id: str = "", *, by_memory: bool = False) -> types.Node | None:
     """The preferred node, even if it takes no tasks. Else a worker rather than a manager."""
     fitting = [
         node
@@ -52,11 +56,14 @@ def _best(nodes: Iterable[types.Node], preferred_id: str = "") -> types.Node | N
         and (_is_active(node) or node.id == preferred_id)
         and not any(problem.kind == DISK_FULL for problem in node.description.problems)
     ]
-    return min(
-        fitting,
-        key=lambda node: (node.id != preferred_id, node.role == types.NODE_ROLE_MANAGER, node.number, node.id),
-        default=None,
-    )
+    # An older node reports no shortage, whatever it has.
+    by_memory = by_memory and all(level_of_node(node.description) >= PRODUCTION_FIRST for node in fitting)
+
+    def rank(node: types.Node) -> tuple[bool, int, bool, int, str]:
+        shortage = node.description.memory_shortage if by_memory else 0
+        return node.id != preferred_id, shortage, node.role == types.NODE_ROLE_MANAGER, node.number, node.id
+
+    return min(fitting, key=rank, default=None)
 
 
 def _is_active(node: types.Node) -> bool:

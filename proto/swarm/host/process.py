@@ -16,8 +16,10 @@ import signal
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 from swarm.errors import DeadlineExceeded, FailedPrecondition, InternalError, ResourceExhausted, SwarmError
+from swarm.host import oom
 
 DEFAULT_TIMEOUT = 60.0
 MAX_ERROR_OUTPUT = 600
@@ -61,6 +63,13 @@ def program_name(arguments: Sequence[str]) -> str:
     return arguments[0]
 
 
+async def start_helper(*words: str | Path, **options: Any) -> asyncio.subprocess.Process:
+    """`asyncio.create_subprocess_exec` for a child that is no daemon, and so must not keep a daemon's OOM score."""
+    process = await asyncio.create_subprocess_exec(*words, **options)
+    oom.unprotect(process.pid)
+    return process
+
+
 async def run(
     arguments: Sequence[str | Path],
     *,
@@ -84,7 +93,7 @@ async def run(
     assert kill_on is None or stdin is None
     words = tuple(str(argument) for argument in arguments)
     try:
-        process = await asyncio.create_subprocess_exec(
+        process = await start_helper(
             *words,
             stdin=asyncio.subprocess.PIPE if stdin is not None else asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.PIPE,

@@ -185,6 +185,9 @@ HOST_CPU = _agent.counter("swarm_host_cpu_seconds", "CPU time that the whole hos
 HOST_CPUS = _agent.gauge("swarm_host_cpus", "CPUs of the host.")
 HOST_MEMORY = _agent.gauge("swarm_host_memory_used_bytes", "Memory of the host that is not available to new programs.")
 HOST_MEMORY_SIZE = _agent.gauge("swarm_host_memory_size_bytes", "Memory of the host.")
+HOST_OOM_KILLS = _agent.counter(
+    "swarm_host_oom_kills", "Processes that the kernel killed for lack of memory since the boot, in containers or not."
+)
 HOST_DISK = _agent.gauge(
     "swarm_host_disk_used_bytes", "Used space of the fullest disk that holds images, volumes or containers."
 )

@@ -10,6 +10,7 @@ from swarm.errors import AlreadyExists, FailedPrecondition
 from swarm.names import DATABASE_LABEL, SNAPSHOT_LABEL
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
+from swarm.v1.teams_pb2 import Team, TeamSpec
 
 from orchestrator.findings.releases import release_findings
 from orchestrator.findings.services import service_findings
@@ -223,6 +224,26 @@ def test_a_worker_without_a_port_is_an_application_only_with_the_files_of_a_site
     assert str(role_of(world.snapshot, worker)) == "an application: it accepts no connections"
     mounts.add(type=types.MOUNT_TYPE_VOLUME, source="own", target="/own")
     assert is_database(world.snapshot, worker)
+
+
+def test_the_tasks_of_databases_lose_last_with_the_new_defaults_and_those_of_teams_need_a_limit(
+    world: DataWorld,
+) -> None:
+    def databases(limit: int = 0) -> list[str]:
+        found = []
+        for key in ("db", "web", "worker"):
+            each = copy_of(world.service(key))
+            each.spec.task.limits.memory_bytes = limit
+            found += [key] * with_data_settings(world.snapshot, each, types.Task(slot=1)).is_database
+        return found
+
+    assert databases() == []
+    cluster = copy_of(world.snapshot.cluster)
+    cluster.spec.defaults_level = 9
+    world.commit("api", [Update(cluster)])
+    assert databases() == ["db"]
+    world.commit("api", [Create(Team(id="t", spec=TeamSpec(name="shop")))])
+    assert (databases(), databases(1 << 30)) == ([], ["db"])
 
 
 def test_only_new_services_with_a_volume_keep_their_host_names(world: DataWorld) -> None:

@@ -10,12 +10,13 @@ import asyncio
 import contextlib
 import json
 import os
-from collections.abc import AsyncIterator, Sequence
-from dataclasses import dataclass
+from collections.abc import AsyncIterator, Callable, Sequence
+from dataclasses import dataclass, replace
 from functools import cached_property
 from pathlib import Path
 
 from swarm.errors import DeadlineExceeded, InternalError, ResourceExhausted
+from swarm.host import oom
 from swarm.host.process import kill_group
 from swarm.rpc.cancellation import carried_through
 
@@ -26,7 +27,7 @@ from agent.images.build.run.mount_points import removed_afterwards
 from agent.runtime import cgroups, host, monitor
 from agent.runtime.interface import ContainerSettings
 from agent.runtime.spec.access import with_access
-from agent.runtime.spec.document import HostFacts, Specification, specification
+from agent.runtime.spec.document import HostFacts, Specification, share_on, specification
 from agent.runtime.spec.users import Identity, identity
 
 STEP_TIMEOUT = 12 * 3600.0  # seconds
@@ -58,6 +59,7 @@ class StepContainers:
     state_dir: Path
     cgroup_parent: str
     apparmor_profile: str = ""
+    keeps_order: Callable[[], bool] = lambda: False  # see `HostFacts`
 
     @cached_property
     def _programs(self) -> tuple[Path, HostFacts]:
@@ -69,6 +71,7 @@ class StepContainers:
         The container's cgroup has the name `settings.id`. Raises SwarmError if the command cannot be started, and OSError.
         """
         runtime, facts = self._programs
+        facts = replace(facts, keeps_order=self.keeps_order())
         who = identity(settings.rootfs, settings.user)
         group = f"/{self.cgroup_parent.strip('/')}/{settings.id}"
         spec = step_specification(settings, who, facts, group, offline=offline)
@@ -76,10 +79,13 @@ class StepContainers:
             await report.status(warning)
         (memory / "config.json").write_text(json.dumps(spec.document))
         log, started = memory / "log", memory / "pid"
-        words: list[str | Path] = [runtime, "--root", memory / "state", "--log", log, "run"]
+        words: list[str | Path] = [*oom.with_score(spec.document["process"]["oomScoreAdj"])]  # crun 1.8 skips 0
+        words += [runtime, "--root", memory / "state", "--log", log, "run"]
         words += ["--bundle", memory, "--pid-file", started, settings.id]
         with removed_afterwards(settings.rootfs, [mount["destination"] for mount in spec.document["mounts"]]):
             try:
+                if share := share_on(facts, settings):
+                    cgroups.weigh_disk(cgroups.hierarchies(), self.cgroup_parent, settings.id, share.disk_weight)
                 code = await _stream(words, report)
             finally:
                 await carried_through(self.kill(settings.id))

@@ -23,6 +23,7 @@ from agent.images.interface import HOST_NETWORK
 from agent.network.dns.host_files import on_host
 from agent.network.dns.records import hosts_file
 from agent.runtime.interface import BindMount, ContainerSettings, TmpfsMount
+from agent.runtime.order import Rank
 
 _KILLED = 137
 _LONGEST_COMMAND = 500  # characters in an error message
@@ -80,6 +81,7 @@ class Runner:
                 access=self.settings.cpu_limits,
                 ulimits=self.settings.ulimits,
                 capabilities_drop=self.settings.capabilities_drop,
+                rank=Rank.BUILD,
             )
             code = await self._containers.run(settings, memory.absolute(), report, offline=run.network == "none")
         if code:
@@ -129,5 +131,7 @@ class Runner:
             )
         if code == _KILLED and self.settings.memory_bytes:
             limit = "--memory or the team's limit" if self.settings.limits.cache else "--memory"
-            text += f"; it may have needed more memory than {limit} allows"
+            text += f"; it may have needed more memory than {limit} allows, or than the node had free"
+        elif code == _KILLED:
+            text += "; it may have needed more memory than the node had free"
         return InternalError(text)

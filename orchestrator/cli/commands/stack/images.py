@@ -7,10 +7,10 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from hashlib import sha256
 from itertools import zip_longest
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from swarm.errors import FailedPrecondition, NotFound
-from swarm.feature_levels import DEPLOYMENT_HINTS, OWN_IMAGES
+from swarm.feature_levels import DEPLOYMENT_HINTS, OWN_IMAGES, PRODUCTION_FIRST, has_defaults
 from swarm.specs.containers.task_parts import image_users
 from swarm.specs.https.routes import needs_default_port
 from swarm.specs.images.references import parse_image_reference
@@ -21,7 +21,9 @@ from swarm.v1.builds_pb2 import BuildResult
 from orchestrator.cli.builds.platforms import build_parts, plan_parts
 from orchestrator.cli.builds.running import build_image
 from orchestrator.cli.commands.stack.building import image_build
+from orchestrator.cli.container_host import ContainerHost
 from orchestrator.cli.formatting import output
+from orchestrator.cli.images.hosts import image_hosts
 from orchestrator.cli.images.publishing import cluster_of, publish, takes_images, takes_patches
 from orchestrator.cli.invocation import Managers
 from orchestrator.client.objects import RESOLVE_TIMEOUT
@@ -29,6 +31,11 @@ from orchestrator.client.session import Session
 from orchestrator.stacks.execution import NOTHING_DEPLOYED
 from orchestrator.stacks.model import CurrentObjects, Stack
 from orchestrator.stacks.plan import BUILT, merged
+
+if TYPE_CHECKING:
+    from swarm.v1.node_pb2_grpc import ImagesStub
+
+    from orchestrator.client.caller import Caller
 
 REPUBLISH_AFTER = 20.0  # seconds; the swarm forgets an unused image a minute after another build took its name
 
@@ -48,6 +55,7 @@ def build_images(made: Session, stack: Stack, cluster: types.Cluster, *, quiet: 
     built: dict[str, Built] = {}
     recipes: dict[str, str] = {}
     published: list[tuple[float, Collection[str], Callable[[], str]]] = []
+    builder = _builder(made, cluster) if stack.builds and (own_registry or publishes) else None
     for build in stack.builds:
         push = own_registry or bool(parse_image_reference(build.image).domain)
         if not push and not publishes:
@@ -71,7 +79,7 @@ def build_images(made: Session, stack: Stack, cluster: types.Cluster, *, quiet: 
             continue
         wanted.options.for_deployment = (push or publishes) and cluster.feature_level >= DEPLOYMENT_HINTS
         wanted.options.patch_layers = takes_patches(cluster, names)
-        result = build_image(made, wanted, progress=progress)
+        result = build_image(made, wanted, progress=progress, images=builder)
         _note_recipe(recipes, names, [result])
         share = partial(publish, made, names, result.image_id, result.inputs, result.bases, node_id=result.node_id)
         if push:
@@ -85,6 +93,12 @@ def build_images(made: Session, stack: Stack, cluster: types.Cluster, *, quiet: 
         if time.monotonic() > at + REPUBLISH_AFTER:
             built |= dict.fromkeys(shared, Built(again(), in_swarm=True))
     return {name: image._replace(recipe=recipes.get(name, "")) for name, image in built.items()}
+
+
+def _builder(made: Session, cluster: types.Cluster) -> Caller[ImagesStub] | None:
+    """A node with free memory, for all images of a deployment: one may be the base of the next. None: the usual node."""
+    hosts = image_hosts(made, prefer_here=False) if made.is_remote and has_defaults(cluster, PRODUCTION_FIRST) else ()
+    return ContainerHost(made, hosts[0].node_id).images if len(hosts) == 1 and hosts[0].node_id else None
 
 
 def _note_recipe(recipes: dict[str, str], names: Sequence[str], parts: Sequence[BuildResult]) -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from swarm.host.process import run
 
-from agent.runtime.apparmor import PROFILE, PROFILE_NAME, load_profile, remove_crun_rule
+from agent.runtime.apparmor import PROFILE, PROFILE_NAME, load_profile, remove_crun_rule, stacks_profiles
 
 CRUN = "profile crun /usr/bin/crun flags=(unconfined) {\n  include if exists <local/crun>\n}\n"
 
@@ -50,6 +50,15 @@ async def test_a_profile_that_cannot_be_loaded_does_not_stop_containers(
     assert await load_profile(host / "enabled", host) == ""
     (record,) = caplog.records
     assert record.levelno == logging.WARNING and "no policy for you" in record.message
+
+
+def test_crun_stacks_profiles_only_without_new_privileges_and_if_it_has_its_own(tmp_path: Path) -> None:
+    process = {"noNewPrivileges": True, "apparmorProfile": PROFILE_NAME}
+    assert not stacks_profiles(process, tmp_path)
+    (tmp_path / "crun").write_text(CRUN)
+    assert stacks_profiles(process, tmp_path)
+    assert not stacks_profiles(process | {"noNewPrivileges": False}, tmp_path)
+    assert not stacks_profiles({"noNewPrivileges": True}, tmp_path)
 
 
 def test_the_parser_understands_the_profile() -> None:

@@ -130,6 +130,13 @@ def test_a_full_disk_is_critical_and_says_since_when() -> None:
     assert found.problem == "has a full disk, so it gets no new tasks"
 
 
+@pytest.mark.parametrize("kind", ["memory-ran-out", "no-memory-reserve"])
+def test_a_host_that_ran_out_of_memory_or_keeps_no_reserve_is_a_note(kind: str) -> None:
+    small = node("w1")
+    small.description.problems.add(kind=kind, problem="ran out of memory")
+    assert kinds(all_findings(swarm(*three(), small), managers("m1", "m2", "m3"), NOW)) == [f"note w1 {kind}"]
+
+
 @pytest.mark.parametrize(("firewall", "expected"), [(False, []), (True, ["warning w1 firewall"])])
 def test_a_node_that_ignores_the_firewall_setting_is_named(firewall: bool, expected: list[str]) -> None:
     current, cluster = three(), types.Cluster(id="c1", spec=types.ClusterSpec(firewall=firewall))

@@ -146,6 +146,27 @@ def test_the_services_own_tasks_count_before_those_of_others() -> None:
     assert places(snap) == {2: "n1", 3: "n2"}
 
 
+def short_of_memory(id_: str, shortage: int) -> Node:
+    made = node(id_)
+    made.description.memory_shortage = shortage
+    return made
+
+
+def test_nodes_with_free_memory_come_first_but_replicas_still_spread_and_nothing_moves() -> None:
+    web, other = revision(), revision("other")
+    nodes = short_of_memory("n1", 3), short_of_memory("n2", 1), node("n3")
+    crowd = [task(slot, other, on=on, state=TASK_STATE_RUNNING) for slot, on in enumerate(("n1", "n3", "n3"), 1)]
+    snap, changes = run(snapshot(web, other, *nodes, *crowd, *(task(slot, web) for slot in range(1, 5))))
+    assert places(snap) == {1: "n3", 2: "n2", 3: "n1", 4: "n3"} and len(changes) == 4
+
+
+def test_tasks_cannot_reserve_the_hosts_own_memory() -> None:
+    web, small = revision(memory=2 * GIB), node("n1")
+    small.description.memory_reserve_bytes = GIB // 2
+    snap, _ = run(snapshot(web, small, task(1, web), task(2, web)))
+    assert places(snap) == {1: "n1"} and "1.5" in message(snap)
+
+
 def sharing(service: str, source: str = "files", **options: str) -> tuple[ServiceRevision, Service]:
     """A service with a volume."""
     made = revision(service)

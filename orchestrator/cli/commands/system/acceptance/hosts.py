@@ -106,7 +106,9 @@ async def _logs(trial: Trial, task: Task) -> None:
 async def _security(trial: Trial, task: Task) -> None:
     await trial.expect(task, "grep NoNewPrivs /proc/1/status", "1", "no-new-privileges has no effect")
     await trial.expect(task, "grep Seccomp: /proc/1/status", "2", "the container has no seccomp filter")
-    # Some runtimes stack AppArmor profiles under no-new-privileges, and signals are then denied.
+    # crun stacks AppArmor profiles under no-new-privileges. The host's profiles then confine programs, and deny signals.
+    script, advice = "grep -qs crun /proc/1/attr/current || echo alone", "upgrade swarmd there, and install runc"
+    await trial.expect(task, script, "alone", "containers also have the AppArmor profile of crun", advice)
     script = "sleep 9 & kill -9 $! && echo killed"
     await trial.expect(task, script, "killed", "processes with no-new-privileges cannot signal each other")
 

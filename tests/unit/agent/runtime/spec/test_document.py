@@ -11,6 +11,7 @@ from swarm.errors import FailedPrecondition, InvalidArgument
 from swarm.names import ALL_CAPABILITIES
 
 from agent.runtime.interface import BindMount, ContainerSettings, ExecSettings, TmpfsMount
+from agent.runtime.order import Rank
 from agent.runtime.spec.document import DEFAULT_CAPABILITIES, HostFacts, exec_process, specification
 from agent.runtime.spec.users import Identity
 
@@ -193,5 +194,5 @@ def test_a_variable_without_a_value_is_unset_for_an_exec_process() -> None:
 
 
 def test_a_container_that_yields_has_a_low_weight_if_the_host_has_weights() -> None:
-    assert document(HOST, yields=True)["linux"]["resources"]["cpu"] == {"shares": 20}
-    assert "cpu" not in document(replace(HOST, missing_controllers=("cpu",)), yields=True)["linux"]["resources"]
+    assert document(HOST, rank=Rank.CLONE)["linux"]["resources"]["cpu"] == {"shares": 20}
+    assert "cpu" not in document(replace(HOST, missing_controllers=("cpu",)), rank=Rank.CLONE)["linux"]["resources"]

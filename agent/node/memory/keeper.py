@@ -1,0 +1,162 @@
+"""Limits the cgroup of all containers, so that the kernel kills one of them before the host itself runs out of memory.
+
+The order applies while the file `host.order_switch` exists. So it outlasts a restart of `swarmd`, and the runtime and the
+builder need no session to know it. The file holds the limit that this node has set. Any other limit is the operator's, and it
+stays.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections import deque
+from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from swarm.advice import swarmctl
+from swarm.clock import timestamp
+from swarm.host.labs import memory_in_lab
+from swarm.names import MEMORY_RAN_OUT, NO_MEMORY_RESERVE, some_of
+from swarm.specs.scheduling.schedules import show_time
+from swarm.v1.types_pb2 import TASK_STATE_RUNNING, HostProblem, NodeDescription
+
+from agent.host.disk import text_or_empty
+from agent.node.host_usage import memory_sizes
+from agent.node.memory import rules
+from agent.node.memory.kills import KernelLog, Kill, kills_in
+from agent.runtime import cgroups, host
+from agent.runtime.parent_memory import ParentMemory
+from agent.tasks.worker import TaskWorker
+
+log = logging.getLogger(__name__)
+
+MENTIONED_FOR = 3600.0  # seconds after a kill
+_KEPT_KILLS = 1000
+
+
+class TaskMemory(NamedTuple):
+    id: str
+    name: str
+    reserved_bytes: int  # 0 unless it runs
+
+
+def task_memory(workers: Iterable[TaskWorker]) -> list[TaskMemory]:
+    def reserved(worker: TaskWorker) -> int:
+        holds = worker.status.state == TASK_STATE_RUNNING and not worker.task.team_limits.copies_host_paths
+        return worker.spec.task.reservations.memory_bytes if holds and worker.spec else 0
+
+    return [TaskMemory(worker.task_id, worker.name, reserved(worker)) for worker in workers]
+
+
+class _Report(NamedTuple):
+    reserve_bytes: int = 0
+    shortage: int = 0
+    problems: tuple[HostProblem, ...] = ()
+
+
+class MemoryKeeper:
+    """`turn` and `check` write files, and may wait while the kernel frees memory."""
+
+    def __init__(
+        self,
+        run_dir: Path,
+        cgroup_parent: str,
+        groups: cgroups.Hierarchies,
+        kernel: KernelLog,
+        proc: Path = Path("/proc"),
+    ) -> None:
+        self._switch = host.order_switch(run_dir)
+        self._cgroup_parent, self._kernel, self._proc = cgroup_parent, kernel, proc
+        self._parent = ParentMemory(groups, cgroup_parent)
+        self._lock = threading.Lock()
+        self._kills: deque[tuple[float, str]] = deque(maxlen=_KEPT_KILLS)  # when, and what
+        self._report = _Report(self._reserve(memory_sizes(proc)["MemTotal"]))
+
+    def turn(self, *, on: bool) -> None:
+        """Turns the order on or off. The next `check` sets the limit."""
+        with self._lock:
+            try:
+                if on:
+                    self._switch.touch()
+                elif self._switch.exists():
+                    self._parent.protect(0)
+                    if self._parent.limit() == self._own_limit():
+                        self._parent.set_limit(None)
+                    self._switch.unlink()
+            except OSError as error:
+                log.warning("the limit of all containers cannot be changed: %s", error)
+
+    def describe(self, description: NodeDescription) -> None:
+        description.memory_reserve_bytes, description.memory_shortage, problems = self._report
+        description.problems.extend(problems)
+
+    def check(self, tasks: Sequence[TaskMemory], now: float, *, is_stalled: bool) -> bool:
+        """Returns whether the description has changed. `is_stalled`: programs of the host wait for memory."""
+        names, reserved_bytes = {task.id: task.name for task in tasks}, sum(task.reserved_bytes for task in tasks)
+        with self._lock:
+            before, sizes, steps = self._report, memory_sizes(self._proc), 0
+            problems = self._ran_out(names, now)
+            if self._switch.exists():
+                used = self._parent.used()
+                if obstacle := self._keep_reserve(rules.limit_of(sizes["MemTotal"]), used, reserved_bytes):
+                    problems.append(obstacle)
+                free = min(sizes["MemAvailable"], (self._parent.limit() or sizes["MemTotal"]) - used)
+                steps = rules.WORST_SHORTAGE if is_stalled else rules.shortage(free, before.shortage)
+            self._report = _Report(self._reserve(sizes["MemTotal"]), steps, tuple(problems))
+        for problem in problems:
+            if problem not in before.problems:
+                log.warning("this host %s", problem.problem)
+        return self._report != before
+
+    def _reserve(self, host_bytes: int) -> int:
+        """The memory of a lab's host is all for its containers."""
+        return host_bytes - rules.limit_of(host_bytes) if self._switch.exists() and not memory_in_lab() else 0
+
+    def _own_limit(self) -> int:
+        return int(text_or_empty(self._switch) or 0)
+
+    def _keep_reserve(self, wanted: int, used: int, reserved_bytes: int) -> HostProblem | None:
+        """Returns what prevents it."""
+        if not self._parent.is_supported:
+            advice = "boot it with cgroup_enable=memory; on a Raspberry Pi, add that to /boot/firmware/cmdline.txt"
+            return _no_reserve("its cgroup controller memory is off", advice)
+        try:
+            if (current := self._parent.limit()) != wanted and current in (None, self._own_limit()):
+                if used >= wanted:  # the kernel would kill some at once
+                    return _no_reserve("its containers use that memory already", "limit or move some services")
+                self._parent.set_limit(wanted)
+                self._switch.write_text(str(wanted))
+            self._parent.protect(reserved_bytes)
+        except OSError as error:
+            advice = "give its swarmd a --cgroup-parent that it may limit"
+            return _no_reserve(f"the cgroup {self._cgroup_parent} cannot be limited ({error.strerror})", advice)
+        return None
+
+    def _ran_out(self, names: Mapping[str, str], now: float) -> list[HostProblem]:
+        self._kills.extend((now, _victim(kill, names)) for kill in kills_in(self._kernel.read(), self._cgroup_parent))
+        while self._kills and now - self._kills[0][0] > MENTIONED_FOR:
+            self._kills.popleft()
+        if not self._kills:
+            return []
+        victims = some_of(list(dict.fromkeys(victim for _, victim in reversed(self._kills))), 5)
+        return [
+            HostProblem(
+                kind=MEMORY_RAN_OUT,
+                problem=f"ran out of memory: the kernel killed {victims}, the last at {show_time(self._kills[-1][0], '')}",
+                advice=f"`{swarmctl('stats')}` shows what uses it. Set --limit-memory for that, or add memory or nodes",
+                since=timestamp(self._kills[0][0]),
+            )
+        ]
+
+
+def _victim(kill: Kill, names: Mapping[str, str]) -> str:
+    if kill.container_id.startswith("build-"):
+        return f"{kill.program} in a build"
+    if kill.container_id in names:
+        return f"{kill.program} in {names[kill.container_id]}"
+    return f"{kill.program} in the container {kill.container_id[:12]}" if kill.container_id else kill.program
+
+
+def _no_reserve(reason: str, advice: str) -> HostProblem:
+    return HostProblem(kind=NO_MEMORY_RESERVE, problem=f"keeps no memory for itself, because {reason}", advice=advice)

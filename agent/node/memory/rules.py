@@ -1,0 +1,24 @@
+"""How much memory a host keeps from its containers, and how short of memory it is. Pure."""
+
+from __future__ import annotations
+
+MIB = 1 << 20
+_BASE_RESERVE = 384 * MIB  # the system, swarmd, a manager, the resolver and the proxy
+_STEPS = (512 * MIB, 256 * MIB, 128 * MIB)  # of free memory; they are few, because each change is a write to Raft
+_HYSTERESIS = 1.25
+WORST_SHORTAGE = len(_STEPS)
+
+
+def reserve_of(host_bytes: int) -> int:
+    """It grows with the host, as the kernel's own needs do. Even a tiny host leaves three quarters to its containers."""
+    return min(host_bytes // 4, _BASE_RESERVE + host_bytes // 32)
+
+
+def limit_of(host_bytes: int) -> int:
+    """Of all containers together. It is a multiple of every page size, so the kernel does not round it."""
+    return (host_bytes - reserve_of(host_bytes)) // MIB * MIB
+
+
+def shortage(free_bytes: int, before: int) -> int:
+    """See `NodeDescription.memory_shortage`. A step is left only well above the point where it began."""
+    return sum(free_bytes < step * (_HYSTERESIS if number < before else 1) for number, step in enumerate(_STEPS))

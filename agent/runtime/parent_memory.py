@@ -1,0 +1,45 @@
+"""Reads and limits the memory of the cgroup that holds all containers, on version 1 and 2."""
+
+from __future__ import annotations
+
+from agent.host.disk import text_or_empty
+from agent.runtime import cgroups
+
+_NO_LIMIT = 1 << 62  # version 1 shows a number above this
+
+
+class ParentMemory:
+    """A cgroup that does not exist yet has no limit and uses nothing. Methods that write raise OSError."""
+
+    def __init__(self, host: cgroups.Hierarchies, parent: str) -> None:
+        self._host, self._parent = host, parent
+        self.is_supported = "memory" not in cgroups.missing_controllers(host)
+        self._group = cgroups.group_of(host, "memory", parent, "") if self.is_supported else None
+        self._limit_file = "memory.max" if host.version_2_only else "memory.limit_in_bytes"
+
+    def _number(self, file: str) -> int | None:
+        text = text_or_empty(self._group / file).strip() if self._group else ""
+        return int(text) if text.isdigit() and int(text) < _NO_LIMIT else None
+
+    def _write(self, file: str, value: int | str) -> None:
+        if (group := cgroups.provide(self._host, "memory", self._parent, "")) is not None:
+            (group / file).write_text(str(value))
+
+    def limit(self) -> int | None:
+        return self._number(self._limit_file)
+
+    def set_limit(self, size: int | None) -> None:
+        self._write(self._limit_file, size or ("max" if self._host.version_2_only else -1))
+
+    def used(self) -> int:
+        """Without the cached files, which the kernel can drop."""
+        file, prefix = ("memory.current", "") if self._host.version_2_only else ("memory.usage_in_bytes", "total_")
+        parts = cgroups.counters(self._group / "memory.stat") if self._group else {}
+        cached = sum(parts.get(prefix + name, 0) for name in ("active_file", "inactive_file"))
+        return max(0, (self._number(file) or 0) - cached)
+
+    def protect(self, size: int) -> None:
+        """On version 2, a container's `memory.low` holds against the host's programs only as far as its parent's does."""
+        size = size >> 20 << 20  # the kernel rounds to pages
+        if self._host.version_2_only and (self._number("memory.low") or 0) != size:
+            self._write("memory.low", size)
