@@ -45,6 +45,7 @@ from agent.runtime.interface import (
 from agent.runtime.monitor import MonitorFiles
 from agent.runtime.observation import KILLED, MONITOR_LOST, Observation, no_container
 from agent.runtime.order import ORDINARY_WEIGHT
+from agent.runtime.parent_memory import ParentMemory
 from agent.runtime.release import made_by_crun, release
 from agent.runtime.secret_variables import SecretVariables
 from agent.runtime.spec.access import Peer, apply_cdi_edits, grant_all, peers_of, updated_limits, with_access
@@ -431,9 +432,12 @@ class OciRuntime(Observation):
     async def clear(self) -> None:
         """See `Runtime`. Retries, because a group stays busy for a moment after its last monitor exited."""
         roots = self._roots[Owner.TASK]
+        is_limited = (
+            ParentMemory(cgroups.hierarchies(), roots.cgroup).limit() is not None
+        )  # by the operator, so it stays
         for _ in range(_CGROUP_ATTEMPTS):
             try:
-                if cgroups.remove_parent(cgroups.hierarchies(), roots.cgroup):
+                if is_limited or cgroups.remove_parent(cgroups.hierarchies(), roots.cgroup):
                     break
             except OSError as error:
                 raise InternalError(f"the cgroup {roots.cgroup} cannot be removed: {error}") from error

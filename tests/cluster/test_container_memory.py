@@ -52,7 +52,7 @@ def test_a_build_and_a_leak_lose_before_the_database(tmp_path: Path) -> None:
         deploy = [SWARMCTL, "stack", "deploy", "-c", tmp_path / "compose.yaml", "shop"]
         subprocess.run(deploy, env=lab.outside(tmp_path / "ann", "m1"), check=True, timeout=180)
         assert [task.node for task in lab.running("shop_app")] == ["m1"]
-        (database,), (application,) = scores(lab, "db"), scores(lab, "shop_app")
+        (database,), (application,) = scores(lab, "db"), scores(lab, "web")
         assert database < application < 1000
 
         lab.swarmctl("swarm", "update", "--defaults-level=8")
