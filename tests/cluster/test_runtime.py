@@ -260,7 +260,7 @@ from agent.runtime.interface import *
 from agent.runtime.oci import OciRuntime
 async def main():
     runtime = OciRuntime(Path({str(bench.base / "state")!r}), Path({str(bench.base / "run")!r}), {bench.name!r})
-    await runtime.create({settings!r})
+    await runtime.create({repr(settings).replace(repr(settings.rank), str(settings.rank))})
     await runtime.start("c")
     os.killpg(0, signal.SIGKILL)
 asyncio.run(main())
