@@ -432,9 +432,8 @@ class OciRuntime(Observation):
     async def clear(self) -> None:
         """See `Runtime`. Retries, because a group stays busy for a moment after its last monitor exited."""
         roots = self._roots[Owner.TASK]
-        is_limited = (
-            ParentMemory(cgroups.hierarchies(), roots.cgroup).limit() is not None
-        )  # by the operator, so it stays
+        # The node has removed its own limit by now. The operator's must stay, and so must its group.
+        is_limited = ParentMemory(cgroups.hierarchies(), roots.cgroup).limit() is not None
         for _ in range(_CGROUP_ATTEMPTS):
             try:
                 if is_limited or cgroups.remove_parent(cgroups.hierarchies(), roots.cgroup):
