@@ -43,8 +43,7 @@ def test_a_build_and_a_leak_lose_before_the_database(tmp_path: Path) -> None:
         assert "more memory than the node had free" in said
         lab.swarmctl(*there, "--name=leak", "--detach", "--restart-condition=none", "box", *GREEDY.split())
         eventually(lambda: "its host ran out of memory" in lab.swarmctl("service", "ps", "--no-trunc", "leak"))
-        eventually(lambda: "killed dd in leak.1, " in lab.run("status").stdout)
-        assert " in a build" in lab.run("status").stdout
+        eventually(lambda: "killed dd in leak.1, dd in a build" in " ".join(lab.run("status").stdout.split()))
         assert limits["w1"].used() > 150 << 20 and len(lab.tasks("db")) == 1
 
         # w1 is the usual builder, and has fewer tasks. But only m1 has free memory.

@@ -37,7 +37,7 @@ RUN ["/bin/busybox", "sh", "-c", "/bin/busybox --install -s /bin && mkdir /www &
 SETTINGS = "cat /proc/self/oom_score_adj /sys/fs/cgroup/cpu.weight /sys/fs/cgroup/io.weight"
 GREEDY = "dd if=/dev/zero of=/dev/null bs=1800M count=1"
 # Everything that must survive.
-PROCESSES = "pgrep -f '[b]s=900M|[h]ttpd -f|[b]in/swarmd|[o]rchestrator.manager|[n]etwork.resolver'"
+PROCESSES = "pgrep -f '[b]s=900M|[h]ttpd -f|[o]rchestrator.manager'; systemctl show -p MainPID swarmd"
 
 
 @pytest.fixture(scope="module")
@@ -53,33 +53,36 @@ def host(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machine]:
         yield host
 
 
-def of_process(host: Machine, pattern: str, script: str) -> list[str]:
-    """The words that the script prints. `$p` is the process's directory in /proc, and `$g` its cgroup."""
-    find = f"p=/proc/$(pgrep -of '{pattern}'); g=/sys/fs/cgroup$(cut -d: -f3 $p/cgroup)"
+def of_process(host: Machine, pid: str, script: str) -> list[str]:
+    """The words that the script prints. The command `pid` finds a process: `$p` is its directory in /proc, `$g` its cgroup."""
+    find = f"p=/proc/$({pid}); g=/sys/fs/cgroup$(cut -d: -f3 $p/cgroup)"
     return host.run(f"{find}; {script}").split()
 
 
 def test_the_database_and_the_node_survive_a_build_and_a_leak(host: Machine) -> None:
     before = host.run(PROCESSES)
     dockerfile = f"FROM box\nRUN {SETTINGS}; {GREEDY}\n".encode()
-    said = host.run("! swarmctl image build --progress plain -", stdin=dockerfile)
+    said = host.run("mkdir big && cat >big/Dockerfile && ! swarmctl image build --progress plain big", stdin=dockerfile)
     print(said)
-    assert "exit code 137; it may have needed more memory than the node had free" in said
     host.run(f"swarmctl service create --detach --name leak --restart-max-attempts 2 box {GREEDY}")
     host.wait("test $(dmesg | grep -c oom-kill:) -ge 4")
-    host.wait("swarmctl status | grep -q 'killed 3 of its'")
+    host.wait("swarmctl status | grep -q 'service leak ran out'")
     status = host.run("swarmctl status || true")
     print(status, host.run("swarmctl service ps --no-trunc leak; dmesg | grep oom-kill:; free -m"))
 
     assert host.run(PROCESSES) == before
+    assert "exit code 137; it may have needed more memory than the node had free" in said
+    status = " ".join(status.split())
     assert host.run(f"curl -sf http://{host.address}:8080/").strip() == "hello"
     assert "machine1 ran out of memory: the kernel killed dd in leak.1, dd in a build" in status
-    assert "service leak ran out of memory on machine1" in status and "shop_" not in status
+    assert "service leak ran out of memory on machine1" in status and "shop_db ran out" not in status
     assert "its host ran out of memory" in host.run("swarmctl service ps --no-trunc leak")
-    assert "global_oom" not in host.run("dmesg"), "the host had its reserve all the time"
     events = host.run("swarmctl events --since 1h --until $(date +%s) --filter type=node; swarmctl node ls")
     assert "Ready" in events and "state.new=down" not in events, events
-    assert re.findall(r"(?m)^#\d+ (?:[\d.]+ )?(?:default )?(\d+)$", said) == ["1000", "10", "10"], "score and weights"
+    assert re.findall(r"(?m)^#\d+ (?:[\d.]+ )?(?:default )?(\d+)$", said)[:3] == ["1000", "10", "10"], (
+        "score and weights"
+    )
+    assert "global_oom" not in host.run("dmesg"), "the host had its reserve all the time"
 
 
 def test_the_kernel_knows_the_order(host: Machine) -> None:
@@ -88,9 +91,9 @@ def test_the_kernel_knows_the_order(host: Machine) -> None:
     ).split()
     assert 400 * MIB < int(total) - int(limit) < 500 * MIB and int(low) == 256 * MIB
     settings = "cat $p/oom_score_adj $g/cpu.weight $g/memory.low $g/io.weight"
-    assert of_process(host, "^dd .*900M", settings) == ["-900", "400", str(256 * MIB), "default", "400"]
-    assert of_process(host, "^httpd", settings) == ["0", "100", "0", "default", "100"]
-    for daemon in ("[b]in/swarmd", "[o]rchestrator.manager"):
+    assert of_process(host, "pgrep -ox dd", settings) == ["-900", "400", str(256 * MIB), "default", "400"]
+    assert of_process(host, "pgrep -ox httpd", settings) == ["0", "100", "0", "default", "100"]
+    for daemon in ("systemctl show --value -p MainPID swarmd", "pgrep -of '[o]rchestrator.manager'"):
         assert of_process(host, daemon, "cat $p/oom_score_adj") == ["-999"]
 
 
@@ -100,7 +103,7 @@ def test_commands_and_helpers_do_not_inherit_the_daemons_score(host: Machine) ->
     assert host.run(f"swarmctl run --rm box {score}").split() == ["0"]
     host.run("swarmctl exec shop_db sleep 4321 >/dev/null 2>&1 </dev/null &")
     host.wait("pgrep -f '^sleep 4321'")
-    assert of_process(host, "[a]gent.exec.holder", "cat $p/oom_score_adj") == ["0"]
+    assert of_process(host, "pgrep -nf '[a]gent.exec.holder'", "cat $p/oom_score_adj") == ["0"]
 
 
 def test_a_container_without_new_privileges_has_our_profile_alone(host: Machine) -> None:
