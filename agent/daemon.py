@@ -63,6 +63,7 @@ from agent.node.docker_socket import DockerSocket
 from agent.node.host_usage import host_usage
 from agent.node.member import Member
 from agent.node.membership import Membership
+from agent.node.memory.keeper import MemoryKeeper
 from agent.node.options import Options
 from agent.node.parts import NodeParts
 from agent.node.paths import PathProbes
@@ -120,6 +121,7 @@ class Daemon:
         use_registry: Callable[[str], None],
         supervisor: Supervisor,
         peers: Peers | None = None,
+        memory: MemoryKeeper | None = None,
     ) -> None:
         self._options = options
         self._runtime = runtime
@@ -186,6 +188,7 @@ class Daemon:
             supervisor=supervisor,
             peers=peers,
             follow_routes=self._routes.follow,
+            memory=memory,
             probes=PathProbes(data_plane.overlays),
             counters=self._metrics.tasks,
             freezer=freezer,
