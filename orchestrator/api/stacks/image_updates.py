@@ -66,6 +66,7 @@ class ImageUpdates(StackCalls):
                         source.spec,
                         _last_release(snapshot, source).number,
                         open_rehearsals(snapshot, name),
+                        [each.id for each in snapshot.releases.rehearsals_of(name)],  # one may fail before we look
                     )
                     yield Job(f"images of {name}", partial(self._poll_and_sleep, source, slots), seen)
 
