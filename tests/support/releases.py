@@ -19,6 +19,7 @@ RELEASES = {1: "0cde787", 3: "310f940", 4: "1df8cc12", 5: "6b4fd465", 6: "52154b
 # The released resolver logs the last two when it is stopped.
 KNOWN_ERRORS = (
     "NewerVersion: the swarm is at feature level",
+    "CancelledError\nerror: the swarm is at feature level",  # an agent's session was open at that moment
     "_consume_request_iterator",
     "generator is already running",
     "signal wakeup fd",

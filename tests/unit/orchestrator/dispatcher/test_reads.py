@@ -50,7 +50,7 @@ class Host:
     def __init__(self, swarm: Swarm, node_id: str, manager: str) -> None:
         self.node_id, self.waiting, self.may_finish = node_id, 0, asyncio.Event()
         hello = dispatcher.SessionHello(boot_id=node_id, boot_counter=1, description={"hostname": node_id})
-        self.handler = Mock(hello=lambda: hello, assignments=AsyncMock(), lease_request=lambda: 0)
+        self.handler = Mock(hello=lambda: hello, assignments=AsyncMock(), settings=AsyncMock(), lease_request=lambda: 0)
         self.handlers: dict[Any, Any] = {reads.FIND_LOGS: self.find_logs}
         tls = swarm.certificate(node_id, types.NODE_ROLE_WORKER)
         managers = [swarm.managers[manager].address]
