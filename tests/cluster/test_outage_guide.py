@@ -17,14 +17,14 @@ services:
   web:
     image: web
     deploy: {replicas: 2}
-  mailer:
-    image: web
-    stop_signal: KILL
-    entrypoint: [sh, -c]
-    command: ["until wget -qO- db/refuse 2>/dev/null; do sleep 1; done; echo SMTPError: the login was refused; exit 1"]
 volumes:
   data: {x-copies: 1}
 """
+# It is in no release. Otherwise the finding would depend on how soon after the release it crashes.
+MAILER = (
+    *("--name=shop_mailer", "--network=shop_default", "--stop-signal=KILL", "--entrypoint=sh", "web", "-c"),
+    "until wget -qO- db/refuse 2>/dev/null; do sleep 1; done; echo SMTPError: the login was refused; exit 1",
+)
 
 
 def test_the_guide_shows_the_real_output(provide_web_image: Callable[[TestLab], None], tmp_path: Path) -> None:
@@ -42,6 +42,7 @@ def test_the_guide_shows_the_real_output(provide_web_image: Callable[[TestLab], 
         provide_web_image(lab)
         page = Page("docs/guides/troubleshooting.md", in_lab(lab.name, tmp_path))
         lab.swarmctl("stack", "deploy", "-c", str(tmp_path / "compose.yaml"), "shop", timeout=300)
+        lab.swarmctl("service", "create", *MAILER)
         lab.swarmctl("exec", "shop_db", "touch", "/www/refuse")
         wait_for("keeps failing")
         page.example(1)
