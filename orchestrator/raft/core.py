@@ -333,6 +333,7 @@ class Core(Quiet):
     def _SyncObj__onBecomeLeader(self) -> None:
         self.progress.clear()
         self._last_sent, self.is_removed = 0, False
+        self._prevotes, self._may_raise_term = None, False  # if the votes were late, the next election has begun
         self.journal.sync()
         super()._SyncObj__onBecomeLeader()
         self.journal.sync()

@@ -12,7 +12,7 @@ from swarm.errors import SwarmError, Unavailable
 from swarm.v1 import raft_pb2 as pb
 
 from orchestrator.consensus import Committed, Member
-from orchestrator.raft import membership, replication
+from orchestrator.raft import framing, membership, replication
 from orchestrator.raft.config import CompactionPolicy
 from orchestrator.raft.engine import Role
 from orchestrator.raft.proposals import Outcome, Proposal
@@ -299,3 +299,31 @@ def test_a_learner_gets_its_vote_only_when_it_holds_the_entry_that_names_it() ->
         core.match_index[learner] = made.hosts["m9"].promises.stored = match
         core._promote_learners()
         assert ("m9" in membership.voters(core.history.current)) is has_vote
+
+
+def test_a_leader_whose_votes_arrived_late_is_in_touch_with_its_followers(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It had begun to ask for pre-votes again."""
+    made, old, *others = settled()
+    deliver, held = Host.deliver, []
+
+    def holding_votes(host: Host, source: str, data: list[bytes]) -> None:
+        (message,) = framing.Reassembly().add(pb.RaftFrame.FromString(data[0]))
+        if message.vote.granted and not message.vote.prevote:
+            held.append((host, source, data))
+        elif not held:
+            deliver(host, source, data)
+
+    def idle(seconds: float) -> None:
+        for _ in range(round(seconds / world.STEP)):
+            made.step(faults=False, clients=False)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Host, "deliver", holding_votes)
+        for other in others:
+            made.network.cut(old.name, other.name, both=True)
+        idle(10)
+    deliver(*held[0])
+    made.network.heal_all()
+    idle(10)
+    assert made.leader() is held[0][0]
+    assert made.leader().core.in_touch() == made.hosts.keys() - {made.leader().name}
