@@ -35,7 +35,8 @@ def identity_of(node: types.Node) -> str:
 def only_node(found: Sequence[types.Node], reference: str) -> types.Node | None:
     """Raises InvalidArgument if two nodes have the name, because any host can take it."""
     if len(found) > 1:
-        choices = some_of([identity_of(each) for each in found])
+        states = {types.NODE_STATE_DOWN: " (down)"}
+        choices = some_of([identity_of(each) + states.get(each.status.state, "") for each in found])
         raise InvalidArgument(f'node "{reference}" is ambiguous; give the id of {choices}')
     return next(iter(found), None)
 

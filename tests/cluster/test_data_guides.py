@@ -82,7 +82,7 @@ def test_the_shop_works_with_a_new_password(tmp_path: Path) -> None:
         page = Page(RELEASING, in_lab(lab.name, tmp_path), only=[PASSWORD])
         for _ in range(4):
             page.example()
-        password = lab.swarmctl("exec", "shop_web", "printenv", "PGPASSWORD").strip()
+        password = lab.swarmctl("exec", "shop_web", "sh", "-c", "echo $PGPASSWORD").strip()
         assert password != "change-me" and "umbrella" in visit(lab, "/orders")
         production.edit(settings, password, "unknown-to-the-database")
         page.example(7)

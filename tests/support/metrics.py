@@ -2,9 +2,24 @@
 
 from __future__ import annotations
 
+import ssl
 import subprocess
+import urllib.request
+
+from swarm.addresses import join_address
+
+from orchestrator.lab.layout import LabHost
 
 PROMTOOL = "promtool"
+
+
+def scrape(host: LabHost, port: int, path: str = "/metrics") -> bytes:
+    """Asks a daemon of a lab, as Prometheus would."""
+    token = {"Authorization": f"Bearer {host.metrics_token.read_text().strip()}"}
+    unverified = urllib.request.HTTPSHandler(context=ssl._create_unverified_context())
+    request = urllib.request.Request(f"https://{join_address(host.address, port)}{path}", headers=token)
+    with urllib.request.build_opener(urllib.request.ProxyHandler({}), unverified).open(request, timeout=30) as page:
+        return page.read()
 
 
 def samples(page: bytes) -> dict[str, float]:

@@ -71,8 +71,9 @@ def check_bounds(request: Message) -> None:
 
 
 def _check(name: str, size: int, most: int, unit: str) -> None:
+    """The error does not name the bound, because the field's own limit may be lower."""
     if size > most:
-        raise InvalidArgument(f"{name}: it has {size} {unit}, and at most {most} are allowed; give fewer")
+        raise InvalidArgument(f"{name}: it has {size} {unit}, which is far too many; give fewer")
 
 
 def _values(field: Any, value: Any) -> Iterable[object]:

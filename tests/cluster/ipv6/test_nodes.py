@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import shlex
-import ssl
-import urllib.request
 from pathlib import Path
 
 from tests.cluster.ipv6.support import ECHO, UDP, answers, on
 from tests.support import commands
 from tests.support.https.lab import HttpsLab
 from tests.support.lab import temporary_lab
+from tests.support.metrics import scrape
 from tests.support.waiting import eventually
 
 # Like ufw: only replies, the loopback interface and neighbour discovery pass.
@@ -72,11 +71,5 @@ def test_hosts_with_only_ipv6_form_an_encrypted_swarm_behind_firewalls(tmp_path:
         assert type(shop)("closed.test", first.address).request().status == 403
 
         on(first, "ip6tables-nft -A INPUT -p tcp --dport 9323 -j ACCEPT")
-        token = {"Authorization": f"Bearer {first.metrics_token.read_text().strip()}"}
-        unverified = urllib.request.HTTPSHandler(context=ssl._create_unverified_context())
-        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), unverified)
-        with opener.open(
-            urllib.request.Request(f"https://[{first.address}]:9323/sd/nodes", headers=token), timeout=30
-        ) as page:
-            assert f"[{second.address}]:9324" in page.read().decode()
+        assert f"[{second.address}]:9324" in scrape(first, 9323, "/sd/nodes").decode()
         assert "No problems" in eventually(lambda: lab.swarmctl("doctor"))

@@ -96,7 +96,7 @@ def test_names() -> None:
 def test_a_worker_does_not_become_the_new_host_by_taking_its_name(host: str) -> None:
     nodes = [node("m1", MANAGER, DOWN), node(host)]
     if host == "m1":
-        with pytest.raises(InvalidArgument, match=f"ambiguous; give the id of node m1-{DOWN} at .*node m1-{READY} at "):
+        with pytest.raises(InvalidArgument, match=rf"give the id of node m1-{DOWN} at .*\(down\).*node m1-{READY} at "):
             find_joined(nodes, host, "m1")
     else:
         assert find_joined(nodes, host, "m1") is None
