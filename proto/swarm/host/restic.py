@@ -36,6 +36,8 @@ _NO_REPOSITORY = re.compile(
 # restic 0.18 retries for 15 minutes if it cannot open the repository, even if a key is wrong or the bucket does not exist yet.
 _CANNOT_OPEN = re.compile(rb"^Stat\(<config/\w*>\) returned error, retrying after \S+ (.*)\n", re.MULTILINE)
 _ID_LENGTH = 8  # as restic lists them
+_BUCKET_NOT_MADE = "client.MakeBucket"
+_BUCKET_PAUSE = 1.0  # seconds
 _LOCKED = "repository is already locked"
 _INCOMPLETE = 3  # restic's exit code if it stored a backup without some files
 _LINKS = "symbolic-links"  # in a backup, beside the directory
@@ -137,7 +139,11 @@ class Restic:
                 f'secret "{self._plan.secret}": RESTIC_PASSWORD is empty; '
                 f"set one with `swarmctl secret rotate {self._plan.secret} FILE`"
             )
-        await self._run("init")
+        done = await self._run("init", check=False)
+        if _BUCKET_NOT_MADE in _errors(done):  # another volume of the set may be making it; nothing was written yet
+            await asyncio.sleep(_BUCKET_PAUSE)
+            done = await self._run("init", check=False)
+        self._check(done)
         for password in self._credentials.passwords[1:]:
             await self._run("key", "add", stdin=f"{password}\n".encode())
 

@@ -30,11 +30,13 @@ SECRET = f"RESTIC_PASSWORD=a\n{s3.KEYS}AWS_DEFAULT_REGION=us-east-1"
 DAY = 24 * 3600
 
 
-def restic(target: object, *, has_backups: bool = False, secret: str = SECRET, cluster_id: str = "ours") -> Restic:
+def restic(
+    target: object, *, has_backups: bool = False, secret: str = SECRET, cluster_id: str = "ours", volume: str = "data"
+) -> Restic:
     plan = BackupPlan(target=str(target), keep_last=1)
     return Restic(
         BackupRepository(
-            plan=plan, volume="data", secret=secret.encode(), cluster_id=cluster_id, has_backups=has_backups
+            plan=plan, volume=volume, secret=secret.encode(), cluster_id=cluster_id, has_backups=has_backups
         )
     )
 
@@ -138,6 +140,13 @@ async def test_a_backup_goes_to_a_new_bucket_and_comes_back(bucket: str, content
     assert await restic(bucket).backups() == [made]
     await restic(bucket).restore(made.id, tmp_path / "back")
     assert (tmp_path / "back/content/day").read_text() == "monday"
+
+
+@pytest.mark.root
+async def test_the_volumes_of_a_set_begin_in_a_new_bucket_at_once(bucket: str) -> None:
+    for number in range(3):
+        await asyncio.gather(*(restic(f"{bucket}{number}", volume=name).prepare() for name in "abc"))
+        assert [await restic(f"{bucket}{number}", volume=name).backups() for name in "abc"] == [[], [], []]
 
 
 @pytest.mark.root
