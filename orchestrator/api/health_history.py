@@ -92,7 +92,7 @@ class HealthHistory:
     def __init__(self, file: Path | None = None) -> None:
         self._file = file
         self._series: dict[str, HealthSeries] = {}
-        self._written: object = None
+        self._written: int | None = None  # the hash of the file
         self._earlier = {} if file is None else _read(file)  # of services that the store does not have yet
 
     async def watch(self, store: Store, clock: Clock) -> None:
@@ -118,10 +118,11 @@ class HealthHistory:
         return {id_: series.saved() for id_, series in (self._earlier | self._series).items()}
 
     def _write(self, by_service: dict[str, list[tuple[int, Health]]]) -> None:
-        if self._file is not None and by_service != self._written:
+        data = "".join(f"{json.dumps(each)}\n" for each in by_service.items()).encode()
+        if self._file is not None and hash(data) != self._written:
             try:
-                write_atomically(self._file, "".join(f"{json.dumps(each)}\n" for each in by_service.items()).encode())
-                self._written = by_service
+                write_atomically(self._file, data)
+                self._written = hash(data)
             except OSError as error:
                 log.warning("the health of the services cannot be kept for the next start: %s", error)
 
