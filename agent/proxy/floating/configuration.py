@@ -13,7 +13,7 @@ addresses, but goes *silent*: any other one then takes over, and only that one i
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Interface, IPv6Interface, ip_address, ip_interface
 from pathlib import Path
@@ -52,19 +52,24 @@ class Interfaces:
 
 
 def files_of(
-    election: Election, interfaces: Interfaces, directory: Path, *, is_silent: bool = False
+    election: Election, interfaces: Interfaces, directory: Path, *, leaving: Iterable[str] = (), is_silent: bool = False
 ) -> dict[str, bytes]:
-    """By name. Raises FailedPrecondition if this host cannot take part."""
+    """By name. `leaving` are former candidates that may still hold the addresses.
+
+    Raises FailedPrecondition if this host cannot take part."""
+    others = () if is_silent else sorted({*election.candidates, *leaving} - {election.own_address})
     texts = {
         HEALTH: _health_script(election),
         CLAIM: _claim_script(election),
         "command": election.command,
-        MAIN: _main(election, interfaces, directory, is_silent=is_silent),
+        MAIN: _main(election, others, interfaces, directory, is_silent=is_silent),
     }
     return {"secret": election.secret, **{name: text.encode() for name, text in texts.items()}}
 
 
-def _main(election: Election, interfaces: Interfaces, directory: Path, *, is_silent: bool) -> str:
+def _main(
+    election: Election, others: Sequence[str], interfaces: Interfaces, directory: Path, *, is_silent: bool
+) -> str:
     own = election.own_address
     if not (interface := interfaces.having(own)):
         raise FailedPrecondition(
@@ -75,7 +80,7 @@ def _main(election: Election, interfaces: Interfaces, directory: Path, *, is_sil
     # Different priorities give different timeouts, so two nodes do not take over at the same moment.
     priority = _HIGHEST_PRIORITY - 200 * candidates.index(own) // len(candidates)
     # Without any peer, keepalived would send multicast, and could disturb the network's routers.
-    peers = [each for each in candidates if each != own and not is_silent] or [TOKENS[version]]
+    peers = [each for each in others if ip_address(each).version == version] or [TOKENS[version]]
     # Without a subnet, the host never chooses such an address as the source of its own connections.
     addresses = [f"{ip_interface(each)} dev {interfaces.leading_to(each)}" for each in election.addresses]
     return _lines(

@@ -50,6 +50,7 @@ FLOATING = "floating-address"  # the kind of its host problems
 INTERVAL = 1.0  # seconds between two looks at the host's addresses
 START_PERIOD = 0.5  # seconds; keepalived exits sooner if it refuses its configuration
 STOP_TIMEOUT = 5.0  # seconds
+LEAVING_PERIOD = 10.0  # seconds in which a former candidate is still heard, so that it can finish its requests
 MAX_LOG_BYTES = 1 << 20
 PID, CHILD_PID, LOG = "keepalived.pid", "vrrp.pid", "keepalived.log"
 _ELECTION = "election"
@@ -73,6 +74,7 @@ class FloatingAddresses:
         self._path = proxy_directory / "floating"
         self._lock = asyncio.Lock()
         self._wanted: Election | None = None  # None: no manager has said it yet
+        self._leaving: dict[str, float] = {}  # former candidates, and until when they are heard
         self._is_withdrawn = False
         self._pid = 0  # of a process that may not have written its pid file yet
         self._attempted = Pulse()
@@ -87,6 +89,10 @@ class FloatingAddresses:
             wanted.CopyFrom(election)
             wanted.own_address = own_address
         if wanted != self._wanted:
+            now = asyncio.get_running_loop().time()
+            self._leaving = {each: until for each, until in self._leaving.items() if until > now}
+            for each in set(self._wanted.candidates if self._wanted else ()).difference(wanted.candidates):
+                self._leaving[each] = now + LEAVING_PERIOD
             self._wanted = wanted
             await self._attempt()
 
@@ -156,7 +162,8 @@ class FloatingAddresses:
                     raise FailedPrecondition(f"{address} is already on its interface {name}; remove it there")
             is_silent = self.hears_nobody and bool(self.held)  # any other node would become active without its peers
             files = {_ELECTION: wanted.SerializeToString()}
-            files |= files_of(wanted, interfaces, self._path, is_silent=is_silent)
+            leaving = [each for each, until in self._leaving.items() if until > asyncio.get_running_loop().time()]
+            files |= files_of(wanted, interfaces, self._path, leaving=leaving, is_silent=is_silent)
             if process is None or text_or_empty(self._path / _APPLIED) != _digest(files):
                 await self._load(files, process)
         if self.held and wanted.command:

@@ -155,6 +155,19 @@ def test_the_holder_runs_the_command_with_its_secret(swarm: Swarm, tmp_path: Pat
     assert set(swarm.pids(successor, "keepalived.conf")) & set(adopted)
 
 
+def test_the_only_remaining_proxy_waits_until_the_holder_has_finished_its_requests(swarm: Swarm) -> None:
+    lab, first = swarm.lab, swarm.holder()
+    second = next(name for name in NAMES if name != first)
+    eventually(lambda: swarm.address not in swarm.status())  # the holder knows that it is one
+    seen: list[list[str]] = []
+    lab.swarmctl("swarm", "update", f"--proxy-constraint-add=node.hostname=={second}")
+    eventually(lambda: seen.append(swarm.holders()) or seen[-1] == [second], period=0.2)
+    lab.swarmctl("swarm", "update", f"--proxy-constraint-rm=node.hostname=={second}")
+    assert sum(len(holders) > 1 for holders in seen) <= 1, seen  # one look may span the move
+    eventually(lambda: all(swarm.pids(name, "keepalived.conf") for name in NAMES))
+    assert swarm.holder() == second
+
+
 def test_two_holders_are_reported_and_a_killed_keepalived_leaves_no_address(swarm: Swarm) -> None:
     holder = swarm.holder()
     frozen = swarm.pids(holder, "keepalived.conf")
