@@ -50,7 +50,7 @@ from agent.runtime.release import made_by_crun, release
 from agent.runtime.secret_variables import SecretVariables
 from agent.runtime.spec.access import Peer, apply_cdi_edits, grant_all, peers_of, updated_limits, with_access
 from agent.runtime.spec.compiled_filters import CompiledFilters
-from agent.runtime.spec.document import HostFacts, Specification, exec_process, share_on, specification
+from agent.runtime.spec.document import HostFacts, Specification, exec_process, specification
 from agent.runtime.spec.dry_run import dry_run
 from agent.runtime.spec.users import Identity, identity
 
@@ -110,8 +110,8 @@ class OciRuntime(Observation):
                 raise _disk_error(error, files.bundle) from error
             raise
         oom.set_score(pid, spec.document["process"]["oomScoreAdj"])  # crun 1.8 skips 0, which would leave it ours
-        if (share := share_on(self._programs()[2], settings)) and share.disk_weight != ORDINARY_WEIGHT:
-            cgroups.weigh_disk(cgroups.hierarchies(), self._parent(settings.id), settings.id, share.disk_weight)
+        if spec.disk_weight and spec.disk_weight != ORDINARY_WEIGHT:
+            cgroups.weigh_disk(cgroups.hierarchies(), self._parent(settings.id), settings.id, spec.disk_weight)
         self._filters.learn(spec.document, self._runtime_state(settings.id))
         return spec.warnings
 

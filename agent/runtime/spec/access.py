@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from copy import deepcopy
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -75,7 +75,7 @@ def with_access(
     _restrict_paths(linux, access)
     if access.device_requests:
         _add_gpus(document, access.device_requests, host)
-    return Specification(document, tuple(warnings))
+    return replace(built, warnings=tuple(warnings))
 
 
 def _without_effect(access: HostAccess) -> Iterator[str]:

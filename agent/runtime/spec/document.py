@@ -74,9 +74,10 @@ class HostFacts:
 class Specification:
     document: dict[str, Any]  # config.json
     warnings: tuple[str, ...]
+    disk_weight: int | None  # for `cgroups.weigh_disk`; None if the container has no place in the order
 
 
-def share_on(host: HostFacts, settings: ContainerSettings) -> Share | None:
+def _share_on(host: HostFacts, settings: ContainerSettings) -> Share | None:
     """None if the container has no place in the order, as in Docker."""
     if not host.keeps_order and settings.rank is not Rank.CLONE:
         return None
@@ -97,7 +98,7 @@ def specification(settings: ContainerSettings, who: Identity, host: HostFacts, c
         if host.init_program is None:
             raise InvalidArgument("the container needs an init, but this host has none; install the package tini")
         arguments = [INIT_TARGET, "--", *arguments]
-    share, ordinary = share_on(host, settings), 0 if host.may_raise_limits else max(0, host.oom_score)
+    share, ordinary = _share_on(host, settings), 0 if host.may_raise_limits else max(0, host.oom_score)
     process: dict[str, Any] = {
         "terminal": settings.terminal,
         "user": {"uid": who.uid, "gid": who.gid, "additionalGids": list(who.groups)},
@@ -153,7 +154,7 @@ def specification(settings: ContainerSettings, who: Identity, host: HostFacts, c
         },
     }
     _add_plain_settings(document, settings)
-    return Specification(document, tuple(warnings))
+    return Specification(document, tuple(warnings), share.disk_weight if share else None)
 
 
 def exec_process(first: dict[str, Any], settings: ExecSettings, who: Identity | None) -> dict[str, Any]:
@@ -262,7 +263,7 @@ def resources_of(settings: ContainerSettings, host: HostFacts, warnings: list[st
         for node in settings.devices
     ]
     resources: dict[str, Any] = {"devices": devices}
-    share = share_on(host, settings)
+    share = _share_on(host, settings)
     if cpu := _cpu(settings, is_weighted=share is not None):
         resources["cpu"] = cpu
     if settings.memory_bytes:

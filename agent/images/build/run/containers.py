@@ -27,7 +27,7 @@ from agent.images.build.run.mount_points import removed_afterwards
 from agent.runtime import cgroups, host, monitor
 from agent.runtime.interface import ContainerSettings
 from agent.runtime.spec.access import with_access
-from agent.runtime.spec.document import HostFacts, Specification, share_on, specification
+from agent.runtime.spec.document import HostFacts, Specification, specification
 from agent.runtime.spec.users import Identity, identity
 
 STEP_TIMEOUT = 12 * 3600.0  # seconds
@@ -84,8 +84,8 @@ class StepContainers:
         words += ["--bundle", memory, "--pid-file", started, settings.id]
         with removed_afterwards(settings.rootfs, [mount["destination"] for mount in spec.document["mounts"]]):
             try:
-                if share := share_on(facts, settings):
-                    cgroups.weigh_disk(cgroups.hierarchies(), self.cgroup_parent, settings.id, share.disk_weight)
+                if spec.disk_weight:
+                    cgroups.weigh_disk(cgroups.hierarchies(), self.cgroup_parent, settings.id, spec.disk_weight)
                 code = await _stream(words, report)
             finally:
                 await carried_through(self.kill(settings.id))
