@@ -18,11 +18,6 @@ VOTES = 0.15  # seconds for the messages of one election
 ELECTION = TIMINGS.election_max + VOTES
 
 
-def idle(made: world.World, seconds: float) -> None:
-    for _ in range(round(seconds / world.STEP)):
-        made.step(faults=False, clients=False)
-
-
 def seconds_until(made: world.World, condition: Callable[[], object]) -> float:
     began = made.now
     while not condition():
@@ -50,7 +45,7 @@ def sent_during(made: world.World, seconds: float, monkeypatch: pytest.MonkeyPat
 
     with monkeypatch.context() as patch:
         patch.setattr(Host, "encode", staticmethod(counted))
-        idle(made, seconds)
+        made.idle(seconds)
     return kinds
 
 
@@ -140,7 +135,7 @@ def test_a_follower_that_cannot_reach_the_leader_does_not_depose_it() -> None:
     term = leader.core.term
     made.network.cut(leader.name, one.name, both=True)
     one.links.post(one.core.check_leader)
-    idle(made, 5)
+    made.idle(5)
     assert (leader.core.role, leader.core.term, other.core.leader_node.id) == (Role.LEADER, term, leader.name)
 
 

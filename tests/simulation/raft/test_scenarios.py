@@ -313,17 +313,13 @@ def test_a_leader_whose_votes_arrived_late_is_in_touch_with_its_followers(monkey
         elif not held:
             deliver(host, source, data)
 
-    def idle(seconds: float) -> None:
-        for _ in range(round(seconds / world.STEP)):
-            made.step(faults=False, clients=False)
-
     with monkeypatch.context() as patch:
         patch.setattr(Host, "deliver", holding_votes)
         for other in others:
             made.network.cut(old.name, other.name, both=True)
-        idle(10)
+        made.idle(10)
     deliver(*held[0])
     made.network.heal_all()
-    idle(10)
+    made.idle(10)
     assert made.leader() is held[0][0]
     assert made.leader().core.in_touch() == made.hosts.keys() - {made.leader().name}
