@@ -131,10 +131,12 @@ class Daemon:
         self._repair_builds = images.builder.repair_networks
         self._image_peers = ImagePeersService(peers) if peers else None
         directories = Directories(options.state, options.run)
+        events = EventFeed(clock)
         volumes = VolumeStore(
             directories,
             drivers=Drivers(options.plugin_directories),
             kill=lambda id_: runtime.signal(id_, signal.SIGKILL),
+            emit=events.emit,
         )
         freezer = Freezer(runtime, options.run / "frozen")
         firewall = Firewall(options.state)
@@ -153,7 +155,6 @@ class Daemon:
             file=options.state / "usage-history",
         )
         self._restore_firewall = firewall.restore
-        events = EventFeed(clock)
         networks = StandaloneNetworks(directories.local_networks, data_plane, clock, random.Random(rng.getrandbits(64)))
         by_owner: dict[Owner, Networks] = {Owner.TASK: data_plane, Owner.STANDALONE: networks}
         archive = LogArchive(directories.log_archive, options.log_retention, clock)

@@ -84,7 +84,7 @@ MISSING = (
     ("image build", "--cache-from", "the cache of the building host is used"),
     ("image build", "--squash", "use a multi-stage build"),
     ("image build", "--security-opt", "each build has the usual confinement"),
-    ("image import", "--message", "images have no messages"),
+    ("image import", "--message", "works with `docker` on the host's socket"),
     ("image ls", "--tree", "a host stores an image for one platform"),
     ("image ls", "--digests", "`image inspect` shows them"),
     ("image ls", "--filter", "use `grep`, or `--format json` and `jq`"),

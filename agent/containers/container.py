@@ -140,6 +140,8 @@ class Container:
         """Shows clients a new view, and emits the events that lead to it."""
         before, self.view = self.view, view
         self.runs += before.state in UP and view.state not in UP
+        for event in events.uses(before, view, self.docker_id):
+            self._backends.events.emit(event.type, event.action, event.id, event.attributes)
         for action, attributes in events.between(before, view):
             self.emit(action, attributes)
         self._changed.beat()

@@ -5,9 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Iterator, Mapping
+from operator import attrgetter
 
 from swarm.clock import Clock, seconds_of, timestamp
 from swarm.errors import ResourceExhausted
+from swarm.ids import is_id
+from swarm.names import HOST_NETWORK, NO_NETWORK
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalContainer, LocalEvent
@@ -23,6 +26,7 @@ UP = (RUNNING, PAUSED)
 
 KEPT = 256  # past events that a new watcher can ask for, as in Docker
 MAX_WAITING = 10_000  # events that one watcher may be behind
+_DRIVERS = {HOST_NETWORK: "host", NO_NETWORK: "null"}
 _HEALTH = {types.HEALTH_STATE_HEALTHY: "healthy", types.HEALTH_STATE_UNHEALTHY: "unhealthy"}
 
 
@@ -37,7 +41,32 @@ def between(before: LocalContainer, after: LocalContainer) -> Iterator[tuple[str
     if after.health.state != before.health.state and after.health.state in _HEALTH:
         yield f"health_status: {_HEALTH[after.health.state]}", {}
     if before.state in UP and after.state not in UP:
-        yield "die", {"exitCode": str(after.exit_code)}
+        if after.out_of_memory:
+            yield "oom", {}
+        ran = max(0, after.finished_at.seconds - after.started_at.seconds)
+        yield "die", {"exitCode": str(after.exit_code), "execDuration": str(ran)}
+
+
+def uses(before: LocalContainer, after: LocalContainer, container_id: str) -> Iterator[LocalEvent]:
+    """The events of its networks and volumes if the container starts or exits between two views. Pure."""
+    starts = after.state in UP
+    if starts == (before.state in UP):
+        return
+    view = after if starts else before
+    for endpoint in view.endpoints:
+        attributes = {"container": container_id, **network_attributes(endpoint.network_id, endpoint.network)}
+        action = "connect" if starts else "disconnect"
+        yield LocalEvent(type="network", action=action, id=endpoint.network_id, attributes=attributes)
+    for mount in filter(attrgetter("name"), view.mounts):
+        attributes = {"container": container_id, "driver": mount.driver or "local"}
+        if starts:
+            attributes |= {"destination": mount.target, "read/write": str(not mount.read_only).lower()}
+        yield LocalEvent(type="volume", action="mount" if starts else "unmount", id=mount.name, attributes=attributes)
+
+
+def network_attributes(network_id: str, name: str) -> dict[str, str]:
+    """Only the managers make ids of our own form."""
+    return {"name": name, "type": "overlay" if is_id(network_id) else _DRIVERS.get(name, "bridge")}
 
 
 class EventFeed:

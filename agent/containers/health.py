@@ -21,7 +21,7 @@ from swarm.v1.containers_pb2 import HealthProbe
 
 from agent.containers.settings import HealthCheck
 from agent.containers.url_checks import check_url
-from agent.runtime.interface import ContainerPhase, ExecResult, Paused, Runtime
+from agent.runtime.interface import ContainerPhase, ExecResult, Paused, Runtime, TimedOut
 
 EARLY_PROBES = (0.1, 0.2, 0.4, 0.8, 1.6, 3.2)  # seconds between the first probes; then the start interval applies
 MAX_SUMMARY = 300  # characters of a failed check's output in a task's status
@@ -116,8 +116,10 @@ class HealthMonitor:
             summary = _summary(done.output) or f"the check exited with code {done.exit_code}"
         except Paused:
             raise
-        except (TimeoutError, DeadlineExceeded):
+        except (TimeoutError, DeadlineExceeded) as error:
             summary = f"the check did not finish within {check.timeout:g} s"
+            if isinstance(error, TimedOut) and error.output:
+                probe.output = f"{summary}: {error.output.decode(errors='replace')[-MAX_OUTPUT:]}"
         except SwarmError as error:
             summary = str(error)[:MAX_SUMMARY]
         except OSError as error:  # the host is short of memory, processes or descriptors

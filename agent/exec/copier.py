@@ -74,14 +74,11 @@ def enter_rootfs(rootfs: str, mounts: list[tuple[str, str, bool]], volumes: str,
 
 
 def _opened(source: str, volumes: str) -> int:
-    """Opens the source of a mount. Follows no links inside volumes, because containers may have made them."""
+    """Opens the source of a mount. Follows no link out of a volume, because a container may have made it."""
     if not source.startswith(f"{volumes}/"):
         return os.open(source, os.O_PATH)
-    name, *parts = source.removeprefix(f"{volumes}/").split("/")
-    here = os.open(f"{volumes}/{name}", os.O_PATH)
-    for part in parts:
-        here = os.open(part, os.O_PATH | os.O_NOFOLLOW, dir_fd=here)
-    return here
+    name, _, subpath = source.removeprefix(f"{volumes}/").partition("/")
+    return mount_calls.open_beneath(f"{volumes}/{name}", subpath)
 
 
 def _create_mount_point(target: str, is_directory: bool) -> None:
@@ -118,7 +115,10 @@ def unpack(stream: IO[bytes], path: str, owner: tuple[int, int] | None, *, repla
         raise NotADirectoryError(errno.ENOTDIR, "extraction point is not a directory", path)
     target = os.path.realpath(place).strip("/")
     with Unpacker("/", owner, EXACT, replace=replace) as unpacker:
-        copying.extract(stream, unpacker, lambda name: _below(target, name), compressed=True)
+        try:
+            copying.extract(stream, unpacker, lambda name: _below(target, name), compressed=True)
+        except NotADirectoryError as error:  # Compose matches these words
+            raise OSError(error.errno, "cannot overwrite non-directory with directory", error.filename) from error
 
 
 def _below(target: str, name: str) -> str:

@@ -148,10 +148,10 @@ class Holder:
             self._command.signal(signal.SIGHUP)  # as if a terminal closed, even if the command has none
 
     def _is_over(self) -> bool:
-        if self._detached:
-            return self._exit_code is not None or (
-                self._command.outlives_holder and not self._conversation.has_outgoing
-            )
+        if self._detached and self._command.outlives_holder:
+            return self._exit_code is not None or not self._conversation.has_outgoing
+        if self._detached and self._connection is None:  # a client that stays gets the exit code
+            return self._exit_code is not None
         if self._exit_code_sent and self._conversation.settled:
             return True
         return self._hung_up or (self._connection is None and time.monotonic() - self._lost_at > RECONNECT_TIMEOUT)
@@ -193,8 +193,8 @@ class Holder:
 
     def _forward_output(self, descriptor: int) -> None:
         for frame in self._command.read(descriptor):
-            self._quiet_since = time.monotonic()
             if not self._detached:
+                self._quiet_since = time.monotonic()
                 self._conversation.say(*frame)
 
     def _send_exit_code(self) -> None:

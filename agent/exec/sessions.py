@@ -56,9 +56,12 @@ class Sessions:
         already in use, and ResourceExhausted if no process can be started.
         """
         orders = self._orders(session_id, stdin, terminal)._replace(command=[*program.arguments])
-        if program.process is not None:
-            orders = orders._replace(command=_runtime_command(program, orders), in_container=True)
-        return await self._start_session(orders, process=program.process)
+        if program.process is None:
+            return await self._start_session(orders)
+        orders = orders._replace(command=_runtime_command(program, orders), in_container=True)
+        # The command may ask for the size before the holder has its terminal.
+        size = {"consoleSize": {"height": terminal.rows, "width": terminal.columns}} if terminal else {}
+        return await self._start_session(orders, process={**program.process, **size})
 
     async def attend(
         self,

@@ -17,7 +17,7 @@ _OPEN_TREE, _MOVE_MOUNT, _FSOPEN, _FSCONFIG, _FSMOUNT, _MOUNT_SETATTR = 428, 429
 _FS_CLOEXEC, _FSCONFIG_CMD_CREATE = 1, 6
 _AT_FDCWD, _AT_EMPTY_PATH, _AT_RECURSIVE = -100, 0x1000, 0x8000
 _OPEN_TREE_CLONE, _MOVE_MOUNT_F_EMPTY_PATH, _MOUNT_ATTR_RDONLY = 1, 4, 1
-_OPENAT2, _RESOLVE_IN_ROOT = 437, 0x10  # from asm-generic/unistd.h and linux/openat2.h
+_OPENAT2, _RESOLVE_BENEATH, _RESOLVE_IN_ROOT = 437, 0x08, 0x10  # from asm-generic/unistd.h and linux/openat2.h
 libc = ctypes.CDLL(None, use_errno=True)
 
 
@@ -87,7 +87,20 @@ def attach_tree(tree: int, target: str) -> None:
 
 def open_in_root(root: int, path: bytes, flags: int) -> int:
     """Opens `path` as if the directory `root` were `/`, so that links and `..` stay inside it. Raises OSError."""
-    how = (ctypes.c_uint64 * 3)(flags | os.O_CLOEXEC, 0, _RESOLVE_IN_ROOT)  # struct open_how
+    return _open_at(root, path, flags, _RESOLVE_IN_ROOT)
+
+
+def open_beneath(directory: str | Path, path: str) -> int:
+    """Opens `path` with O_PATH. Raises OSError, with EXDEV if a link or `..` leads out of `directory`."""
+    top = os.open(directory, os.O_PATH | os.O_DIRECTORY)
+    try:
+        return _open_at(top, os.fsencode(path or "."), os.O_PATH, _RESOLVE_BENEATH)
+    finally:
+        os.close(top)
+
+
+def _open_at(root: int, path: bytes, flags: int, resolve: int) -> int:
+    how = (ctypes.c_uint64 * 3)(flags | os.O_CLOEXEC, 0, resolve)  # struct open_how
     while True:
         with contextlib.suppress(BlockingIOError):  # a mount or a rename anywhere on the host disturbed the lookup
             return _call(_OPENAT2, root, path, how, ctypes.sizeof(how))

@@ -20,7 +20,9 @@ from agent.images.storage.directory import Storage, disk_error
 from agent.images.storage.importing import add_image
 
 
-async def import_root(storage: Storage, archives: Sequence[Path], reference: str, changes: Sequence[str]) -> str:
+async def import_root(
+    storage: Storage, archives: Sequence[Path], reference: str, changes: Sequence[str], comment: str = ""
+) -> str:
     """Returns the image's id. `changes` are instructions such as `CMD ["sh"]`. Raises SwarmError."""
     names = [storage.reference(reference)] if reference else []
     config = await asyncio.to_thread(apply_changes, {}, changes)
@@ -37,8 +39,9 @@ async def import_root(storage: Storage, archives: Sequence[Path], reference: str
         document = {
             **platforms.fields_of(platforms.native()),
             "created": created,
+            **({"comment": comment} if comment else {}),
             "config": config,
-            "history": [{"created": created, "comment": "Imported from -"}] * len(layers),
+            "history": [{"created": created, "comment": comment or "Imported from -"}] * len(layers),
             "rootfs": {"type": "layers", "diff_ids": [digest for digest, _ in layers]},
         }
         try:

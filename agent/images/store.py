@@ -525,10 +525,10 @@ class BuildahImages:
             archives = await disk.within_room(scratch, self._ask(download, wanted, ""))
             return await import_root(self.storage, archives, "", changes)
 
-    async def import_archive(self, archive: Path, reference: str, changes: list[str]) -> str:
+    async def import_archive(self, archive: Path, reference: str, changes: list[str], comment: str = "") -> str:
         from agent.images.root_archives import import_root  # most hosts never parse a Dockerfile
 
-        return await import_root(self.storage, [archive], reference, changes)
+        return await import_root(self.storage, [archive], reference, changes, comment)
 
     async def load(self, archive: Path) -> list[str]:
         """See `loading.load`."""

@@ -15,6 +15,7 @@ from dataclasses import asdict, dataclass, field, replace
 
 from swarm import names
 from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.names import split_link
 from swarm.specs.networking.options import BridgeOptions
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalEndpoint
@@ -239,12 +240,6 @@ class Wiring:
             tuple(fields.get("search", ())),
             owner,
         )
-
-
-def split_link(link: str) -> tuple[str, str]:
-    """The target and the alias of `db`, `db:alias` or `/db:/web/alias`."""
-    target, _, alias = link.removeprefix("/").partition(":")
-    return target, (alias or target).rpartition("/")[2]
 
 
 def wire(

@@ -19,12 +19,12 @@ import signal
 from collections.abc import Callable
 from pathlib import Path
 
-from swarm.errors import DeadlineExceeded, FailedPrecondition, NotFound, ResourceExhausted, SwarmError
+from swarm.errors import FailedPrecondition, NotFound, ResourceExhausted, SwarmError
 from swarm.host.process import kill_group, missing_program
 from swarm.rpc.cancellation import carried_through
 
 from agent.host import processes
-from agent.runtime.interface import ExecResult, Program
+from agent.runtime.interface import ExecResult, Program, TimedOut
 from agent.runtime.monitor import unframed
 
 log = logging.getLogger(__name__)
@@ -82,7 +82,7 @@ async def execute(
             async with asyncio.timeout(_DRAIN):
                 await asyncio.shield(reading)
     except TimeoutError:
-        raise DeadlineExceeded(f"`{arguments[0]}` did not end within {timeout:g} s and was killed") from None
+        raise TimedOut(f"`{arguments[0]}` did not end within {timeout:g} s and was killed", bytes(kept)) from None
     finally:
         reading.cancel()
         await carried_through(_clean_up(process, program.container_id, belongs, pid_file))

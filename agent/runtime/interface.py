@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Protocol
 
-from swarm.errors import FailedPrecondition
+from swarm.errors import DeadlineExceeded, FailedPrecondition
 from swarm.host.python import python
 from swarm.specs.containers.log_drivers import DEFAULT_FILES, DEFAULT_SIZE
 from swarm.v1.containers_pb2 import HostAccess
@@ -93,7 +93,16 @@ class ContainerSettings:
     stdin: bool = False  # open for clients of the monitor's socket; else it is /dev/null
     stdin_once: bool = False  # it is closed when the first client closes it or disconnects
     # `container:ID` has the whole id of a running container of the same runtime.
+    terminal_size: tuple[int, int] = (0, 0)  # rows and columns; 0: the default
     access: HostAccess | None = None
+
+
+class TimedOut(DeadlineExceeded):
+    """A command was killed because it took too long. `output` is what it had printed."""
+
+    def __init__(self, message: str, output: bytes) -> None:
+        super().__init__(message)
+        self.output = output
 
 
 class Paused(FailedPrecondition):

@@ -46,8 +46,11 @@ MAX_REPORT = 64 * 1024  # bytes of the monitor's report
 _FRAMED = re.compile(r'^time="[^"]*" level=\w+ msg="((?:[^"\\]|\\.)*)', re.MULTILINE)
 # Docker's clients match on runc's messages.
 _CRUN_TO_RUNC = (
-    (re.compile(r"executable file `(.*)` not found in \$PATH: .*"), r'exec: "\1": executable file not found in $PATH'),
-    (re.compile(r"executable file `(.*)` not found: .*"), r'exec: "\1": no such file or directory'),
+    (
+        re.compile(r"executable file `([^/]*)` not found in \$PATH: .*"),
+        r'exec: "\1": executable file not found in $PATH',
+    ),
+    (re.compile(r"executable file `(.*)` not found(?: in \$PATH)?: .*"), r'exec: "\1": no such file or directory'),
     (re.compile(r"cannot find `` in \$PATH.*"), 'exec: "": executable file not found in $PATH'),
     (
         re.compile(r"the path `(.*)` (?:exists but it is not executable|is not a regular file).*"),

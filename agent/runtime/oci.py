@@ -40,6 +40,7 @@ from agent.runtime.interface import (
     ExecSettings,
     Program,
     Streams,
+    TimedOut,
     own_program,
 )
 from agent.runtime.monitor import MonitorFiles
@@ -338,16 +339,23 @@ class OciRuntime(Observation):
         """Runs a command as the container's user in its environment. The output shows no secret variables.
 
         Raises NotFound (no such container, or no such command in it) or FailedPrecondition (not running). After
-        `timeout` seconds it kills the command and raises DeadlineExceeded.
+        `timeout` seconds it kills the command and raises TimedOut.
         """
-        done = await execute(
-            self.program(container_id, ExecSettings(arguments)),
-            belongs=lambda pid: processes.in_group(pid, self._group(container_id)),
-            timeout=timeout,
-            pid_file=new_pid_file(self._files(container_id).run),
-        )
-        output = self._secret_variables(container_id).masked(done.output.decode(errors="surrogateescape"))
-        return replace(done, output=output.encode(errors="surrogateescape"))
+
+        def masked(output: bytes) -> bytes:
+            text = self._secret_variables(container_id).masked(output.decode(errors="surrogateescape"))
+            return text.encode(errors="surrogateescape")
+
+        try:
+            done = await execute(
+                self.program(container_id, ExecSettings(arguments)),
+                belongs=lambda pid: processes.in_group(pid, self._group(container_id)),
+                timeout=timeout,
+                pid_file=new_pid_file(self._files(container_id).run),
+            )
+        except TimedOut as error:
+            raise TimedOut(str(error), masked(error.output)) from None
+        return replace(done, output=masked(done.output))
 
     def program(self, container_id: str, settings: ExecSettings) -> Program:
         """See `Runtime`.

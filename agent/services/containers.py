@@ -21,6 +21,7 @@ from swarm.v1.containers_pb2_grpc import NodeContainersServicer
 
 from agent.containers.container import Container, Controller
 from agent.containers.engine import Engine
+from agent.containers.events import network_attributes
 from agent.exec import files
 from agent.standalone import changes
 from agent.standalone.containers import StandaloneContainers
@@ -79,10 +80,12 @@ class NodeContainersService(NodeContainersServicer):
         )
 
     async def ReadFiles(self, request: containers.FilesRequest, context: Any) -> AsyncIterator[containers.FileChunk]:
-        _, controller = self._find(request.reference)
+        container, controller = self._find(request.reference)
         chunks = files.read(await controller.files(), request.path, only_status=request.only_status, pipe=request.pipe)
         async with aclosing(chunks):
             async for chunk in chunks:
+                if chunk.HasField("status") and not request.only_status:
+                    container.emit("archive-path")
                 yield chunk
 
     async def WriteFiles(
@@ -94,6 +97,7 @@ class NodeContainersService(NodeContainersServicer):
         view, pieces = await controller.files(), (request.data async for request in requests)
         owner = await container.user() if options.keep_owner else None
         await files.write(view, options.path, pieces, replace=not options.keep_kinds, pipe=options.pipe, owner=owner)
+        container.emit("extract-to-dir")
         return containers.WriteFilesResponse()
 
     async def Events(
@@ -103,6 +107,13 @@ class NodeContainersService(NodeContainersServicer):
         until = seconds_of(request.until) if request.HasField("until") else None
         async for event in self._engine.backends.events.watch(since, until):
             yield event
+
+    async def ReportEvent(self, request: containers.LocalEvent, context: Any) -> containers.ReportEventResponse:
+        if request.type == "container" and request.id:
+            self._engine.find(request.id).emit(request.action, request.attributes)
+        else:
+            self._engine.backends.events.emit(request.type, request.action, request.id, request.attributes)
+        return containers.ReportEventResponse()
 
     # ----------------------------------------------------------------------------------------- standalone containers
 
@@ -157,16 +168,24 @@ class NodeContainersService(NodeContainersServicer):
         return containers.CommitResponse(image_id=image_id)
 
     async def Export(self, request: ContainerRequest, context: Any) -> AsyncIterator[containers.FileChunk]:
-        async for piece in self._engine.backends.images.export(self._standalone.find(request.reference).id):
+        container = self._standalone.find(request.reference).container
+        async for piece in self._engine.backends.images.export(container.id):
             yield containers.FileChunk(data=piece)
+        container.emit("export")
 
     # ------------------------------------------------------------------------------------ their networks and volumes
 
     async def CreateNetwork(self, request: containers.CreateLocalNetworkRequest, context: Any) -> LocalNetwork:
-        return await (await self._standalone.networks()).create(request.spec)
+        return self._emit("create", await (await self._standalone.networks()).create(request.spec))
 
     async def RemoveNetwork(self, request: containers.LocalNetworkRequest, context: Any) -> LocalNetwork:
-        return await (await self._standalone.networks()).remove(request.reference)
+        return self._emit("destroy", await (await self._standalone.networks()).remove(request.reference))
+
+    def _emit(self, action: str, network: LocalNetwork) -> LocalNetwork:
+        self._engine.backends.events.emit(
+            "network", action, network.id, network_attributes(network.id, network.spec.name)
+        )
+        return network
 
     async def GetNetwork(self, request: containers.LocalNetworkRequest, context: Any) -> LocalNetwork:
         return (await self._standalone.networks()).get(request.reference)

@@ -190,11 +190,15 @@ class ImagesService(ImagesServicer):
         until = seconds_of(request.until) if request.HasField("until") else math.inf
 
         def allowed(created_at: float, labels: Mapping[str, str]) -> bool:
-            return created_at < until and matches(
+            return created_at <= until and matches(
                 {"label": request.labels, "label!": request.without_labels}, {}, labels
             )
 
         pruned = await self._images.prune(every=request.all, allowed=allowed)
+        for image in pruned.images:
+            for name in image.names:
+                await self._emit("untag", image.id, name)
+            await self._emit("delete", image.id, image.id)
         removed = [_information(image, 0) for image in pruned.images]
         reclaimed = pruned.reclaimed_bytes + sum(record.size_bytes for record in pruned.cache)
         return node.PruneImagesResponse(removed=removed, reclaimed_bytes=reclaimed)
@@ -227,7 +231,10 @@ class ImagesService(ImagesServicer):
                 await archives.receive(_pieces(requests, "archive"), archive, archives.MAX_ARCHIVE_BYTES)
             yield node.ImageProgress(line=f"importing {options.reference}")
             async with self._images.holding():
-                image_id = await self._images.import_archive(archive, options.reference, list(options.changes))
+                changes = list(options.changes)
+                image_id = await self._images.import_archive(archive, options.reference, changes, options.comment)
+                if options.reference:
+                    await self._emit("tag", image_id, options.reference)
                 await self._emit("import", image_id, options.reference)
                 async for message in self._pushed_and_named(
                     [options.reference or image_id], options.push, {options.reference: options.registry_auth}
@@ -239,7 +246,7 @@ class ImagesService(ImagesServicer):
             archive = directory / "images.tar"
             await archives.receive(_pieces(requests, "data"), archive, archives.MAX_ARCHIVE_BYTES)
             for reference in await self._images.load(archive):
-                await self._emit("load", reference, reference)
+                await self._emit("load", await self._id_of(reference), reference)
                 yield node.ImageProgress(line=f"loaded {reference}", reference=reference)
 
     async def FindLayers(self, request: FindLayersRequest, context: Any) -> FindLayersResponse:
@@ -262,9 +269,18 @@ class ImagesService(ImagesServicer):
         async with scratch(self._uploads) as directory:
             archive = directory / "images.tar"
             await self._images.save(list(request.references), archive)
+            for reference in request.references:
+                await self._emit("save", await self._id_of(reference), reference)
             with archive.open("rb") as stream:
                 while piece := await asyncio.to_thread(stream.read, CHUNK_BYTES):
                     yield node.ImageChunk(data=piece)
+
+    async def _id_of(self, reference: str) -> str:
+        """The reference itself if it names no single image now."""
+        try:
+            return (await self._images.inspect(reference)).image.id
+        except NotFound:
+            return reference
 
     async def Resolve(self, request: node.ImageRequest, context: Any) -> node.ResolveImageResponse:
         found = await self._images.resolve(request.reference, request.registry_auth, with_config=request.with_config)

@@ -16,13 +16,13 @@ from swarm.specs.networking.options import endpoint_sysctls
 from swarm.v1 import containers_pb2 as containers
 
 from agent.containers import settings
-from agent.containers.events import RUNNING
+from agent.containers.events import RUNNING, network_attributes
 from agent.containers.host_files import write_own_addresses
 from agent.network.bridge.allocation import check_mac
 from agent.network.bridge.networks import wanted_endpoints
 from agent.network.bridge.store import DEFAULT, NONE
 from agent.runtime.spec.cpus import check_cpus
-from agent.standalone.controller import StandaloneController
+from agent.standalone.controller import ANONYMOUS, StandaloneController
 from agent.standalone.launch import SHARED
 from agent.standalone.validation import check_startable
 
@@ -72,21 +72,7 @@ async def update(controller: StandaloneController, spec: containers.LocalContain
 
 async def commit(controller: StandaloneController, request: containers.CommitRequest) -> str:
     """Creates an image from the container's files and settings. Returns its id."""
-    record = controller.record
-    container = record.spec.task.container
-    image = settings.image_config(record)
-    variables = dict(pair.partition("=")[::2] for pair in (*image.environment, *container.env))
-    own: dict[str, object] = {
-        "Env": [f"{name}={value}" for name, value in variables.items()],
-        "WorkingDir": record.directory,
-        "User": record.user,
-        "Labels": {**image.labels, **container.labels},
-    }
-    if container.command:
-        own |= {"Entrypoint": list(container.command), "Cmd": list(container.args)}
-    elif container.args:
-        own["Cmd"] = list(container.args)
-    given = _config(request.config)
+    record, given = controller.record, _config(request.config)
     pauses = request.pause and record.state == RUNNING
     with suppress(FailedPrecondition):  # it has just exited
         if pauses:
@@ -95,7 +81,7 @@ async def commit(controller: StandaloneController, request: containers.CommitReq
         made = await controller.backends.images.commit(
             record.id,
             request.image,
-            configs=[own, given],
+            configs=[_own_config(record), given],
             changes=request.changes,
             author=request.author,
             message=request.message,
@@ -105,8 +91,41 @@ async def commit(controller: StandaloneController, request: containers.CommitReq
             if pauses:
                 await controller.unpause()
     await controller.backends.images.note_name(request.image, controller.backends.clock.wall())
+    if request.image:
+        controller.backends.events.emit("image", "tag", made, {"name": request.image})
     controller.container.emit("commit", {"comment": request.message, "imageID": made, "imageRef": request.image})
     return made
+
+
+def _own_config(record: containers.LocalContainer) -> dict[str, object]:
+    """What the container's settings change in the configuration of its image."""
+    container, image = record.spec.task.container, settings.image_config(record)
+    inherited = json.loads(record.image_config or b"{}") or {}
+    variables = dict(pair.partition("=")[::2] for pair in (*image.environment, *container.env))
+    ports = [*record.spec.exposed, *(f"{port.container_port}/{port.protocol or 'tcp'}" for port in record.spec.ports)]
+    volumes = [mount.target for mount in container.mounts if ANONYMOUS in mount.volume.spec.labels]
+    check = container.health
+    health = {
+        "Test": list(check.test),
+        "Interval": check.interval.ToNanoseconds(),
+        "Timeout": check.timeout.ToNanoseconds(),
+        "StartPeriod": check.start_period.ToNanoseconds(),
+        "StartInterval": check.start_interval.ToNanoseconds(),
+        "Retries": check.retries,
+    }
+    own = {
+        "Env": [f"{name}={value}" for name, value in variables.items()],
+        "WorkingDir": container.directory,
+        "User": record.user,
+        "Labels": {**image.labels, **container.labels},
+        "ExposedPorts": {port: {} for port in (*(inherited.get("ExposedPorts") or ()), *ports)},
+        "Volumes": {target: {} for target in (*image.volumes, *volumes)},
+        "StopSignal": container.stop_signal,
+        "Healthcheck": {**(image.healthcheck or {}), **{key: value for key, value in health.items() if value}},
+        "Cmd": list(container.args),
+    }
+    command = {"Entrypoint": list(container.command), "Cmd": list(container.args)} if container.command else {}
+    return {**{key: value for key, value in own.items() if value}, **command}
 
 
 def _config(text: str) -> dict[str, object]:
@@ -156,7 +175,7 @@ async def connect(controller: StandaloneController, endpoint: containers.LocalEn
         controller.save(endpoints=[*controller.record.endpoints, added])
         await _write_hosts(controller)
     _save_networks(controller, [*(one for one in wanted if one.network != NONE), endpoint])
-    controller.backends.events.emit("network", "connect", network_id, {"container": record.id, "name": name})
+    _emit(controller, "connect", network_id, name)
     await controller.sync()
 
 
@@ -181,8 +200,13 @@ async def disconnect(controller: StandaloneController, reference: str) -> None:
     if controller.container.is_running:
         await _write_hosts(controller)
     _save_networks(controller, kept)
-    controller.backends.events.emit("network", "disconnect", network_id, {"container": record.id, "name": name})
+    _emit(controller, "disconnect", network_id, name)
     await controller.sync()
+
+
+def _emit(controller: StandaloneController, action: str, network_id: str, name: str) -> None:
+    attributes = {"container": controller.id, **network_attributes(network_id, name)}
+    controller.backends.events.emit("network", action, network_id, attributes)
 
 
 async def _write_hosts(controller: StandaloneController) -> None:

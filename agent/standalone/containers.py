@@ -224,9 +224,7 @@ class StandaloneContainers:
                 f"the volume driver {wanted.driver[:80]!r} was not found; `docker info` lists those of this node"
             )
         check_volume_spec(wanted)
-        made = await self._backends.volumes.create(wanted)
-        self._backends.events.emit("volume", "create", wanted.name, {"driver": wanted.driver or "local"})
-        return made
+        return await self._backends.volumes.create(wanted)
 
     async def _new_record(
         self, name: str, request: containers.CreateContainerRequest
@@ -284,11 +282,13 @@ class StandaloneContainers:
         covered = {mount.target.rstrip("/") for mount in mounts}
         for reference in spec.host.volumes_from:
             other, _, mode = reference.partition(":")
+            if mode and not set(mode.split(",")) <= {"ro", "rw", "z", "Z"}:
+                raise InvalidArgument(f"the volumes from {other[:80]} have no mode {mode[:80]!r}; write ro or rw")
             for mount in self.find(other).record.spec.task.container.mounts:
                 if mount.type != types.MOUNT_TYPE_TMPFS and mount.target.rstrip("/") not in covered:
                     added = mounts.add()
                     added.CopyFrom(mount)
-                    added.read_only = mount.read_only or mode == "ro"
+                    added.read_only = mount.read_only or "ro" in mode.split(",")
                     covered.add(mount.target.rstrip("/"))
         for target in image.volumes:
             if target.rstrip("/") not in covered:

@@ -21,6 +21,7 @@ from swarm.errors import (
     CommandNotExecutable,
     CommandNotFound,
     FailedPrecondition,
+    InUse,
     InvalidArgument,
     NoSuchContainer,
     NotFound,
@@ -414,8 +415,8 @@ class StandaloneController:
         await self.container.release()
         if volumes:
             for mount in self.record.spec.task.container.mounts:
-                if ANONYMOUS in mount.volume.spec.labels:
-                    with suppress(NotFound, FailedPrecondition):  # another container uses it
+                if ANONYMOUS in mount.volume.spec.labels and not self.backends.volumes.users(mount.source):
+                    with suppress(NotFound, InUse, FailedPrecondition):  # another container has just taken it
                         await self.backends.volumes.remove(mount.source)
         self._records.remove(self.id)
         self.networks.forget(self.id)

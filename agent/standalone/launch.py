@@ -74,7 +74,8 @@ class StandaloneLaunch(Launch):
 
     def completed(self, common: ContainerSettings) -> ContainerSettings:
         spec = self._record.spec
-        return replace(common, stdin=spec.stdin, stdin_once=spec.stdin_once, access=spec.host)
+        size = spec.terminal_rows, spec.terminal_columns
+        return replace(common, stdin=spec.stdin, stdin_once=spec.stdin_once, terminal_size=size, access=spec.host)
 
 
 def published(record: LocalContainer) -> Iterator[LocalPort]:

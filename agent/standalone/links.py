@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 
 from swarm.errors import NotFound
+from swarm.names import split_link
 from swarm.v1.containers_pb2 import LocalContainer, LocalContainerSpec
 
 from agent.network.bridge.store import DEFAULT
-from agent.network.wiring import split_link
 
 
 def variables(name: str, spec: LocalContainerSpec, find: Callable[[str], LocalContainer]) -> Iterator[str]:

@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 import os
 import re
-from collections.abc import AsyncIterator, Awaitable, Callable, Container, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Container, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from itertools import chain, islice
@@ -85,7 +85,10 @@ class VolumeStore:
         *,
         drivers: Drivers | None = None,
         kill: Kill = lambda _: asyncio.sleep(0),
+        emit: Callable[[str, str, str, Mapping[str, str]], None] = lambda *_: None,
     ) -> None:
+        """`emit` is that of the node's `EventFeed`."""
+        self._emit = emit
         self._release_timeout = release_timeout
         self._directory = directories.volumes
         self._directories = directories
@@ -258,11 +261,13 @@ class VolumeStore:
                         await self._remove_anonymous(volume)
 
     async def _remove_anonymous(self, volume: Path) -> None:
+        driver = self.plugin_of(volume.name) or "local"
         await self._remove_from_plugin(volume.name)
         await self._unmount(volume.name)  # before anything below it is removed
         self._spec_file(volume.name).unlink(missing_ok=True)
         await remove_tree(volume)
         self.swarm.changed()
+        self._emit("volume", "destroy", volume.name, {"driver": driver})
 
     # ----------------------------------------------------------------------------------------------------- for users
 
@@ -310,6 +315,7 @@ class VolumeStore:
         """Removes a volume that no task uses, and by default this node's copy of it. Returns how many bytes they had.
         `force`: see `PluginVolumes.remove`. Raises NotFound, InUse, FailedPrecondition."""
         async with self.unused(name) as path:
+            driver = self.plugin_of(name) or "local"
             await self._remove_from_plugin(name, force=force)
             had_copy = not keep_copy and name in self.copies.names()
             was_expected = await self.expected.discard(name)
@@ -332,6 +338,7 @@ class VolumeStore:
                 await self.swarm.stop_copying(name)
                 await asyncio.to_thread(durable.sync, self._directory)
             self.swarm.changed()
+            self._emit("volume", "destroy", name, {"driver": driver})
             return size
 
     @asynccontextmanager
@@ -540,6 +547,7 @@ class VolumeStore:
                 self._standalone_marker(spec.name).touch()
             content.rename(self.path(spec.name))
             await asyncio.to_thread(durable.sync, self._directory)
+        self._emit("volume", "create", spec.name, {"driver": spec.driver or "local"})
 
     async def _mount(self, container_id: str, name: str, image: Path | None) -> None:
         """Mounts a volume that has options or a plugin, unless it is mounted already. An empty one is filled from the image."""

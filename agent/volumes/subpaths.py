@@ -1,12 +1,13 @@
 """Directories and files inside volumes, as mounts of containers.
 
 A container that has the whole volume could put a symbolic link in place of such a directory, and another container would then
-get a directory of the host. So this module opens each directory without following links, and mounts it at a path that no
-container can change. The runtime mounts it from there.
+get a directory of the host. So this module follows only links that stay inside the volume. It mounts the result at a path
+that no container can change. The runtime mounts it from there.
 """
 
 from __future__ import annotations
 
+import errno
 import os
 import stat
 from collections.abc import Iterator, Sequence
@@ -16,6 +17,7 @@ from pathlib import Path
 
 from swarm.errors import NotFound
 
+from agent.host.mount_calls import open_beneath
 from agent.host.mounting import bind, unmount
 from agent.runtime.interface import BindMount, TmpfsMount
 
@@ -65,20 +67,20 @@ def release_subpaths(places: Path) -> None:
 
 
 def _pinned(source: Path, volumes: Path, place: Path) -> Path:
-    name, *parts = source.relative_to(volumes).parts
-    with ExitStack() as opened:
-        descriptor = os.open(volumes / name, os.O_PATH | os.O_DIRECTORY)
-        opened.callback(os.close, descriptor)
-        for part in parts:
-            try:
-                descriptor = os.open(part, os.O_PATH | os.O_NOFOLLOW, dir_fd=descriptor)
-            except OSError as error:
-                raise NotFound(f"the volume {name} has no directory {'/'.join(parts)}: {error.strerror}") from error
-            opened.callback(os.close, descriptor)
+    name, _, subpath = str(source.relative_to(volumes)).partition("/")
+    missing = f"the volume {name} has no directory {subpath}"
+    try:
+        descriptor = open_beneath(volumes / name, subpath)
+    except OSError as error:
+        reason = "a link leads out of the volume" if error.errno == errno.EXDEV else str(error.strerror).lower()
+        raise NotFound(f"{missing}: {reason}") from error
+    try:
         mode = os.fstat(descriptor).st_mode
         if not (stat.S_ISDIR(mode) or stat.S_ISREG(mode)):
-            raise NotFound(f"the volume {name} has no directory {'/'.join(parts)}: it is a link or a special file")
+            raise NotFound(f"{missing}: it is a special file")
         place.parent.mkdir(parents=True, exist_ok=True)
         (place.mkdir if stat.S_ISDIR(mode) else place.touch)()
         bind(Path(f"/proc/self/fd/{descriptor}"), place)
+    finally:
+        os.close(descriptor)
     return place

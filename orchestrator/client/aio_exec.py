@@ -33,7 +33,11 @@ class CommandSession:
     """One command, until it exits or the user detaches. Call `run` once."""
 
     def __init__(self, connect: Connect, opening: inside.Opening, keys: bytes = b"", *, detached: bool = False) -> None:
-        """`connect` is the method of `NodeInside` or `Inside`. The other arguments are those of `ExecSession`."""
+        """`connect` is the method of `NodeInside` or `Inside`. The other arguments are those of `ExecSession`.
+
+        With `detached`, `run` still waits for the exit code."""
+        self.is_started = asyncio.Event()  # only for a detached command
+        self._outlasts_detach = detached
         self._connect = connect
         self._session = ExecSession(opening, secrets.token_hex(16), keys, detached=detached)
         self._changed = Pulse()  # there is something to send, or room for more input
@@ -60,6 +64,10 @@ class CommandSession:
         if self._session.error:
             await streams.write(2, b"Error: " + self._session.error + b"\n")
         return self._session.exit_code or 0
+
+    @property
+    def has_exited(self) -> bool:
+        return self._session.exit_code is not None
 
     def resize(self, rows: int, columns: int) -> None:
         self._session.resize(rows, columns)
@@ -101,6 +109,8 @@ class CommandSession:
                 with suppress(OSError):  # the owner of the streams notices the disconnect
                     await streams.write(1 if frame.kind == OUTPUT else 2, frame.content)
             self._session.acknowledge()
-        if self._session.finished:
+        if self._session.finished and not self._session.error:
+            self.is_started.set()
+        if self.has_exited or (self._session.finished and not self._outlasts_detach):
             self._finished.set()
         self._changed.beat()

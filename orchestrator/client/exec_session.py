@@ -22,7 +22,7 @@ class ExecSession:
     """On each connection, send `connect()` and then every `next_request()`. Pass every response to `receive`."""
 
     def __init__(self, opening: inside.Opening, session_id: str, keys: bytes = b"", *, detached: bool = False) -> None:
-        """`keys` detach the user's terminal. With `detached`, the client only starts the process."""
+        """`keys` detach the user's terminal. With `detached`, the process does not depend on this client."""
         self.opening = opening
         self.opening.session_id = session_id
         self.exit_code: int | None = None
@@ -64,7 +64,8 @@ class ExecSession:
 
     def hang_up(self) -> None:
         """Asks the node to stop the process, because the client is going away."""
-        self._conversation.say(frames.HANG_UP)
+        if not self.detached:
+            self._conversation.say(frames.HANG_UP)
 
     def _detach(self) -> None:
         self.detached = True

@@ -24,13 +24,14 @@ from orchestrator.docker.parts import LIST, Json, ignored, is_set, mount_warning
 from orchestrator.docker.table import CONTAINER_FIELDS, assign
 
 BRIDGE = "bridge"
+MAX_TERMINAL = 65_535  # rows or columns
 NO_NEW_PRIVILEGES = ("no-new-privileges", "no-new-privileges:true", "no-new-privileges=true")
 UNCONFINED_PATHS = "systempaths=unconfined"
 # Fields that clients act on themselves, or that only Windows needs, by their paths in lower case.
 _IGNORED = (
     *("attachstdin", "attachstdout", "attachstderr", "argsescaped"),
     *("name", "platform"),  # dockerode repeats the query in the body
-    *(f"hostconfig.{name}" for name in ("containeridfile", "consolesize")),
+    "hostconfig.containeridfile",
 )
 _ENDPOINT_SETTINGS = ("Aliases", "Links", "IPAMConfig", "MacAddress", "GwPriority", "DriverOpts")
 _READ_ONLY_ENDPOINT_FIELDS = (  # clients return what they have read
@@ -87,6 +88,10 @@ def read_container(document: Loose) -> containers.LocalContainerSpec:
                 and not (mount.volume.spec.driver or mount.volume.spec.options)
             ):
                 mount.volume.spec.driver = driver
+    with parsing("HostConfig.ConsoleSize"):
+        spec.terminal_rows, spec.terminal_columns = (
+            min(size, MAX_TERMINAL) for size in host.pop("ConsoleSize") or (0, 0)
+        )
     with parsing("HostConfig.MemorySwap"):
         _read_swap(spec, host.pop("MemorySwap") or 0, host.pop("MemorySwappiness"))
     with parsing("HostConfig.SecurityOpt"):
@@ -98,6 +103,19 @@ def read_container(document: Loose) -> containers.LocalContainerSpec:
     _check(spec)
     refuse_unknown({**rest, "HostConfig": host}, _IGNORED)
     return spec
+
+
+def check_conflicts(spec: containers.LocalContainerSpec) -> None:
+    """Raises InvalidArgument if one setting of a new container would cancel another."""
+    container = spec.task.container
+    if spec.task.limits.nano_cpus and (spec.host.cpu_quota > 0 or spec.host.cpu_period):
+        raise InvalidArgument("conflicting options: set either NanoCpus, or CpuQuota and CpuPeriod")
+    if spec.network_mode.startswith("container:") and (
+        container.dns.nameservers or container.hosts or spec.publish_all
+    ):
+        raise InvalidArgument(
+            "conflicting options: DNS servers, extra hosts and ports need a network of the container's own"
+        )
 
 
 def _normalize(body: Loose) -> None:
@@ -306,7 +324,8 @@ def changed_container(spec: containers.LocalContainerSpec, changes: Loose) -> co
     host = document.get("HostConfig") or Loose()
     spelled = {key.lower(): key for key in host}
     for key, value in changes.items():
-        if value and key.lower() in _UPDATABLE and not (key.lower() == "restartpolicy" and not value.get("Name")):
+        is_given = value is not None if key.lower() == "pidslimit" else bool(value)  # there, 0 removes the limit
+        if is_given and key.lower() in _UPDATABLE and not (key.lower() == "restartpolicy" and not value.get("Name")):
             host[key if key in host else spelled.get(key.lower(), key)] = value
     document[document.key("HostConfig")] = host
     return read_container(document)

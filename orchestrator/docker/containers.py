@@ -8,22 +8,30 @@ from __future__ import annotations
 
 import copy
 import json
+import posixpath
 import shlex
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from swarm.clock import seconds_of
-from swarm.errors import InvalidArgument
-from swarm.filters import Filters, has_name, is_true, matches
+from swarm.errors import NoSuchContainer
+from swarm.filters import Filters, check_words, has_name, is_true, matches
 from swarm.ids import container_id
+from swarm.names import MASKED_PATHS, READ_ONLY_PATHS, split_link
 from swarm.specs.networking.ports import exposed_ports, ports_of
 from swarm.specs.syntax.wording import enum_word
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.docker import mount_syntax
-from orchestrator.docker.container_spec import BRIDGE, asked_addresses, endpoint_options, sent_document
+from orchestrator.docker.container_spec import (
+    BRIDGE,
+    UNCONFINED_PATHS,
+    asked_addresses,
+    endpoint_options,
+    sent_document,
+)
 from orchestrator.docker.images import as_typed
 from orchestrator.docker.loose import Loose, taken
 from orchestrator.docker.parts import Json, parsing
@@ -175,27 +183,30 @@ def chosen(
     limit: int = 0,
     now: float = 0.0,
 ) -> list[containers.LocalContainer]:
-    """The containers that a client wants to see, the newest first. Raises InvalidArgument.
+    """The containers that a client wants to see, the newest first. Raises InvalidArgument and NoSuchContainer.
 
     Without `all_`, a filter for a state or a `limit`, only running ones."""
-    for state in filters.get("status", ()):
-        if state not in STATES:
-            raise InvalidArgument(f"invalid filter 'status={state[:80]}': write one of {', '.join(STATES)}")
+    check_words(filters, "status", STATES)
+    check_words(filters, "health", ("starting", "healthy", "unhealthy", "none"))
     has_name(filters)  # refuses a bad pattern even if there are no containers
     newest = sorted(found, key=lambda each: each.created_at.ToNanoseconds(), reverse=True)
-    made = {name: each.created_at.ToNanoseconds() for each in newest for name in (each.name, each.id)}
-    wants_all = all_ or limit > 0 or bool(filters.keys() & {"status", "exited", "before", "since"})
+    made = {name: _created_at(name, newest) for key in ("before", "since") for name in filters.get(key, ())}
+    wants_all = all_ or limit > 0 or bool(filters.keys() & {"status", "exited"})
     with parsing("filters"):
         matching = [each for each in newest if (wants_all or is_up(each)) and _is_wanted(each, filters, made, now)]
     return matching[: limit if limit > 0 else None]
 
 
+def _created_at(reference: str, found: Sequence[containers.LocalContainer]) -> int:
+    named = [each for each in found if each.name == reference.removeprefix("/")]
+    for each in named or [each for each in found if docker_id(each).startswith(reference)]:
+        return each.created_at.ToNanoseconds()
+    raise NoSuchContainer(f"No such container: {reference[:200]}")
+
+
 def _is_wanted(each: containers.LocalContainer, filters: Filters, made: Mapping[str, int], now: float) -> bool:
     labels, created = labels_of(each), each.created_at.ToNanoseconds()
     image = each.spec.task.container.image
-
-    def created_at(reference: str) -> int:
-        return next((at for name, at in made.items() if name == reference or name.startswith(reference)), created)
 
     def has_port(ports: Iterable[tuple[int, str]], wanted: str) -> bool:
         numbers, protocol = ports_of(wanted)
@@ -204,7 +215,7 @@ def _is_wanted(each: containers.LocalContainer, filters: Filters, made: Mapping[
     fits = {
         "id": docker_id(each).startswith,
         "status": lambda state: state == state_of(each),
-        "exited": lambda code: not is_up(each) and each.HasField("finished_at") and code == str(each.exit_code),
+        "exited": lambda code: int(code) == each.exit_code and not is_up(each) and each.HasField("finished_at"),
         "ancestor": lambda name: (
             is_image(name, image) or each.image_id.removeprefix("sha256:").startswith(name.removeprefix("sha256:"))
         ),
@@ -215,8 +226,8 @@ def _is_wanted(each: containers.LocalContainer, filters: Filters, made: Mapping[
         "health": lambda health: health == (_health_word(each) or "none"),
         "is-task": lambda word: is_true(word) == ("com.docker.swarm.task.id" in labels),
         "node": {labels.get(NODE_NAME), labels.get("com.docker.swarm.node.id")}.__contains__,
-        "before": lambda reference: created < created_at(reference),
-        "since": lambda reference: created > created_at(reference),
+        "before": lambda reference: created < made[reference],
+        "since": lambda reference: created > made[reference],
         "expose": lambda port: has_port(_exposed(each), port),
         "publish": lambda port: has_port([(one.host_port, one.protocol or "tcp") for one in each.ports], port),
         "until": lambda text: created < moment(text, now) * 1e9,
@@ -262,7 +273,7 @@ def inspected(each: containers.LocalContainer, *, sizes: bool = False) -> Json:
         "ProcessLabel": "",
         "AppArmorProfile": "",
         "ExecIDs": None,
-        "HostConfig": _host_config(each.spec, document),
+        "HostConfig": _host_config(each, document),
         "GraphDriver": {"Data": {"MergedDir": each.rootfs} if each.rootfs else None, "Name": "overlay"},
         **({"SizeRw": each.rewritten_bytes, "SizeRootFs": each.root_bytes} if sizes else {}),
         "Mounts": _mounts(each),
@@ -282,11 +293,18 @@ def _completed(document: Mapping[str, Any], defaults: Json, if_set: Iterable[str
     return found | {key: value for key in if_set if (value := document.get(key)) is not None}
 
 
-def _host_config(spec: containers.LocalContainerSpec, document: Loose) -> Json:
-    host = document.get("HostConfig") or Loose()
+def _host_config(each: containers.LocalContainer, document: Loose) -> Json:
+    spec, host = each.spec, document.get("HostConfig") or Loose()
     found = _completed(host, HOST_CONFIG, HOST_CONFIG_IF_SET)
-    if found["Links"]:  # a user may have removed one
-        found["Links"] = [link for link in found["Links"] if any(link in one.links for one in spec.endpoints)] or None
+    kept = [
+        link for link in found["Links"] or () if any(link in one.links for one in spec.endpoints)
+    ]  # see `rm --link`
+    found["Links"] = [f"/{target}:/{each.name}/{alias}" for target, alias in map(split_link, kept)] or None
+    found["PidsLimit"] = spec.task.limits.pids or None
+    found["MemorySwap"] = found["MemorySwap"] or 2 * found["Memory"]
+    if not spec.host.privileged and UNCONFINED_PATHS not in spec.host.security_options:
+        for key, default in (("MaskedPaths", MASKED_PATHS), ("ReadonlyPaths", READ_ONLY_PATHS)):
+            found[key] = list(default) if found[key] is None else found[key]
     found["ShmSize"] = found["ShmSize"] or HOST_CONFIG["ShmSize"]
     found["NetworkMode"] = BRIDGE if found["NetworkMode"] == "default" else found["NetworkMode"]
     modes = {"NetworkMode": spec.network_mode, "IpcMode": spec.host.ipc_mode, "PidMode": spec.host.pid_mode}
@@ -309,6 +327,7 @@ def _config(each: containers.LocalContainer, document: Loose) -> Json:
         found[key] = [found[key]] if isinstance(found[key], str) else found[key]
     for key in ("User", "WorkingDir"):
         found[key] = found[key] or image.get(key) or ""
+    found["WorkingDir"] = found["WorkingDir"] and posixpath.normpath(found["WorkingDir"])
     for key in ("Volumes", "ExposedPorts"):
         found[key] = {**(image.get(key) or {}), **(found[key] or {})} or None
     found["ExposedPorts"] = {f"{number}/{protocol}": {} for number, protocol in sorted(_exposed(each))}

@@ -37,7 +37,8 @@ def is_wanted(event: containers.LocalEvent, filters: Filters) -> bool:
     def names(kind: str, word: str) -> bool:
         if event.type == kind:
             return word == name or event.id.startswith(word)
-        return kind in event.attributes and word in (event.attributes[kind], event.attributes[kind].partition(":")[0])
+        image = event.attributes.get("image", "") if kind == "image" else ""
+        return bool(image) and word in (image, image.partition(":")[0])
 
     fits = {
         "type": lambda word: word == event.type,

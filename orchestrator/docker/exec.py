@@ -45,19 +45,11 @@ def read_exec(body: Json) -> inside.Opening:
     return opening
 
 
-def inspected(
-    id_: str, container_id: str, opening: inside.Opening, *, started: bool, exit_code: int | None, arguments: bool
-) -> Json:
-    """`arguments`: whether the client may see them."""
+def inspected(opening: inside.Opening, *, arguments: bool) -> Json:
+    """The fields that follow from the request. `arguments`: whether the client may see them."""
     words = list(opening.exec.arguments)
     return {
-        "ID": id_,
-        "ContainerID": container_id,
-        "Running": started and exit_code is None,
-        "ExitCode": exit_code,
         "OpenStdin": opening.stdin,
-        "OpenStdout": True,
-        "OpenStderr": True,
         "CanRemove": False,
         "DetachKeys": "",
         "Pid": 0,

@@ -7,11 +7,13 @@ the swarm's default registry has under this name.
 from __future__ import annotations
 
 import json
+import math
 import re
 from collections.abc import Iterable, Iterator
 from datetime import datetime
 
 from swarm.clock import seconds_of
+from swarm.errors import NotFound
 from swarm.filters import Filters, has_reference, is_true, matches
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
@@ -127,26 +129,25 @@ def _seconds(text: str | None) -> int:
 def chosen(
     found: Iterable[node.ImageInfo], filters: Filters, default_registry: str, now: float
 ) -> list[node.ImageInfo]:
-    """Raises InvalidArgument."""
+    """Raises InvalidArgument, and NotFound if a filter names a missing image."""
     newest = sorted(found, key=lambda image: image.created_at.ToNanoseconds(), reverse=True)
     patterns = {"reference": [as_typed(pattern) for pattern in filters.get("reference", ())]}
 
     def created(reference: str) -> float:
         wanted = as_typed(reference)
         for image in newest:
-            if wanted in _references(image, default_registry) or image.id.removeprefix("sha256:").startswith(wanted):
+            if wanted in _references(image, default_registry) or image.id.startswith((wanted, f"sha256:{wanted}")):
                 return seconds_of(image.created_at)
-        return 0.0
+        raise NotFound(f"No such image: {reference[:200]}")
+
+    # Unlike the values of other filters, all of these must match.
+    limits = (*map(created, filters.get("before", ())), *(moment(text, now) for text in filters.get("until", ())))
+    latest, earliest = min(limits, default=math.inf), max(map(created, filters.get("since", ())), default=-math.inf)
 
     def is_wanted(image: node.ImageInfo) -> bool:
         at, references = seconds_of(image.created_at), _references(image, default_registry)
-        fits = {
-            "dangling": lambda word: is_true(word) == (not names_of(image, default_registry)[0]),
-            "before": lambda reference: at < created(reference),
-            "since": lambda reference: at > created(reference),
-            "until": lambda text: at < moment(text, now),
-        }
-        return has_reference(patterns, references) and matches(filters, fits, image.labels)
+        fits = {"dangling": lambda word: is_true(word) == (not names_of(image, default_registry)[0])}
+        return earliest < at < latest and has_reference(patterns, references) and matches(filters, fits, image.labels)
 
     def with_matching_names(image: node.ImageInfo) -> node.ImageInfo:
         """Scripts remove all that `docker images NAME` shows, so it must not show the image's other names."""

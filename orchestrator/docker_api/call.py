@@ -6,16 +6,18 @@ import asyncio
 import json
 import re
 import time
-from collections.abc import Collection
+from collections.abc import AsyncIterator, Collection
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.clock import timestamp
-from swarm.errors import InvalidArgument
+from swarm.errors import InvalidArgument, SwarmError
 from swarm.filters import Filters
 from swarm.http.messages import HttpError, Pairs, Request
 from swarm.rpc.channels import MAX_MESSAGE_BYTES
+from swarm.v1.containers_pb2 import LocalEvent
 
 from orchestrator.docker.loose import Loose, read_body
 from orchestrator.docker.parts import parsing
@@ -29,6 +31,8 @@ MAX_BODY_BYTES = MAX_MESSAGE_BYTES  # of a request that is not an upload; no dae
 BODY_TIMEOUT = 60.0  # seconds for such a body to arrive
 MAX_FILTER_VALUES = 10_000
 MAX_TAIL = 10**9  # lines
+JSON = "application/json"  # exactly: clients compare it
+_EMPTY_ARCHIVE = bytes(1024)
 _FALSE = ("", "0", "no", "false", "none")
 
 
@@ -79,9 +83,9 @@ class Call:
     def tail(self) -> int:
         """How many of the last log lines the client wants; -1 for all. Raises InvalidArgument."""
         text = self.query.get("tail") or "all"
-        if not re.fullmatch("all|-1|[0-9]{1,18}", text):
+        if not re.fullmatch("all|-?[0-9]{1,18}", text):
             raise InvalidArgument(f"tail: {text[:80]!r} is not a number of lines")
-        return -1 if text == "all" else min(int(text), MAX_TAIL)
+        return -1 if text == "all" else max(-1, min(int(text), MAX_TAIL))
 
     def filters(self, known: Collection[str] | None = None) -> Filters:
         """`{"label": {"a=b": true}}` and `{"label": ["a=b"]}` mean the same. Raises InvalidArgument, also for keys that are
@@ -97,12 +101,33 @@ class Call:
         return found
 
     async def content(self) -> bytes:
-        """The whole body. Raises HttpError if it is too long or too slow."""
+        """The whole body, which must be JSON. Raises HttpError if it is too long or too slow, and InvalidArgument."""
         try:
             async with asyncio.timeout(BODY_TIMEOUT):
-                return await self.request.content(MAX_BODY_BYTES)
+                content = await self.request.content(MAX_BODY_BYTES)
         except TimeoutError as error:
             raise HttpError("408 Request Timeout", f"the body did not arrive within {BODY_TIMEOUT:g} s") from error
+        kind = self.request.headers.get("content-type", "").partition(";")[0].strip()
+        if content and kind.lower() != JSON:  # a web page can send other types without the server's consent
+            raise InvalidArgument(f"unsupported Content-Type header ({kind[:80]}): must be '{JSON}'")
+        return content
+
+    async def archive(self) -> AsyncIterator[bytes]:
+        """The body as it arrives. An empty one stands for a tar archive without members."""
+        is_empty = True
+        async for part in self.request.body:
+            is_empty = is_empty and not part
+            yield part
+        if is_empty:
+            yield _EMPTY_ARCHIVE
+
+    async def report(self, kind: str, action: str, id_: str = "", **attributes: str) -> None:
+        """Adds an event to those of this host. The request succeeds without it, as a viewer's does."""
+        if self.host is not None:
+            with suppress(SwarmError):
+                await self.host.containers.ReportEvent(
+                    LocalEvent(type=kind, action=action, id=id_, attributes=attributes)
+                )
 
     async def json(self) -> Loose:
         """The body, whose keys match in any case. Raises InvalidArgument."""

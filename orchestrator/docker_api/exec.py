@@ -5,6 +5,7 @@ A client creates a command, starts it on a connection that then carries its stre
 
 from __future__ import annotations
 
+import asyncio
 import secrets
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
@@ -12,11 +13,12 @@ from dataclasses import dataclass
 from swarm.errors import Conflict, FailedPrecondition, NotFound, SwarmError
 from swarm.http.messages import Document, RawStream
 from swarm.identity.authorization import Action, allowed
+from swarm.rpc.cancellation import cancelled
 from swarm.v1 import inside_pb2 as inside
 from swarm.v1.containers_pb2 import LocalContainer
 
 from orchestrator.client import detach_keys
-from orchestrator.client.aio_exec import CommandSession, Connect
+from orchestrator.client.aio_exec import CommandSession, Connect, Streams
 from orchestrator.docker.containers import docker_id
 from orchestrator.docker.exec import inspected, read_exec
 from orchestrator.docker.parts import Json, parsing
@@ -25,6 +27,7 @@ from orchestrator.docker_api.remote import acting
 from orchestrator.docker_api.router import Routes, frame, raw_stream
 
 MAX_KNOWN = 1000  # commands; the oldest are dropped
+MAX_ACTION = 4096  # characters of an event's command line; the node keeps its latest events in memory
 KEYS = "ctrl-p,ctrl-q"
 _STREAMS = {"AttachStdout": 1, "AttachStderr": 2}
 CANNOT_START = 126  # Docker's exit code for a command that could not start
@@ -34,18 +37,31 @@ CANNOT_START = 126  # Docker's exit code for a command that could not start
 class Command:
     """A command of `docker exec`."""
 
+    id: str
     opening: inside.Opening  # its reference is the container
     keys: bytes
     container_id: str  # as clients see it
     unwanted: frozenset[int]  # the streams that the client does not attach
     session: CommandSession | None = None  # once it was started
+    waiting: asyncio.Task[SwarmError | None] | None = None  # for the exit code of a detached command
+    is_over: bool = False
     exit_code: int | None = None
 
-    def shown(self, id_: str) -> Json:
-        started, arguments = self.session is not None, allowed(acting.get(), Action.SEE_SENSITIVE)
-        return inspected(
-            id_, self.container_id, self.opening, started=started, exit_code=self.exit_code, arguments=arguments
-        )
+    def shown(self) -> Json:
+        return {
+            **inspected(self.opening, arguments=allowed(acting.get(), Action.SEE_SENSITIVE)),
+            "ID": self.id,
+            "ContainerID": self.container_id,
+            "Running": self.session is not None and not self.is_over,
+            "ExitCode": self.exit_code,
+            **{key.replace("Attach", "Open"): stream not in self.unwanted for key, stream in _STREAMS.items()},
+        }
+
+    async def report(self, call: Call, action: str, **attributes: str) -> None:
+        if action in ("exec_create", "exec_start"):
+            program, *arguments = self.opening.exec.arguments
+            action = f"{action}: {program} {' '.join(arguments)}"[:MAX_ACTION]
+        await call.report("container", action, self.opening.reference, execID=self.id, **attributes)
 
 
 class _Client:
@@ -64,22 +80,23 @@ class _DetachedClient:
     """Keeps the error message of a command that could not start."""
 
     def __init__(self) -> None:
-        self.output = b""
+        self.message = ""
 
     async def read(self) -> bytes:
         return b""
 
     async def write(self, stream: int, data: bytes) -> None:
-        self.output += data
+        self.message += data.decode(errors="replace").removeprefix("Error: ").strip()
 
 
 def exec_routes(
-    prepare: Callable[[Call, inside.Opening], Awaitable[LocalContainer]], connect: Callable[[Call], Connect]
+    prepare: Callable[[Call, inside.Opening], Awaitable[LocalContainer]],
+    connect: Callable[[Call], Connect],
+    known: dict[str, Command],
 ) -> Routes:
     """`prepare` returns the request's container, and raises SwarmError if the command cannot run there. `connect`
-    finds the service that runs the commands."""
+    finds the service that runs the commands. `known` gets them, by their ids."""
     routes = Routes()
-    known: dict[str, Command] = {}
 
     def get(call: Call) -> Command:
         if call.name not in known:
@@ -95,10 +112,12 @@ def exec_routes(
         container = await prepare(call, opening)
         opening.reference = container.id
         while len(known) >= MAX_KNOWN:
-            del known[next(iter(known))]
+            if waiting := known.pop(next(iter(known))).waiting:
+                waiting.cancel()  # the command runs on
         id_ = secrets.token_hex(32)
         unwanted = frozenset(stream for key, stream in _STREAMS.items() if body.get(key) is False)
-        known[id_] = Command(opening, keys, docker_id(container), unwanted)
+        command = known[id_] = Command(id_, opening, keys, docker_id(container), unwanted)
+        await command.report(call, "exec_create")
         return {"Id": id_}
 
     @routes.add("POST", "/exec/{name}/start")
@@ -113,20 +132,17 @@ def exec_routes(
         is_detached = bool(body.get("Detach"))
         opening.stdin = opening.stdin and not is_detached
         command.session = session = CommandSession(connect(call), opening, command.keys, detached=is_detached)
+        await command.report(call, "exec_start")
         if is_detached:
-            await _run_detached(command, session)
+            await _start_detached(call, command, session)
             return None
 
         is_raw = bool(body.get("Tty"))  # the client chooses the framing, whether or not the command has a terminal
 
         async def carry(stream: RawStream) -> None:
-            client, code = _Client(stream, command.unwanted, terminal=is_raw), CANNOT_START
-            try:
-                code = await session.run(client)
-            except SwarmError as error:
+            client = _Client(stream, command.unwanted, terminal=is_raw)
+            if error := await _run(call, command, session, client):
                 await client.write(2, f"Error: {error}\n".encode())
-            finally:
-                command.exit_code = code
 
         return raw_stream(call, carry, terminal=is_raw)
 
@@ -140,15 +156,38 @@ def exec_routes(
 
     @routes.add("GET", "/exec/{name}/json")
     async def inspect(call: Call) -> Json:
-        return get(call).shown(call.name)
+        return get(call).shown()
 
     return routes
 
 
-async def _run_detached(command: Command, session: CommandSession) -> None:
-    """Raises FailedPrecondition if the command cannot start."""
+async def _start_detached(call: Call, command: Command, session: CommandSession) -> None:
+    """Returns when the command runs. Raises SwarmError if it cannot start."""
     client = _DetachedClient()
-    command.exit_code = await session.run(client)
-    if command.exit_code:
-        message = client.output.decode(errors="replace").removeprefix("Error: ").strip()
-        raise FailedPrecondition(message or "the command failed")
+    command.waiting = asyncio.create_task(_run(call, command, session, client))
+    started = asyncio.create_task(session.is_started.wait())
+    try:
+        await asyncio.wait([command.waiting, started], return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        await cancelled(started)
+    if not session.is_started.is_set():
+        raise command.waiting.result() or FailedPrecondition(client.message or "the command failed")
+
+
+async def _run(call: Call, command: Command, session: CommandSession, client: Streams) -> SwarmError | None:
+    """Notes how the command ends. Returns the error if it cannot be reached."""
+    try:
+        command.exit_code = await session.run(client)
+    except SwarmError as error:
+        command.exit_code = None if session.is_started.is_set() else CANNOT_START
+        return error
+    except asyncio.CancelledError:
+        command.exit_code = CANNOT_START
+        raise
+    finally:
+        command.is_over = True
+    if session.has_exited:
+        await command.report(call, "exec_die", exitCode=str(command.exit_code))
+    else:
+        await command.report(call, "exec_detach")
+    return None

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 from swarm.errors import (
     AlreadyExists,
+    CommandNotExecutable,
     Conflict,
     DeadlineExceeded,
     FailedPrecondition,
@@ -30,12 +31,11 @@ from swarm.identity.authorization import Action, authorize
 
 from orchestrator.client.aio import served_account
 from orchestrator.docker_api.audit import account_of, report_refusal
-from orchestrator.docker_api.call import NEWEST, OLDEST, Call, version_text
+from orchestrator.docker_api.call import JSON, NEWEST, OLDEST, Call, version_text
 from orchestrator.docker_api.remote import Managers, Node, acting
 
 log = logging.getLogger(__name__)
 
-JSON = "application/json"  # exactly: clients compare it
 ENGINE_VERSION = "26.1.4"  # some clients refuse versions that do not look like Docker's
 HEADERS = {
     "Api-Version": version_text(NEWEST),
@@ -45,6 +45,7 @@ HEADERS = {
 }
 _STATUS: dict[type[SwarmError], int] = {
     InvalidArgument: 400,
+    CommandNotExecutable: 400,
     Unauthenticated: 401,
     PermissionDenied: 403,
     NotFound: 404,

@@ -151,7 +151,7 @@ def _without_previous(snapshot: Snapshot, service: types_pb2.Service) -> str:
     name = service.spec.name
     if len(snapshot.revisions.of_service(service.id)) == 1:
         return (
-            f'service "{name}" has no previous version to return to; update it to what it should be '
+            f'service "{name}" does not have a previous spec to return to; update it to what it should be '
             "(ports, for example, with --publish-add and --publish-rm)"
         )
     if is_automatic_rollback(service):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import lru_cache
 from typing import Any
 
@@ -49,6 +49,13 @@ def _one_of(key: str, patterns: tuple[str, ...]) -> Any:
     if key == "reference":
         patterns = tuple("".join(_WILDCARDS.get(letter) or re.escape(letter) for letter in one) for one in patterns)
     return any_of(patterns, refused)
+
+
+def check_words(filters: Mapping[str, Iterable[str]], key: str, known: Sequence[str]) -> None:
+    """Raises InvalidArgument if a filter has another value."""
+    for word in filters.get(key, ()):
+        if word not in known:
+            raise InvalidArgument(f"invalid filter '{key}={word[:80]}': write one of {', '.join(known)}")
 
 
 def is_true(word: str) -> bool:

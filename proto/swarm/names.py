@@ -92,6 +92,12 @@ ALL_CAPABILITIES = tuple(
         "CHECKPOINT_RESTORE",
     )
 )  # fmt: skip
+MASKED_PATHS = (
+    *("/proc/asound", "/proc/acpi", "/proc/interrupts", "/proc/kcore", "/proc/keys", "/proc/latency_stats"),
+    *("/proc/timer_list", "/proc/timer_stats", "/proc/sched_debug", "/proc/scsi", "/sys/firmware"),
+    "/sys/devices/virtual/powercap",
+)
+READ_ONLY_PATHS = ("/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger")
 DEFAULT_CAPABILITIES = tuple(
     f"CAP_{name}"
     for name in (
@@ -193,3 +199,9 @@ def some_of(names: Sequence[str], most: int = 10) -> str:
 
 def and_more(things: Sized, shown: int) -> str:
     return f" and {len(things) - shown} more" if len(things) > shown else ""
+
+
+def split_link(link: str) -> tuple[str, str]:
+    """The target and the alias of `db`, `db:alias` or `/db:/web/alias`."""
+    target, _, alias = link.removeprefix("/").partition(":")
+    return target, (alias or target).rpartition("/")[2]

@@ -54,6 +54,7 @@ def test_killed_daemons_and_monitors(lone: TestLab) -> None:
     for name, policy in (("ends", "no"), ("stays", "no"), ("returns", "always")):
         docker(lone, "run", "-d", "--name", name, "--restart", policy, *ENDS_WITH_7)
     ends, stays, returns = (pid_of(lone, name) for name in ("ends", "stays", "returns"))
+    docker(lone, "exec", "--detach", "stays", "sh", "-c", "until [ -e /dev/shm/go ]; do sleep 0.2; done; >/dev/shm/end")
     lone.kill_daemon("m1")
     os.kill(int((lone.host("m1").run_directory / "docker-api.pid").read_text()), signal.SIGKILL)
     os.kill(int(Path(f"/proc/{returns}/stat").read_text().split()[3]), signal.SIGKILL)  # its monitor
@@ -63,6 +64,8 @@ def test_killed_daemons_and_monitors(lone: TestLab) -> None:
     assert pid_of(lone, "stays") == stays
     eventually(lambda: pid_of(lone, "returns") not in (0, returns))
     assert not Path(f"/proc/{returns}/root").exists()
+    Path(f"/proc/{stays}/root/dev/shm/go").touch()
+    assert docker(lone, "wait", "stays") == "7"  # the detached command has outlived both daemons
     remove_all(lone)
 
 

@@ -11,12 +11,13 @@ from dataclasses import dataclass, field
 
 from swarm import names
 from swarm.errors import FailedPrecondition, InvalidArgument, PermissionDenied
+from swarm.names import split_link
 from swarm.specs.networking.options import endpoint_sysctls
 from swarm.v1 import containers_pb2 as containers
 
 from agent.network.bridge.allocation import check_mac, choose_address, link_local
 from agent.network.bridge.store import DEFAULT, HOST, NONE, NetworkStore
-from agent.network.wiring import Interface, OpenPort, split_link
+from agent.network.wiring import Interface, OpenPort
 
 ONLY_HOST = "container cannot be disconnected from host network or connected to host network"
 

@@ -161,7 +161,7 @@ def _limit(resources: dict[str, Any], access: HostAccess, host: HostFacts, warni
         "mems": access.memory_nodes,
         "shares": access.cpu_shares,
         "period": access.cpu_period,
-        "quota": access.cpu_quota,
+        "quota": max(0, access.cpu_quota),  # -1: none
     }
     wanted = {name: value for name, value in cpu.items() if value}
     if wanted:

@@ -15,7 +15,15 @@ from typing import Any
 
 from swarm.errors import FailedPrecondition, InvalidArgument
 from swarm.host.seccomp import profile
-from swarm.names import ALL_CAPABILITIES, DEFAULT_CAPABILITIES, capability_name, is_capability, is_container_sysctl
+from swarm.names import (
+    ALL_CAPABILITIES,
+    DEFAULT_CAPABILITIES,
+    MASKED_PATHS,
+    READ_ONLY_PATHS,
+    capability_name,
+    is_capability,
+    is_container_sysctl,
+)
 
 from agent.runtime.interface import BindMount, ContainerSettings, ExecSettings, TmpfsMount
 from agent.runtime.order import ORDINARY_WEIGHT, Rank, Share, share_of
@@ -28,13 +36,6 @@ CPU_PERIOD = 100_000  # µs, the kernel's default
 MINIMUM_CPU_QUOTA = 1000  # µs, the kernel's minimum
 MINIMUM_MEMORY = 6 << 20  # bytes, Docker's minimum; a process cannot start with less
 
-
-MASKED_PATHS = (
-    *("/proc/asound", "/proc/acpi", "/proc/interrupts", "/proc/kcore", "/proc/keys", "/proc/latency_stats"),
-    *("/proc/timer_list", "/proc/timer_stats", "/proc/sched_debug", "/proc/scsi", "/sys/firmware"),
-    "/sys/devices/virtual/powercap",
-)
-READ_ONLY_PATHS = ("/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger")
 
 # (type, major, minor): null zero full random urandom tty console ptmx and the pseudo-terminals
 _DEVICES = (
@@ -113,7 +114,7 @@ def specification(settings: ContainerSettings, who: Identity, host: HostFacts, c
     if host.apparmor_profile:
         process["apparmorProfile"] = host.apparmor_profile
     if settings.terminal:
-        process["consoleSize"] = {"height": 24, "width": 80}
+        process["consoleSize"] = {"height": settings.terminal_size[0] or 24, "width": settings.terminal_size[1] or 80}
     namespaces: list[dict[str, str]] = [{"type": kind} for kind in ("pid", "ipc", "uts", "mount")]
     if settings.network_namespace is not None:
         namespaces.append({"type": "network", "path": str(settings.network_namespace)})
@@ -188,7 +189,7 @@ def exec_process(first: dict[str, Any], settings: ExecSettings, who: Identity | 
         "env": [f"{name}={value}" for name, value in variables.items()],
         "cwd": settings.directory or first["cwd"],
     }
-    process.pop("consoleSize", None)  # the session's holder sets the size
+    process.pop("consoleSize", None)  # each session has its own
     return process
 
 

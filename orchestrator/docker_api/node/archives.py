@@ -14,11 +14,10 @@ from swarm.rpc.cancellation import cancelled
 from swarm.v1 import containers_pb2 as containers
 
 from orchestrator.docker.files import path_stat
-from orchestrator.docker.images import tagged
 from orchestrator.docker.parts import Json
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.node import lookup
-from orchestrator.docker_api.node.images import TAR
+from orchestrator.docker_api.node.images import TAR, new_name
 from orchestrator.docker_api.node.pipes import Pipe
 from orchestrator.docker_api.router import Routes, streamed
 
@@ -30,6 +29,11 @@ def _path(call: Call) -> str:
     if not call.query.get("path"):
         raise InvalidArgument("the path is missing: ?path=PATH")
     return call.query["path"]
+
+
+def _no_file(call: Call) -> NotFound:
+    """Clients match these words."""
+    return NotFound(f"Could not find the file {_path(call)} in container {call.name}")
 
 
 @routes.add("HEAD", "/containers/{name}/archive")
@@ -56,7 +60,7 @@ async def read(call: Call) -> Document:
     try:
         await anext(archive)
     except NotFound as error:
-        raise NotFound(f"Could not find the file {request.path} in container {call.name}") from error
+        raise _no_file(call) from error
     if request.only_status:
         await archive.aclose()
     return Document(b"" if request.only_status else archive, TAR, headers=headers)
@@ -76,13 +80,15 @@ async def write(call: Call) -> None:
 
     with Pipe() as pipe:
         options.pipe = pipe.path
-        sending = asyncio.create_task(pipe.write_all(call.request.body))
+        sending = asyncio.create_task(pipe.write_all(call.archive()))
         writing = asyncio.ensure_future(call.node.containers.WriteFiles(requests(), timeout=COMMIT_TIMEOUT))
         try:
             await asyncio.wait([sending, writing], return_when=asyncio.FIRST_COMPLETED)
             if sending.done():
                 sending.result()  # the client may have disconnected
             await writing
+        except NotFound as error:
+            raise _no_file(call) from error
         finally:
             await cancelled(sending, writing)
 
@@ -100,11 +106,10 @@ async def export(call: Call) -> Document:
 
 @routes.add("POST", "/commit", status=201)
 async def commit(call: Call) -> Json:
-    repository = call.query.get("repo", "")
     body = await call.request.content()
     request = containers.CommitRequest(
         reference=await lookup.reference(replace(call, name=call.query.get("container", ""))),
-        image=tagged(repository, call.query.get("tag", "")) if repository else "",
+        image=new_name(call),
         changes=[line for text in call.query.every("changes") for line in text.splitlines() if line.strip()],
         message=call.query.get("comment", ""),
         author=call.query.get("author", ""),

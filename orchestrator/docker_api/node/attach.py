@@ -65,6 +65,7 @@ async def _prepare(call: Call, *, framed: bool) -> tuple[Callable[[Stream], Awai
     responses: Any = call.node.containers.Attach(requests())
     first = await anext(responses)
     terminal = first.terminal
+    await call.report("container", "attach", first.id)
 
     async def carry(stream: Stream) -> None:
         async def write(number: int, data: bytes | bytearray) -> None:
@@ -140,4 +141,5 @@ async def resize(call: Call) -> None:
         async for response in responses:
             if response.control:
                 resize_terminal(Path(response.control), rows, columns)
-                return
+                break
+    await call.report("container", "resize", found.id, height=str(rows), width=str(columns))

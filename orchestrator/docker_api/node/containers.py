@@ -12,14 +12,22 @@ from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import inside_pb2 as inside
 
 from orchestrator.client.aio import resumed
-from orchestrator.docker.container_spec import changed_container, discarded, discarded_changes, read_container
+from orchestrator.docker.container_spec import (
+    changed_container,
+    check_conflicts,
+    discarded,
+    discarded_changes,
+    read_container,
+)
 from orchestrator.docker.containers import FILTERS, chosen, inspected, is_up, listed, state_of
 from orchestrator.docker.images import as_typed, line_of
 from orchestrator.docker.loose import Loose
 from orchestrator.docker.parts import Json, parsing
 from orchestrator.docker_api.call import Call
-from orchestrator.docker_api.exec import exec_routes
+from orchestrator.docker_api.exec import Command, exec_routes
 from orchestrator.docker_api.node import dropped_warnings, lookup
+from orchestrator.docker_api.node.host_info import cgroup_version
+from orchestrator.docker_api.node.images import check_platform
 from orchestrator.docker_api.router import Routes, error_response, streamed
 
 routes = Routes()
@@ -33,6 +41,7 @@ _CONDITIONS = {
     "removed": containers.WAIT_CONDITION_REMOVED,
 }
 _PRUNED = ("label", "label!", "until")
+_commands: dict[str, Command] = {}
 
 
 @routes.add("GET", "/containers/json")
@@ -52,14 +61,16 @@ async def create(call: Call) -> Json:
             host = document[document.key("HostConfig")] = document.get("HostConfig") or Loose()
             host[host.key("IpcMode")] = host.get("IpcMode") or "shareable"
     spec = read_container(document)
+    check_conflicts(spec)
     spec.task.container.image = as_typed(spec.task.container.image)
+    await check_platform(call, spec.task.container.image)
     request = containers.CreateContainerRequest(
         name=call.query.get("name", "").removeprefix("/"), spec=spec, platform=call.query.get("platform", "")
     )
     try:
         made = await call.node.containers.Create(request, timeout=CREATE_TIMEOUT)
-    except NoSuchContainer:
-        raise
+    except NoSuchContainer as error:
+        raise InvalidArgument(str(error)) from error  # after 404, clients would pull the image
     except NotFound as error:
         raise NotFound(f"No such image: {spec.task.container.image}") from error  # clients pull then
     repeated = await dropped_warnings.of_networks(call, spec)
@@ -69,7 +80,14 @@ async def create(call: Call) -> Json:
 @routes.add("GET", "/containers/{name}/json")
 async def inspect(call: Call) -> Json:
     sizes = call.flag("size")
-    return inspected(await lookup.container(call, sizes=sizes), sizes=sizes)
+    container = await lookup.container(call, sizes=sizes)
+    found = inspected(container, sizes=sizes)
+    found["ExecIDs"] = [
+        one.id for one in _commands.values() if one.container_id == found["Id"] and not one.is_over
+    ] or None
+    if not container.spec.host.cgroup_mode and cgroup_version() == "1":
+        found["HostConfig"]["CgroupnsMode"] = "host"
+    return found
 
 
 # ------------------------------------------------------------------------------------------------------------ changes
@@ -83,6 +101,8 @@ async def _request(call: Call) -> containers.ContainerRequest:
 async def start(call: Call) -> Document | None:
     began = time.time()
     found = await call.node.containers.Start(await _request(call), timeout=CREATE_TIMEOUT)
+    if state_of(found) == "paused":
+        raise FailedPrecondition("cannot start a paused container, try unpause instead")
     return error_response(304, "") if seconds_of(found.started_at) < began else None
 
 
@@ -163,6 +183,7 @@ async def prune(call: Call) -> Json:
         if not is_up(each) and await _is_removed(call, each):
             removed.append(each.id)
             space += each.rewritten_bytes
+    await call.report("container", "prune", reclaimed=str(space))
     return {"ContainersDeleted": removed or None, "SpaceReclaimed": space}
 
 
@@ -209,4 +230,4 @@ async def _prepare(call: Call, opening: inside.Opening) -> containers.LocalConta
     return found
 
 
-commands = exec_routes(_prepare, lambda call: call.node.inside.Connect)
+commands = exec_routes(_prepare, lambda call: call.node.inside.Connect, _commands)

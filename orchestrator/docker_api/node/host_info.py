@@ -33,7 +33,7 @@ def described(now: float) -> Json:
         "DockerRootDir": str(STATE_DIRECTORY),
         "LoggingDriver": "json-file",
         "CgroupDriver": "cgroupfs",
-        "CgroupVersion": "2" if Path("/sys/fs/cgroup/cgroup.controllers").exists() else "1",
+        "CgroupVersion": cgroup_version(),
         "Plugins": {
             "Volume": ["local"],
             "Network": ["bridge", "overlay", *PREDEFINED_NETWORKS],
@@ -58,3 +58,7 @@ def _release() -> dict[str, str]:
         return platform.freedesktop_os_release()
     except OSError:
         return {}
+
+
+def cgroup_version() -> str:
+    return "2" if Path("/sys/fs/cgroup/cgroup.controllers").exists() else "1"

@@ -7,9 +7,11 @@ import os
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 
 from swarm.clock import timestamp
 from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError
+from swarm.filters import is_true
 from swarm.http.messages import Document
 from swarm.specs.images.platforms import check_image_platform, is_platform
 from swarm.v1 import node_pb2 as node
@@ -116,6 +118,17 @@ def _wants_other_platform(call: Call) -> bool:
     return not is_platform(call.query.get("platform", ""), "linux", os.uname().machine)
 
 
+async def check_platform(call: Call, name: str) -> None:
+    """Raises NotFound if this host lacks the image for the request's platform. Clients match the words, and pull then."""
+    if wanted := call.query.get("platform"):
+        found = await _found(replace(call, name=name))
+        if not is_platform(wanted, found.os, found.architecture):
+            raise NotFound(
+                f"image with reference {name} was found but does not match the specified platform: "
+                f"wanted {wanted[:80]}, actual: {found.os or 'linux'}/{found.architecture}"
+            )
+
+
 def refuse_other_platform(call: Call) -> None:
     """For requests that make an image. Raises InvalidArgument."""
     if _wants_other_platform(call):
@@ -211,15 +224,28 @@ async def _pushed(call: Call, repository: str, names: list[str]) -> AsyncGenerat
 # ------------------------------------------------------------------------------------------------------------------- archives
 
 
+def new_name(call: Call) -> str:
+    """The name that a request gives to an image; empty if it gives none. Raises InvalidArgument."""
+    if (name := tagged(call.query.get("repo", ""), call.query.get("tag", ""))).partition(":")[0] == "sha256":
+        raise InvalidArgument("the name sha256 would look like an image's id; choose another")
+    if not call.query.get("repo"):
+        return ""
+    return name if ":" in name.rpartition("/")[2] else f"{name}:latest"
+
+
 async def _imported(call: Call) -> AsyncGenerator[bytes, None]:
     if call.query["fromSrc"] != "-":
         raise InvalidArgument("this host fetches no files; download the archive and send it with the request")
-    name = tagged(call.query["repo"], call.query.get("tag", "")) if call.query.get("repo") else ""
-    options = node.ImportRequest.Options(reference=name, changes=call.query.every("changes"), nameless=True)
+    options = node.ImportRequest.Options(
+        reference=new_name(call),
+        changes=call.query.every("changes"),
+        nameless=True,
+        comment=call.query.get("message", ""),
+    )
 
     async def requests() -> AsyncIterator[node.ImportRequest]:
         yield node.ImportRequest(options=options)
-        async for part in call.request.body:
+        async for part in call.archive():
             yield node.ImportRequest(archive=part)
 
     responses = [response async for response in call.node.images.Import(requests())]
@@ -263,9 +289,8 @@ async def save(call: Call) -> Document:
 
 @routes.add("POST", "/images/{image}/tag", status=201)
 async def tag(call: Call) -> None:
-    if not call.query.get("repo"):
+    if not (target := new_name(call)):
         raise InvalidArgument("the new name is missing: ?repo=NAME&tag=TAG")
-    target = tagged(call.query["repo"], call.query.get("tag", ""))
     with known(call.name):
         await call.node.images.Tag(
             node.TagImageRequest(source=as_typed(call.name), target=target), timeout=CHANGE_TIMEOUT
@@ -291,15 +316,16 @@ async def remove(call: Call) -> list[Json]:
 async def prune(call: Call) -> Json:
     filters, registry = call.filters(_PRUNED), await default_registry(call)
     request = node.PruneImagesRequest(
-        all=any(word.lower() in ("false", "0") for word in filters.get("dangling", ())),
+        all=False in [is_true(word) for word in filters.get("dangling", ())],
         labels=filters.get("label", ()),
         without_labels=filters.get("label!", ()),
     )
-    for text in filters.get("until", ()):
-        request.until.CopyFrom(timestamp(moment(text, time.time())))
+    if limits := [moment(text, time.time()) for text in filters.get("until", ())]:
+        request.until.CopyFrom(timestamp(min(limits)))
     found = await call.node.images.Prune(request, timeout=CHANGE_TIMEOUT)
     gone: list[Json] = []
     for image in found.removed:
         gone += [{"Untagged": short_name(name, registry)} for name in image.names]
         gone.append({"Deleted": image.id})
+    await call.report("image", "prune", reclaimed=str(found.reclaimed_bytes))
     return {"ImagesDeleted": gone or None, "SpaceReclaimed": found.reclaimed_bytes}

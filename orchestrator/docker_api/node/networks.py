@@ -7,6 +7,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from swarm.errors import FailedPrecondition, InUse, InvalidArgument, NotFound, PermissionDenied, SwarmError, Unavailable
+from swarm.filters import check_words
 from swarm.http.messages import sent
 from swarm.names import DEFAULT_NETWORK, INGRESS_NETWORK
 from swarm.specs.networking.networks import BUILTIN, check_bridge_name
@@ -28,9 +29,10 @@ CHANGE_TIMEOUT = 120.0  # seconds
 _PRUNED = ("label", "label!", "until")
 
 
-@routes.add("GET", "/networks")
+@routes.add("GET", "/networks/?")
 async def list_networks(call: Call) -> list[Json]:
     filters = call.filters(FILTERS)
+    check_words(filters, "type", ("builtin", "custom"))
     found = (await call.node.containers.ListNetworks(containers.ListLocalNetworksRequest())).networks
     own = [shown_network(each) for each in found if is_wanted(each, filters)]
     if "swarm" not in filters.get("scope", ["swarm"]) or "dangling" in filters:
@@ -173,4 +175,5 @@ async def prune(call: Call) -> Json:
                 with suppress(NotFound, FailedPrecondition, InUse):
                     await call.managers.control.RemoveNetwork(RemoveRequest(reference=overlay.id))
                     removed.append(spec.name)
+    await call.report("network", "prune", reclaimed="0")
     return {"NetworksDeleted": removed or None}

@@ -21,11 +21,11 @@ from orchestrator.docker import build_cache, images, usage, volumes
 from orchestrator.docker.containers import chosen, listed
 from orchestrator.docker.images import line_of
 from orchestrator.docker.parts import Json
-from orchestrator.docker_api.call import Call
+from orchestrator.docker_api.call import JSON, Call
 from orchestrator.docker_api.node import lookup
 from orchestrator.docker_api.node.images import default_registry
 from orchestrator.docker_api.remote import acting
-from orchestrator.docker_api.router import JSON, Routes
+from orchestrator.docker_api.router import Routes
 
 routes = Routes()
 PS_TIMEOUT = 10.0
@@ -42,6 +42,7 @@ async def top(call: Call) -> Json:
         authorize(acting.get(), Action.SEE_SENSITIVE)
     found = await lookup.running_container(call)
     looked = await call.node.inside.Look(inside.LookRequest(references=[found.id], processes=True))
+    await call.report("container", "top", found.id)
     if not allowed(acting.get(), Action.SEE_SENSITIVE):
         return usage.processes(looked)
     try:

@@ -6,6 +6,7 @@ import secrets
 from contextlib import suppress
 
 from swarm.errors import FailedPrecondition, InUse, NotFound
+from swarm.filters import is_true
 from swarm.names import is_superseded_volume
 from swarm.specs.storage.volumes import is_directory
 from swarm.v1 import control_pb2 as control
@@ -84,7 +85,7 @@ async def remove(call: Call) -> None:
 async def prune(call: Call) -> Json:
     """Without the filter `all`, only anonymous volumes. Volumes with options or a plugin always stay."""
     filters = call.filters(("label", "label!", "all"))
-    every = call.api < (1, 42) or any(word.lower() in ("1", "true") for word in filters.pop("all", ()))
+    every = call.api < (1, 42) or True in [is_true(word) for word in filters.pop("all", ())]
     removed, space = [], 0
     found = await _list(call, sizes=True, services=True)
     for each in found.volumes:
@@ -101,4 +102,5 @@ async def prune(call: Call) -> Json:
             request = node.RemoveNodeVolumeRequest(name=each.spec.name, keep_copy=True)
             space += (await call.node.volumes.Remove(request, timeout=CHANGE_TIMEOUT)).reclaimed_bytes
             removed.append(each.spec.name)
+    await call.report("volume", "prune", reclaimed=str(space))
     return {"VolumesDeleted": removed or None, "SpaceReclaimed": space}

@@ -144,7 +144,7 @@ async def _prepare(call: Call, opening: inside.Opening) -> LocalContainer:
     return found
 
 
-commands = exec_routes(_prepare, lambda call: call.managers.inside.Connect)
+commands = exec_routes(_prepare, lambda call: call.managers.inside.Connect, {})
 
 
 async def refuse(call: Call) -> None:

@@ -181,7 +181,7 @@ ALLOWED: dict[str, frozenset[Role]] = {
     **{"/swarm.v1.NodeVolumes/" + method: _MANAGER_OR_LOCAL for method in ("BackUp", "ListBackups", "RemoveCopy")},
     **{method: _relayed_for(target) for method, target in RELAYED.items()},
     **{_NODE_CONTAINERS + method: _MANAGER_OR_LOCAL for method in _CONTAINER_CALLS},
-    "/swarm.v1.NodeContainers/Attach": _LOCAL,
+    **{_NODE_CONTAINERS + method: _LOCAL for method in ("Attach", "ReportEvent")},
     "/swarm.v1.Inside/Connect": _WRITE,
     **{"/swarm.v1.Inside/" + method: _READ for method in ("Look", "StreamLook")},
     **{"/swarm.v1.NodeInside/" + method: _MANAGER_OR_LOCAL for method in ("Connect", "Look")},

@@ -301,7 +301,7 @@ class FakeImages:
         self.calls.append(f"prune every={every}")
         return Pruned((StoredImage(self.image.id, ("web",), self.image.digest, 5, 1.0),), 7)
 
-    async def import_archive(self, archive: Path, reference: str, changes: list[str]) -> str:
+    async def import_archive(self, archive: Path, reference: str, changes: list[str], comment: str = "") -> str:
         self.calls.append(f"import {reference} {archive.read_bytes()!r} {changes}")
         return self.image.id
 

@@ -337,7 +337,7 @@ async def test_a_service_keeps_its_name_and_mode(api: Api) -> None:
 
 async def test_rolling_back_returns_to_the_revision_before_and_keeps_the_scale(api: Api) -> None:
     service = (await create(api, web())).service
-    with pytest.raises(FailedPrecondition, match="no previous version"):
+    with pytest.raises(FailedPrecondition, match="not have a previous spec"):
         await api.service.UpdateService(control_pb2.UpdateServiceRequest(reference="web", rollback=True), CONTEXT)
     spec = copy_of(service).spec
     spec.task.container.image = "nginx:2"

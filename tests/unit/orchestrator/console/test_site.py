@@ -137,7 +137,7 @@ async def test_a_change_is_asked_for_and_then_made(browser: Browser, guard: Guar
 async def test_a_refused_change_says_why(browser: Browser, guard: Guard) -> None:
     await browser.open(guard.link(8080))
     refused = await browser.get("change", change="rollback", of="web")
-    assert refused.status.startswith("409") and "no previous version to return to" in text(refused)
+    assert refused.status.startswith("409") and "not have a previous spec to return to" in text(refused)
     assert "incomplete" in text(await browser.get("change", change="format"))
     assert (await browser.get("service", name="none")).status.startswith("404")
 

@@ -101,7 +101,7 @@ HOST_CONFIG = {
     "PortBindings": {"80/tcp": [{"HostPort": "80"}]}, "CgroupnsMode": "private", "Dns": ["192.0.2.1"], "ShmSize": SIZE,
     "ExtraHosts": ["a:192.0.2.1"], "OomScoreAdj": 5, "SecurityOpt": ["seccomp=unconfined"], "Tmpfs": {"/x": ""},
     "Sysctls": {"net.core.somaxconn": "9"}, "StorageOpt.size": Warned("1m"), "Annotations": Warned(PAIRS),
-    "ContainerIDFile": Needless("/id", CLIENT), "ConsoleSize": Needless([9, 9], "the client resizes the terminal"),
+    "ContainerIDFile": Needless("/id", CLIENT), "ConsoleSize": [9, 9],
 }
 CONTAINER = {
     **each("Hostname Domainname User Image", "word"), **each("Tty OpenStdin StdinOnce NetworkDisabled", True),

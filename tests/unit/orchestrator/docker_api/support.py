@@ -45,7 +45,9 @@ async def document(
     path, _, rest = path.partition("?")
     content = b"" if body is None else json.dumps(body).encode()
     pairs = Pairs([*parse_qsl(rest), *query.items()])
-    return await api.answer(Request(method, path, pairs, Pairs(headers or {}), sent(content)))
+    return await api.answer(
+        Request(method, path, pairs, Pairs({"content-type": "application/json", **(headers or {})}), sent(content))
+    )
 
 
 async def ask(

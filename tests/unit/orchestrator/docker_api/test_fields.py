@@ -12,7 +12,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 import pytest
 from google.protobuf.message_factory import GetMessageClass
@@ -110,12 +110,12 @@ def body_of(*parts: Fields) -> Any:
 async def outcome(path: str, body: Any) -> tuple[str, list[str], list[Any]]:
     """The error, the warnings that a user of `docker` sees, and the effects."""
     daemons = Daemons()
-    with patch("orchestrator.docker_api.exec.Command") as command:  # the API keeps it until it starts
+    with patch("orchestrator.docker_api.exec.Command", return_value=AsyncMock()) as command:  # kept until it starts
         status, answer = await ask(daemons.api, "POST", path.format(name="x"), body, version="1")
     assert status < 500, (body, answer)
     if status >= 400:
         return answer["message"], [], []
-    effects = [*daemons.effects, command.call_args]
+    effects = [*daemons.effects, command.call_args and command.call_args.args[1:]]  # without its random id
     if path == "/networks/create":
         member = {"Image": "web", "HostConfig": {"NetworkMode": "net"}}
         _, answer = await ask(daemons.api, "POST", "/containers/create", member)

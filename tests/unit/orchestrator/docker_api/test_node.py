@@ -52,6 +52,9 @@ class Containers:
         )
         return containers.CreateContainerResponse(id=id_)
 
+    async def ReportEvent(self, request: Any) -> None:
+        pass
+
     async def Get(self, request: Any) -> containers.LocalContainer:
         return self._get(request)
 
@@ -307,7 +310,7 @@ async def test_volumes_of_tasks_stay_while_no_manager_says_who_uses_them(api: An
     assert [each["Name"] for each in dangling.json["Volumes"]] == ["junk"]
 
 
-@pytest.mark.parametrize("query", ["since=nan", "until=soon", "tail=-2"])
+@pytest.mark.parametrize("query", ["since=nan", "until=soon", "tail=few"])
 async def test_bad_times_and_line_counts_of_logs_are_refused(api: Any, query: str) -> None:
     await created(api)
     status, refusal = await ask(api, "GET", f"/containers/web/logs?stdout=1&{query}")

@@ -41,7 +41,7 @@ def node(path: Path, *, terminal: bool, started: asyncio.Event) -> Any:
         yield containers.AttachResponse(socket=str(path), control=str(path))
         assert (await anext(requests)).connected
 
-    return SimpleNamespace(containers=SimpleNamespace(Attach=attach))
+    return SimpleNamespace(containers=SimpleNamespace(Attach=attach, ReportEvent=AsyncMock()))
 
 
 async def session(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from swarm.errors import NotFound
@@ -46,6 +47,7 @@ class Engine:
         self.references.append(request.reference)
         return containers.LocalContainer()
 
+    ReportEvent = AsyncMock()
     Start = Stop = Restart = Signal = Pause = Unpause = Rename = Remove = _change
 
 
