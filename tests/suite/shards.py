@@ -88,7 +88,7 @@ SHARDS = (
     ),
     Shard(
         "images",
-        "cluster/differential/*test_* cluster/test_build* cluster/test_*image* cluster/test_layer* cluster/test_patches.py "
+        "cluster/differential/test_* cluster/test_build* cluster/test_*image* cluster/test_layer* cluster/test_patches.py "
         "cluster/test_registry*",
         "agent/images/* orchestrator/images/*",
     ),
@@ -101,7 +101,7 @@ SHARDS = (
     Shard(
         "containers",
         "cluster/test_docker* cluster/test_standalone* cluster/test_container* cluster/test_engine* cluster/test_freezing* "
-        "cluster/test_runtime.py",
+        "cluster/test_runtime.py cluster/differential/engine/test_*",
         "agent/containers/* agent/runtime/* agent/standalone/* agent/exec/* agent/logs/* orchestrator/docker*",
     ),
     Shard(

@@ -1,0 +1,228 @@
+"""Scenes with images, volumes and networks."""
+
+from __future__ import annotations
+
+from datetime import datetime
+
+from tests.cluster.differential.engine.recording import IDLE, IMAGE, Engine
+from tests.support.image_archives import tar_of
+
+
+def tags(found: list[dict]) -> list[str]:
+    return [tag for each in found for tag in sorted(each["RepoTags"]) or ["none"]]
+
+
+def imported(engine: Engine, name: str, *changes: str) -> None:
+    engine.must("POST /images/create", tar_of({name: b""}), fromSrc="-", repo=name, changes=changes)
+
+
+def an_image_through_its_life(engine: Engine) -> None:
+    with engine.events("an image", type=["image"]):
+        changes = ["ENV A=1", "LABEL a=b", "EXPOSE 80", 'CMD ["run"]']
+        engine.ask("POST /images/create", tar_of({"x": b"x"}), fromSrc="-", repo="one", changes=changes, message="why")
+        engine.ask("GET /images/one/json")
+        engine.ask("GET /images/one/history")
+        engine.ask("GET /images/json", filters={"reference": ["one"]})
+        for query in (
+            {"repo": "two", "tag": "1"},
+            {"repo": "UPPER"},
+            {"repo": "two", "tag": "a b"},
+            {"repo": "sha256"},
+        ):
+            engine.ask("POST /images/one/tag", **query)
+        id_ = engine.must("GET /images/one/json")["Id"]
+        engine.ask(f"DELETE /images/{id_}", about="with two names")
+        saved = engine.must("GET /images/two:1/get")
+        engine.ask("DELETE /images/two:1")
+        engine.create("user", Image="one")
+        engine.ask("DELETE /images/one", about="in use")
+        engine.must("DELETE /containers/user")
+        engine.ask("DELETE /images/one", pick=lambda found: found[:2])
+        engine.ask("POST /images/load", saved, quiet=1)
+    engine.ask("POST /images/create", b"", about="an empty body", fromSrc="-", repo="empty")
+    engine.ask("POST /images/create", tar_of({}), about="an empty archive", fromSrc="-", repo="empty")
+    engine.ask("POST /images/create", tar_of({"x": b""}), fromSrc="-", changes="RUN true")
+    for request in ("GET /images/none/json", "GET /images/none/history", "GET /images/none/get", "DELETE /images/none"):
+        engine.ask(request)
+    engine.ask("POST /images/none/tag", repo="other")
+    engine.ask("GET /images/UPPER/json")
+
+
+def a_commit(engine: Engine) -> None:
+    engine.run(
+        "app",
+        "echo x >/file",
+        Healthcheck={"Test": ["CMD", "true"], "Retries": 2},
+        Env=["A=1"],
+        Labels={"a": "b"},
+        ExposedPorts={"80/tcp": {}},
+        Volumes={"/data": {}},
+    )
+    with engine.events("a commit"):
+        engine.ask("POST /commit", container="app", repo="made", comment="why", author="Ann", changes="ENV B=2")
+    engine.ask("GET /images/made/json", pick=lambda found: {key: found[key] for key in ("Config", "Author", "Comment")})
+    engine.ask("POST /commit", container="app", repo="UPPER")
+    engine.ask("POST /commit", container="app", changes="RUN true")
+
+
+def lists_of_images(engine: Engine) -> None:
+    for name in ("first", "second", "third"):
+        imported(engine, name, f"LABEL name={name}")
+    engine.must("POST /images/create", tar_of({"nameless": b""}), fromSrc="-")
+    created = engine.must("GET /images/second/json")["Created"]
+    for about, moment in (
+        ("a date", created),
+        ("seconds", f"{datetime.fromisoformat(created).timestamp() - 1e-5:.6f}"),
+    ):
+        engine.ask(
+            "GET /images/json",
+            about=f"until {about}",
+            pick=lambda found: sorted(tags(found)),
+            filters={"until": [moment]},
+        )
+    for filters in (
+        *({key: [name]} for key in ("before", "since") for name in ("second", "none")),
+        *({"reference": [pattern]} for pattern in ("*ir*", "first:latest", "first:1")),
+        *({"dangling": [word]} for word in ("true", "false", "nonsense")),
+        *({"label": [label]} for label in ("name", "name=third")),
+        {"until": ["nonsense"]},
+        {"nonsense": ["1"]},
+    ):
+        engine.ask("GET /images/json", pick=lambda found: sorted(tags(found)), filters=filters)
+    engine.create("keeps-the-box")
+    ids = [engine.must("POST /commit", container="keeps-the-box", repo=f"v{number}")["Id"] for number in range(4)]
+    times = [engine.must(f"GET /images/{id_}/json")["Created"] for id_ in ids]
+    engine.ask(
+        "GET /images/json",
+        about="several limits",
+        pick=tags,
+        filters={"since": ids[:1], "until": times[2:], "before": ids[3:]},
+    )
+    for about, filters in {
+        "nonsense": {"dangling": ["nonsense"]},
+        "dangling": {},
+        "until": {"dangling": ["false"], "until": [created]},
+        "label": {"dangling": ["false"], "label": ["name=third"]},
+    }.items():
+        engine.ask("POST /images/prune", about=about, pick=lambda found: bool(found["ImagesDeleted"]), filters=filters)
+        engine.note(f"after the prune {about}", sorted(tags(engine.must("GET /images/json"))))
+
+
+def volumes(engine: Engine) -> None:
+    def names(found: dict) -> list[str]:
+        return sorted((each["Name"] for each in found["Volumes"]), key=lambda name: (len(name), name))
+
+    with engine.events("a volume", type=["volume"]):
+        for body in ({"Name": "one", "Labels": {"a": "b"}}, {"Name": "one"}, {}):
+            engine.ask("POST /volumes/create", body, about=str(body))
+        engine.ask("GET /volumes/one")
+        engine.run("user", "true", {"Binds": ["one:/data"]})
+        engine.must("POST /volumes/create", {"Name": "two"})
+        engine.ask("DELETE /volumes/two")
+    for body in ({"Name": "a/b"}, {"Name": "wrong", "DriverOpts": {"nonsense": "1"}}):
+        engine.ask("POST /volumes/create", body, about=str(body))
+    engine.must("POST /volumes/create", {"Name": "three"})
+    for filters in (
+        *({"dangling": [word]} for word in ("true", "0", "nonsense")),
+        *({"name": [name]} for name in ("on", "^t.*e$")),
+        *({"driver": [name]} for name in ("local", "none")),
+        {"label": ["a=b"]},
+        {"nonsense": ["1"]},
+    ):
+        engine.ask("GET /volumes", pick=names, filters=filters)
+    for name in ("one", "none"):
+        engine.ask(f"DELETE /volumes/{name}")
+        engine.ask(f"DELETE /volumes/{name}", force=1)
+    engine.ask("GET /volumes/none")
+    with engine.events("a prune", type=["volume"]):
+        for filters in ({"all": ["nonsense"]}, {}, {"all": ["true"]}):
+            engine.ask("POST /volumes/prune", filters=filters)
+
+
+def subpaths(engine: Engine) -> None:
+    script = "cd /data; mkdir d; echo text >d/file; ln -s d link; ln -s ../link d/back; ln -s /etc out; ln -s ../.. up"
+    engine.run("fills", script, {"Binds": ["one:/data"]})
+    for number, subpath in enumerate(("d", "d/file", "link", "link/file", "d/back", "out", "up", "none")):
+        mount = {"Type": "volume", "Source": "one", "Target": "/sub", "VolumeOptions": {"Subpath": subpath}}
+        engine.create(f"c{number}", ["sh", "-c", "cat /sub /sub/file 2>/dev/null"], {"Mounts": [mount]})
+        if not engine.ask(f"POST /containers/c{number}/start", about=subpath):
+            engine.must(f"POST /containers/c{number}/wait")
+            engine.ask(f"GET /containers/c{number}/logs", about=subpath, stdout=1)
+
+
+def networks(engine: Engine) -> None:
+    def names(found: list[dict]) -> list[str]:
+        return sorted(each["Name"] for each in found)
+
+    pool = {"Subnet": "10.99.1.0/24", "Gateway": "10.99.1.1"}
+    engine.start("app")
+    with engine.events("a network", type=["network"]):
+        engine.ask("POST /networks/create", {"Name": "one", "Labels": {"a": "b"}, "IPAM": {"Config": [pool]}})
+        endpoint = {"Aliases": ["web"], "IPAMConfig": {"IPv4Address": "10.99.1.7"}}
+        for _ in range(2):
+            engine.ask("POST /networks/one/connect", {"Container": "app", "EndpointConfig": endpoint})
+        engine.ask("GET /networks/one")
+        engine.ask("GET /containers/app/json", pick=lambda found: found["NetworkSettings"]["Networks"]["one"])
+        engine.ask("DELETE /networks/one", about="in use")
+        for _ in range(2):
+            engine.ask("POST /networks/one/disconnect", {"Container": "app"})
+        engine.must("POST /networks/create", {"Name": "two"})
+        engine.ask("GET /networks/two")
+        engine.ask("DELETE /networks/two")
+    for body in (
+        *({"Name": name} for name in ("one", "", "bridge", "host")),
+        {"Name": "wrong", "IPAM": {"Config": [pool]}},
+        {"Name": "wrong", "IPAM": {"Config": [{"Subnet": "nonsense"}]}},
+        {"Name": "wrong", "IPAM": {"Config": [{"Subnet": "10.99.2.0/24", "Gateway": "10.99.3.1"}]}},
+        {"Name": "wrong", "Driver": "host"},
+        {"Name": "wrong", "Driver": "overlay"},
+    ):
+        engine.ask("POST /networks/create", body, about=str(body))
+    for network, body in (
+        ("none-such", {"Container": "app"}),
+        ("one", {"Container": "none"}),
+        ("host", {"Container": "app"}),
+        ("one", {"Container": "app", "EndpointConfig": {"IPAMConfig": {"IPv4Address": "10.99.9.9"}}}),
+    ):
+        engine.ask(f"POST /networks/{network}/connect", body, about=str(body))
+    for request in ("GET /networks/none-such", "DELETE /networks/none-such", "DELETE /networks/bridge"):
+        engine.ask(request)
+    for name in ("host", "none"):
+        engine.ask(f"GET /networks/{name}")
+    engine.ask("GET /networks/", pick=names)
+    for filters in (
+        *({"type": [word]} for word in ("custom", "builtin", "nonsense")),
+        *({"dangling": [word]} for word in ("true", "false", "nonsense")),
+        *({key: [word]} for key, word in (("name", "on"), ("driver", "null"), ("scope", "swarm"), ("label", "a"))),
+        {"nonsense": ["1"]},
+    ):
+        engine.ask("GET /networks", pick=names, filters=filters)
+    config = {"Image": IMAGE, "Cmd": IDLE, "NetworkingConfig": {"EndpointsConfig": {"one": {"MacAddress": "nonsense"}}}}
+    engine.ask("POST /containers/create", config, about="a wrong MAC address")
+    with engine.events("a prune"):
+        for filters in ({"label": ["a=c"]}, {"until": ["1h"]}, {}):
+            engine.ask("POST /networks/prune", filters=filters)
+
+
+def filters_of_events(engine: Engine) -> None:
+    for number, filters in enumerate((
+        {"label": ["a=b"], "event": ["create"]},
+        {"image": [IMAGE], "event": ["create"]},
+        {"volume": ["named"], "event": ["mount"]},
+        {"network": ["bridge"], "event": ["connect"]},
+        {"container": ["c4"], "type": ["network", "volume"]},
+    )):  # fmt: skip
+        with engine.events(str(filters), **filters):
+            engine.run(f"c{number}", "true", {"Binds": ["named:/data"]}, Labels={"a": "b"})
+    with engine.events("a prune", event=["prune"]):
+        engine.must("POST /containers/prune")
+        engine.must("POST /images/prune")
+    for query in (
+        {"since": "nonsense", "until": 1},
+        {"since": 2, "until": 1},
+        {"filters": {"nonsense": ["1"]}, "until": 1},
+    ):
+        engine.ask("GET /events", **query)
+
+
+SCENES = (an_image_through_its_life, a_commit, lists_of_images, volumes, subpaths, networks, filters_of_events)
