@@ -40,7 +40,7 @@ def test_the_guide_shows_the_real_output(provide_web_image: Callable[[TestLab], 
     (tmp_path / "compose.yaml").write_text(FILE)
     with temporary_lab(3, 0) as lab:
         provide_web_image(lab)
-        page = Page("docs/guides/troubleshooting.md", in_lab(lab.name, tmp_path))
+        page = Page("docs/guides/troubleshooting.md", in_lab(lab.name, tmp_path, SWARM_NODE="m1"))
         lab.swarmctl("stack", "deploy", "-c", str(tmp_path / "compose.yaml"), "shop", timeout=300)
         lab.swarmctl("service", "create", *MAILER)
         lab.swarmctl("exec", "shop_db", "touch", "/www/refuse")
@@ -67,4 +67,12 @@ def test_the_guide_shows_the_real_output(provide_web_image: Callable[[TestLab], 
         lab.swarmctl("swarm", "update", "--dispatcher-heartbeat", HEARTBEAT)
         lab.add("w1")
         page.example()
+
+        lab.kill("m2")
+        lab.kill("w1")
+        eventually(lambda: "1 of 3 managers reachable" in lab.run("node", "ls", node="m1").stderr, timeout=120)
+        page.example(5)
+        page.example()
+        page.example()
+        lab.swarmctl("service", "scale", "shop_web=3", timeout=180)
         assert page.is_done()

@@ -30,7 +30,7 @@ _PROGRESS = re.compile(
 _VARYING = re.compile(
     r"\b[0-9a-z]{25}\b|\b[0-9a-z]{12}\b|\b[0-9a-f]{7,}\b|-(rehearsal|restore)-\w+|\b([mw]|server)\d\b"
     r"|\d{4}-\d\d-\d\d[T ][\d:]+(\.\d+)?( UTC|Z)?|\b(198\.18|10\.\d+)\.\d+\.\d+|\[ *[\d.]+ s\]"
-    r"|entry \d+|\d+ (of \d+ )?running|ssh-ed25519 \S+|SHA256:\S+"
+    r"|(entry|term) \d+|\d+ (of \d+ )?running|ssh-ed25519 \S+|SHA256:\S+"
     r"|([Ll]ess than a|[Aa]bout an?|[\d.]+) ?(second|minute|hour|day|s|[kKMG]i?B|B)s?\b( ago)?|\b\d+m\d+s\b"
 )
 
