@@ -140,9 +140,12 @@ class Container:
         """Shows clients a new view, and emits the events that lead to it."""
         before, self.view = self.view, view
         self.runs += before.state in UP and view.state not in UP
+        own = dict(events.between(before, view))
+        if own.pop("create", None) is not None:
+            self.emit("create")
         for event in events.uses(before, view, self.docker_id):
             self._backends.events.emit(event.type, event.action, event.id, event.attributes)
-        for action, attributes in events.between(before, view):
+        for action, attributes in own.items():
             self.emit(action, attributes)
         self._changed.beat()
 
@@ -150,7 +153,8 @@ class Container:
         """Emits an event with Docker's attributes."""
         view = self.view
         if self.is_listed:
-            own = {**view.spec.task.container.labels, "image": view.image, "name": view.name}
+            labels = {**settings.image_config(view).labels, **view.spec.task.container.labels}
+            own = {**labels, "image": view.image, "name": view.name}
             self._backends.events.emit("container", action, self.docker_id, {**own, **(attributes or {})})
 
     async def until(self, condition: Callable[[], bool]) -> None:

@@ -38,7 +38,7 @@ def between(before: LocalContainer, after: LocalContainer) -> Iterator[tuple[str
         yield "start", {}
     if {before.state, after.state} == {RUNNING, PAUSED}:
         yield "pause" if after.state == PAUSED else "unpause", {}
-    if after.health.state != before.health.state and after.health.state in _HEALTH:
+    if after.state in UP and after.health.state != before.health.state and after.health.state in _HEALTH:
         yield f"health_status: {_HEALTH[after.health.state]}", {}
     if before.state in UP and after.state not in UP:
         if after.out_of_memory:

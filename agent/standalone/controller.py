@@ -184,6 +184,9 @@ class StandaloneController:
 
     def _save_stopped(self, state: int, **values: Any) -> None:
         endpoints = [_without_address(endpoint) for endpoint in self.record.endpoints]
+        if self.record.health.state:  # as in Docker
+            values["health"] = health = deepcopy(self.record.health)
+            health.state = types.HEALTH_STATE_UNHEALTHY
         self.save(state=state, pid=0, endpoints=endpoints, ports=[], **values)
 
     def adopt(self, record: LocalContainer, found: ContainerState | None, *, booted: bool) -> None:
@@ -201,7 +204,7 @@ class StandaloneController:
         elif found is not None and has_started and not is_recorded:
             if not self.container.is_running:  # the agent was killed between the start and its record
                 self.save(state=RUNNING, pid=found.pid, started_at=timestamp(self.backends.clock.wall()))
-            self._watch_health()
+            self._watch_health(is_adopted=True)
             work = self._supervise
         elif record.state in (*UP, RESTARTING):
             lost = ContainerState(self.id, ContainerPhase.EXITED, before_boot=booted)
@@ -290,10 +293,10 @@ class StandaloneController:
         await self.container.retry("its clean-up failed", self.container.clean_up)
         self._save_stopped(EXITED)
 
-    def _watch_health(self) -> None:
+    def _watch_health(self, *, is_adopted: bool = False) -> None:
         check = settings.health_check(self.record.spec.task.container, settings.image_config(self.record))
         if check is not None:
-            if self.record.health.state != types.HEALTH_STATE_HEALTHY:
+            if not is_adopted or self.record.health.state != types.HEALTH_STATE_HEALTHY:
                 self.save(health=containers.LocalHealth(state=types.HEALTH_STATE_STARTING))
             loop = partial(self._record_health, check)
             self._health = asyncio.create_task(self.backends.loops.supervise(f"health check of {self.container}", loop))

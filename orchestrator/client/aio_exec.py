@@ -36,7 +36,7 @@ class CommandSession:
         """`connect` is the method of `NodeInside` or `Inside`. The other arguments are those of `ExecSession`.
 
         With `detached`, `run` still waits for the exit code."""
-        self.is_started = asyncio.Event()  # only for a detached command
+        self.is_started = asyncio.Event()  # only once it is detached
         self._outlasts_detach = detached
         self._connect = connect
         self._session = ExecSession(opening, secrets.token_hex(16), keys, detached=detached)
@@ -68,6 +68,12 @@ class CommandSession:
     @property
     def has_exited(self) -> bool:
         return self._session.exit_code is not None
+
+    def detach(self) -> None:
+        """Lets the command continue without its user. `run` still waits for the exit code."""
+        self._outlasts_detach = True
+        self._session.detach()
+        self._changed.beat()
 
     def resize(self, rows: int, columns: int) -> None:
         self._session.resize(rows, columns)

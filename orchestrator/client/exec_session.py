@@ -32,7 +32,7 @@ class ExecSession:
         self._conversation = Conversation()
         self._outage = Outage(RESUME_TIMEOUT)
         if detached:
-            self._detach()
+            self.detach()
 
     @property
     def finished(self) -> bool:
@@ -50,7 +50,7 @@ class ExecSession:
         for start in range(0, len(forwarded), MAX_CONTENT):
             self._conversation.say(frames.INPUT, forwarded[start : start + MAX_CONTENT])
         if detach:
-            self._detach()
+            self.detach()
         if not data:
             self._conversation.say(frames.END_OF_INPUT)
         return bool(data) and not detach
@@ -67,7 +67,8 @@ class ExecSession:
         if not self.detached:
             self._conversation.say(frames.HANG_UP)
 
-    def _detach(self) -> None:
+    def detach(self) -> None:
+        """Lets the process continue without this client."""
         self.detached = True
         self._conversation.say(frames.DETACH)
 

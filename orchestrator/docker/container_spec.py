@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from swarm.errors import InvalidArgument
-from swarm.names import NO_NETWORK, PREDEFINED_NETWORKS
+from swarm.names import MINIMUM_MEMORY, NO_NETWORK, PREDEFINED_NETWORKS, split_link
 from swarm.specs.containers.log_drivers import OPTIONS
 from swarm.specs.containers.restart_rules import check_restart_rule
 from swarm.specs.images.references import is_bare_id
@@ -108,14 +108,18 @@ def read_container(document: Loose) -> containers.LocalContainerSpec:
 def check_conflicts(spec: containers.LocalContainerSpec) -> None:
     """Raises InvalidArgument if one setting of a new container would cancel another."""
     container = spec.task.container
-    if spec.task.limits.nano_cpus and (spec.host.cpu_quota > 0 or spec.host.cpu_period):
-        raise InvalidArgument("conflicting options: set either NanoCpus, or CpuQuota and CpuPeriod")
+    _check_one_cpu_limit(spec)
     if spec.network_mode.startswith("container:") and (
         container.dns.nameservers or container.hosts or spec.publish_all
     ):
         raise InvalidArgument(
             "conflicting options: DNS servers, extra hosts and ports need a network of the container's own"
         )
+
+
+def _check_one_cpu_limit(spec: containers.LocalContainerSpec) -> None:
+    if spec.task.limits.nano_cpus and (spec.host.cpu_quota > 0 or spec.host.cpu_period):
+        raise InvalidArgument("conflicting options: a container has either NanoCpus, or CpuQuota and CpuPeriod")
 
 
 def _normalize(body: Loose) -> None:
@@ -214,7 +218,7 @@ def _read_networks(spec: containers.LocalContainerSpec, host: Loose, rest: Loose
             spec.endpoints.append(made)
     if links := host.pop("Links") or ():
         own = next((one for one in spec.endpoints if one.network == mode), None) or spec.endpoints.add(network=mode)
-        own.links[:] = dict.fromkeys([*own.links, *links])
+        own.links[:] = {split_link(link): link for link in (*own.links, *links)}.values()
     if address and not any(one.mac for one in spec.endpoints):
         own = next((one for one in spec.endpoints if one.network == mode), None) or spec.endpoints.add(network=mode)
         own.mac = address
@@ -243,6 +247,8 @@ def _check(spec: containers.LocalContainerSpec) -> None:
     """Settings that services have too get the same checks."""
     container = spec.task.container
     container.env[:] = [text for text in container.env if "=" in text]  # the others have no value on the client's host
+    if 0 < spec.task.limits.memory_bytes < MINIMUM_MEMORY:  # a service may have less
+        raise InvalidArgument(f"HostConfig.Memory: no process fits into that; give at least {MINIMUM_MEMORY >> 20} MiB")
     if spec.task.log.name and spec.task.log.name not in OPTIONS:
         raise InvalidArgument(f"logger: no log driver named '{spec.task.log.name}' is registered")
     for names in (container.capabilities_add, container.capabilities_drop):
@@ -328,7 +334,12 @@ def changed_container(spec: containers.LocalContainerSpec, changes: Loose) -> co
         if is_given and key.lower() in _UPDATABLE and not (key.lower() == "restartpolicy" and not value.get("Name")):
             host[key if key in host else spelled.get(key.lower(), key)] = value
     document[document.key("HostConfig")] = host
-    return read_container(document)
+    if (changes.get("CpuQuota") or 0) < 0 and not changes.get("NanoCpus"):  # it removes the limit in either form
+        host.pop("NanoCpus")
+    changed = read_container(document)
+    if any(map(changes.get, ("NanoCpus", "CpuQuota", "CpuPeriod"))):
+        _check_one_cpu_limit(changed)
+    return changed
 
 
 def discarded_changes(changes: Loose) -> list[str]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import copy
 import json
 import posixpath
+import re
 import shlex
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
@@ -188,6 +189,9 @@ def chosen(
     Without `all_`, a filter for a state or a `limit`, only running ones."""
     check_words(filters, "status", STATES)
     check_words(filters, "health", ("starting", "healthy", "unhealthy", "none"))
+    for code in filters.get("exited", ()):
+        if not re.fullmatch("-?[0-9]{1,9}", code):
+            raise InvalidArgument(f"invalid filter 'exited={code[:80]}': write an exit code, such as 0")
     has_name(filters)  # refuses a bad pattern even if there are no containers
     newest = sorted(found, key=lambda each: each.created_at.ToNanoseconds(), reverse=True)
     made = {name: _created_at(name, newest) for key in ("before", "since") for name in filters.get(key, ())}

@@ -35,8 +35,10 @@ def is_wanted(event: containers.LocalEvent, filters: Filters) -> bool:
     name = event.attributes.get("name", "")
 
     def names(kind: str, word: str) -> bool:
+        if event.type == kind and event.id.startswith(word):
+            return True
         if event.type == kind:
-            return word == name or event.id.startswith(word)
+            return word in (name, name.rpartition(":")[0]) if kind == "image" else name.startswith(word)
         image = event.attributes.get("image", "") if kind == "image" else ""
         return bool(image) and word in (image, image.partition(":")[0])
 

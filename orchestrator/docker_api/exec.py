@@ -26,7 +26,7 @@ from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.remote import acting
 from orchestrator.docker_api.router import Routes, frame, raw_stream
 
-MAX_KNOWN = 1000  # commands; the oldest are dropped
+MAX_KNOWN = 1000  # commands; the oldest that do not run are dropped
 MAX_ACTION = 4096  # characters of an event's command line; the node keeps its latest events in memory
 KEYS = "ctrl-p,ctrl-q"
 _STREAMS = {"AttachStdout": 1, "AttachStderr": 2}
@@ -43,16 +43,20 @@ class Command:
     container_id: str  # as clients see it
     unwanted: frozenset[int]  # the streams that the client does not attach
     session: CommandSession | None = None  # once it was started
-    waiting: asyncio.Task[SwarmError | None] | None = None  # for the exit code of a detached command
+    waiting: asyncio.Task[SwarmError | None] | None = None  # for the exit code; it may outlast the client
     is_over: bool = False
     exit_code: int | None = None
+
+    @property
+    def is_running(self) -> bool:
+        return self.waiting is not None and not self.is_over
 
     def shown(self) -> Json:
         return {
             **inspected(self.opening, arguments=allowed(acting.get(), Action.SEE_SENSITIVE)),
             "ID": self.id,
             "ContainerID": self.container_id,
-            "Running": self.session is not None and not self.is_over,
+            "Running": self.is_running,
             "ExitCode": self.exit_code,
             **{key.replace("Attach", "Open"): stream not in self.unwanted for key, stream in _STREAMS.items()},
         }
@@ -111,9 +115,8 @@ def exec_routes(
             keys = detach_keys.keys(body.get("DetachKeys") or KEYS)
         container = await prepare(call, opening)
         opening.reference = container.id
-        while len(known) >= MAX_KNOWN:
-            if waiting := known.pop(next(iter(known))).waiting:
-                waiting.cancel()  # the command runs on
+        if len(known) >= MAX_KNOWN:
+            known.pop(next((each.id for each in known.values() if not each.is_running), ""), None)
         id_ = secrets.token_hex(32)
         unwanted = frozenset(stream for key, stream in _STREAMS.items() if body.get(key) is False)
         command = known[id_] = Command(id_, opening, keys, docker_id(container), unwanted)
@@ -141,7 +144,13 @@ def exec_routes(
 
         async def carry(stream: RawStream) -> None:
             client = _Client(stream, command.unwanted, terminal=is_raw)
-            if error := await _run(call, command, session, client):
+            command.waiting = asyncio.create_task(_run(call, command, session, client))
+            try:
+                error = await asyncio.shield(command.waiting)
+            except asyncio.CancelledError:
+                session.detach()  # as in Docker. Its clients also detach by just closing the connection
+                raise
+            if error:
                 await client.write(2, f"Error: {error}\n".encode())
 
         return raw_stream(call, carry, terminal=is_raw)
@@ -181,9 +190,6 @@ async def _run(call: Call, command: Command, session: CommandSession, client: St
     except SwarmError as error:
         command.exit_code = None if session.is_started.is_set() else CANNOT_START
         return error
-    except asyncio.CancelledError:
-        command.exit_code = CANNOT_START
-        raise
     finally:
         command.is_over = True
     if session.has_exited:

@@ -92,6 +92,7 @@ ALL_CAPABILITIES = tuple(
         "CHECKPOINT_RESTORE",
     )
 )  # fmt: skip
+MINIMUM_MEMORY = 6 << 20  # bytes, Docker's minimum; a process cannot start with less
 MASKED_PATHS = (
     *("/proc/asound", "/proc/acpi", "/proc/interrupts", "/proc/kcore", "/proc/keys", "/proc/latency_stats"),
     *("/proc/timer_list", "/proc/timer_stats", "/proc/sched_debug", "/proc/scsi", "/sys/firmware"),

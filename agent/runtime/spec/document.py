@@ -19,6 +19,7 @@ from swarm.names import (
     ALL_CAPABILITIES,
     DEFAULT_CAPABILITIES,
     MASKED_PATHS,
+    MINIMUM_MEMORY,
     READ_ONLY_PATHS,
     capability_name,
     is_capability,
@@ -34,7 +35,6 @@ INIT_TARGET = "/sbin/docker-init"
 ORDINARY_SHARES = 1024  # the weight of a cgroup of version 1
 CPU_PERIOD = 100_000  # µs, the kernel's default
 MINIMUM_CPU_QUOTA = 1000  # µs, the kernel's minimum
-MINIMUM_MEMORY = 6 << 20  # bytes, Docker's minimum; a process cannot start with less
 
 
 # (type, major, minor): null zero full random urandom tty console ptmx and the pseudo-terminals

@@ -207,6 +207,7 @@ def updates(engine: Engine) -> None:
         for change in (
             {"CpuQuota": 50_000, "PidsLimit": 50},
             {"CpuShares": 512},
+            {"NanoCpus": SECOND},
             {"CpuQuota": -1},
             {"PidsLimit": 0},
             {"PidsLimit": 40},
@@ -244,6 +245,21 @@ def health_checks(engine: Engine) -> None:
             engine.ask(f"GET /containers/{name}/json", pick=last_probe)
             engine.ask("GET /containers/json", pick=names, filters={"health": ["unhealthy"]})
             engine.must(f"DELETE /containers/{name}", force=1)
+
+
+def a_health_check_starts_anew(engine: Engine) -> None:
+    def health(about: str) -> None:
+        engine.ask("GET /containers/app/json", about=about, pick=lambda found: found["State"]["Health"]["Status"])
+
+    check = {"Test": ["CMD", "test", "-e", "/dev/shm/ready"], "Interval": SECOND // 5, "Retries": 10_000}
+    with engine.events("two runs", event=["health_status"]):
+        engine.start("app", Healthcheck=check)
+        engine.inside("app", ">/dev/shm/ready")
+        engine.wait_for("GET /containers/app/json", lambda found: found["State"]["Health"]["Status"] == "healthy")
+        engine.must("POST /containers/app/stop")
+        health("stopped")
+        engine.must("POST /containers/app/start")
+        health("started again")
 
 
 def logs(engine: Engine) -> None:
@@ -310,6 +326,7 @@ SCENES = (
     settings_take_effect_and_are_shown,
     updates,
     health_checks,
+    a_health_check_starts_anew,
     logs,
     lists_of_containers,
 )

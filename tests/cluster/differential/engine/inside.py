@@ -55,6 +55,16 @@ def a_detached_command(engine: Engine) -> None:
         engine.ask(f"GET /exec/{id_}/json", about="ended")
 
 
+def a_command_outlives_its_client(engine: Engine) -> None:
+    engine.start("app")
+    for terminal in (False, True):
+        body = {"Cmd": ["sh", "-c", "echo started; sleep 3; exit 8"], "Tty": terminal, **ATTACHED}
+        id_ = engine.must("POST /containers/app/exec", body)["Id"]
+        engine.abandon(f"POST /exec/{id_}/start", {"Tty": terminal})
+        engine.wait_for(f"GET /exec/{id_}/json", lambda found: not found["Running"])
+        engine.ask(f"GET /exec/{id_}/json", pick=lambda found: found["ExitCode"])
+
+
 def members(content: bytes) -> dict[str, list]:
     with tarfile.open(fileobj=io.BytesIO(content)) as archive:
         return {each.name: [each.type.decode(), each.mode, each.uid, each.size, each.linkname] for each in archive}
@@ -109,4 +119,4 @@ def archives(engine: Engine) -> None:
     engine.ask("GET /containers/fixed/changes")
 
 
-SCENES = (commands, a_detached_command, archives)
+SCENES = (commands, a_detached_command, a_command_outlives_its_client, archives)

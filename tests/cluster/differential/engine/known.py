@@ -15,7 +15,7 @@ KNOWN = {
     ),
     "a malformed platform": r"platform=a/b/c/d → status: Docker 400, ours 404",
     "a start with a missing network or subpath": r"/start( none)? → status: Docker 404, ours 400",
-    "an update of `Memory` above `MemorySwap`": r"update \{'Memory': \d+\} → status: Docker 409, ours 400",
+    "an update that conflicts with another limit": r"update \{'(Memory|NanoCpus)': \d+\} → status: Docker 409, ours 400",
     "a malformed `tail` or `name` filter; an unknown filter of events": (
         r"(tail=nonsense|'name': \['\('\]|GET /events filters).* Docker 200, ours 400"
     ),

@@ -114,6 +114,15 @@ class Engine:
         body = {"Cmd": ["sh", "-c", script], "AttachStdout": True, "AttachStderr": True}
         return self.must(f"POST /exec/{self.must(f'POST /containers/{name}/exec', body)['Id']}/start", {})
 
+    def abandon(self, request: str, body: Any) -> None:
+        """Closes the connection after the first output."""
+        method, path = request.split()
+        with contextlib.closing(_Connection("docker")) as connection:
+            connection.path = self._socket_path
+            connection.request(method, path, json.dumps(body), {"Content-Type": JSON})
+            with connection.getresponse() as response:
+                assert response.read(1)
+
     def wait_for(self, request: str, condition) -> None:
         eventually(lambda: condition(self.must(request)), timeout=60, period=0.1)
 

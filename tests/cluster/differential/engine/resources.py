@@ -214,6 +214,13 @@ def filters_of_events(engine: Engine) -> None:
     )):  # fmt: skip
         with engine.events(str(filters), **filters):
             engine.run(f"c{number}", "true", {"Binds": ["named:/data"]}, Labels={"a": "b"})
+    with engine.events("a label of the image", label=["team=blue"], type=["container"]):
+        engine.must("POST /commit", container="c0", repo="labelled", changes="LABEL team=blue")
+        engine.create("of-blue", Image="labelled")
+    with engine.events("the beginning of a name", container=["of-"]):
+        engine.must("DELETE /containers/of-blue")
+    with engine.events("a name without its tag", image=["again"]):
+        engine.must(f"POST /images/{IMAGE}/tag", repo="again", tag="1")
     with engine.events("a prune", event=["prune"]):
         engine.must("POST /containers/prune")
         engine.must("POST /images/prune")
