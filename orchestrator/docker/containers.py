@@ -16,7 +16,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from swarm.clock import seconds_of
-from swarm.errors import NoSuchContainer
+from swarm.errors import InvalidArgument, NoSuchContainer
 from swarm.filters import Filters, check_words, has_name, is_true, matches
 from swarm.ids import container_id
 from swarm.names import MASKED_PATHS, READ_ONLY_PATHS, split_link

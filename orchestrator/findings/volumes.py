@@ -228,8 +228,8 @@ def _replaced(snapshot: Snapshot, volume: types.Volume) -> Finding:
     if others:
         lost = snapshot.nodes[max(others)[1]]
         there = snapshot.nodes.name_of(lost.id)
-        when = " when it is back" if lost.status.state == types.NODE_STATE_DOWN else ""
-        advice = f"{there} still has its own contents. To read them{when}: {_to_read(reference(snapshot, lost), name)}"
+        command = _to_read(reference(snapshot, lost), name)
+        advice = f"{there} still has its own contents. To read them{_when_back(lost)}: {command}"
     return finding(
         "volume",
         name,
@@ -258,6 +258,10 @@ def _others_ahead(snapshot: Snapshot, volume: types.Volume) -> Iterator[Finding]
         )
 
 
+def _when_back(node: types.Node) -> str:
+    return " when it is back" if node.status.state == types.NODE_STATE_DOWN else ""
+
+
 def _to_read(node: str, volume: str) -> str:
     return swarmctl("volume backup --node {} {} > FILE", node, volume)
 
@@ -268,21 +272,24 @@ def other_contents(snapshot: Snapshot, name: str, node_id: str) -> Iterator[Find
     ours = on_node(found, node_id, own=True)
     shown: list[str] = []
     older: list[str] = []
-    unique: list[str] = []
+    unique: list[types.Node] = []
     for node, used in sorted(_elsewhere(snapshot, name, node_id), key=lambda pair: node_name(pair[0])):
         other = on_node(found, node.id, own=True)
         is_older = ours is not None and other is not None and compare(ours.contents, other.contents) is Relation.OLDER
         if not used.empty:
             what = "older" if is_older else "may have writes of its own"
             shown.append(f"{node_name(node)} ({what}, {_last_use(node, used)}{_size(used, ', {}')})")
-            (older if is_older else unique).append(reference(snapshot, node))
+            if is_older:
+                older.append(reference(snapshot, node))
+            else:
+                unique.append(node)
     if shown:
         yield finding(
             "volume",
             name,
             "other-contents",
             f"is in use on {snapshot.nodes.name_of(node_id)}; other contents are on {', '.join(shown)}",
-            f"to read them: {_to_read(unique[0], name)}"
+            f"to read them{_when_back(unique[0])}: {_to_read(reference(snapshot, unique[0]), name)}"
             if unique
             else "if you no longer need them: "
             + swarmctl("volume rm --node {} {}", older[0] if len(older) == 1 else "NODE", name),

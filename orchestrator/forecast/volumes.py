@@ -63,7 +63,8 @@ def _effect(play: Play, name: str, node_id: str) -> Effect:
         if _may_have_caught_up(play, volume_named(play.before, name), copy):
             effect.outcome, effect.advice = UNKNOWN, "ask again in a few minutes"
             effect.reason = (
-                f"its copy on {node_name(copy.node)} takes over only if it is newer than the latest backup by now"
+                f"its copy on {node_name(copy.node)} takes over only if it is newer than the latest backup, "
+                "which the managers do not know yet"
             )
     elif volume.backup.HasField("contents_at") and not is_backup_lost:
         effect.reason = "only its backup is left"

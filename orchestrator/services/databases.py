@@ -195,7 +195,7 @@ def endangers_data(snapshot: Snapshot, service: types.Service, earlier: types.Se
 
 
 def downgrade_warning(earlier: types.ServiceSpec) -> str:
-    return (
-        f"{earlier.name} returns to an earlier version ({earlier.task.container.image}), "
-        "which may not read what the later one has written"
-    )
+    image, digest = earlier.task.container.image, earlier.task.container.image_digest
+    if digest and ":" not in image.rpartition("/")[2]:  # all its versions have this name
+        image += f"@{digest.partition(':')[2][:7]}"
+    return f"{earlier.name} returns to an earlier version ({image}), which may not read what the later one has written"

@@ -174,8 +174,9 @@ def _show_notes(
 ) -> None:
     """A service's role is news only if it has written no data so far."""
     writers = {name for name, service in current.by_name("service").items() if written_data(service.spec)}
-    news = [f"{name} counts as {role}" for name, role in roles if name not in writers]
-    for note in (*news, *([_ABOUT_ROLES] if news else []), *notes):
+    news = {name: f"{name} counts as {role}" for name, role in roles if name not in writers}
+    labelled = {spec.name for spec in stack.services if DATABASE_LABEL in (*spec.labels, *spec.task.container.labels)}
+    for note in (*news.values(), *([_ABOUT_ROLES] if news.keys() - labelled else []), *notes):
         output.long_note(note)
     if not quiet:
         for spec in stack.services:

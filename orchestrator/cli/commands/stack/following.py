@@ -23,6 +23,7 @@ from orchestrator.client.failover import Outage
 from orchestrator.stacks.states import has_failed, has_served, is_finished
 
 DATA_STAYS = "No job ran again and no volume changed, so migrations stay applied."
+_JOBS_STAY = "No job ran again, so the migrations that jobs have made stay applied."  # a snapshot may have returned
 
 
 class Deadline:
@@ -138,7 +139,7 @@ class Follower:
         if has_served(self._release):
             but = f", except for {some_of(list(self._release.kept))}" if self._release.kept else ""
             output.note(f"Stack {name} runs release {self._release.restores} again{but}.")
-            output.note(DATA_STAYS)
+            output.note(_JOBS_STAY)
 
     def _until(self, is_reached: Callable[[stacks.Release], bool]) -> None:
         while not is_reached(self._release):

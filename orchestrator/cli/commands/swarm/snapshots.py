@@ -195,13 +195,12 @@ def _restore(client: Session, request: node.RestoreRequest, file: Path, images: 
         _load_images(client, images or _images_of(file))  # first, so that the first tasks find them
     restored = call(lambda stub: stub.Restore)
     output.line(
-        f"Restored entry {restored.index} with {words.plural(restored.services, 'service')}; "
-        f"this host, {restored.node_id}, is the manager."
+        f"Restored the swarm with {words.plural(restored.services, 'service')}, up to entry {restored.index} of its log. "
+        f"This host is its manager, with the id {restored.node_id}."
     )
     output.note(
-        "Nodes, certificates and join tokens that were removed, revoked or rotated after the snapshot was saved are valid "
-        "again. Remove these nodes with `swarmctl node rm`, then replace all certificates and join tokens with "
-        "`swarmctl swarm ca --rotate`."
+        "Certificates and join tokens that you replaced after this snapshot are valid again. If you removed a node since "
+        "then, repeat its `swarmctl node rm`. Then replace all of them with `swarmctl swarm ca --rotate`."
     )
     if restored.users:
         output.note(

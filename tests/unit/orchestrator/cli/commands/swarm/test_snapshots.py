@@ -25,7 +25,10 @@ def test_a_member_gives_up_its_state_only_on_request(script: Script, swarmctl: R
     assert refused.code == 10  # the same request is right on another host
     assert not script.asked("Restore")
     done = swarmctl("swarm", "snapshot", "restore", "--force", "/tmp/file")
-    assert done.out == "Restored entry 7 with 1 service; this host, m1, is the manager.\n"
+    assert (
+        done.out
+        == "Restored the swarm with 1 service, up to entry 7 of its log. This host is its manager, with the id m1.\n"
+    )
     assert "are valid again" in done.err and "`swarmctl swarm ca --rotate`" in done.err
     assert "user" not in done.err
 
