@@ -92,8 +92,8 @@ class ContainerSettings:
     labels: dict[str, str] = field(default_factory=dict)
     stdin: bool = False  # open for clients of the monitor's socket; else it is /dev/null
     stdin_once: bool = False  # it is closed when the first client closes it or disconnects
-    # `container:ID` has the whole id of a running container of the same runtime.
     terminal_size: tuple[int, int] = (0, 0)  # rows and columns; 0: the default
+    # `container:ID` has the whole id of a running container of the same runtime.
     access: HostAccess | None = None
 
 

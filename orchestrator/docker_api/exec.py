@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import dataclass
 
 from swarm.errors import Conflict, FailedPrecondition, NotFound, SwarmError
@@ -77,7 +78,8 @@ class _Client:
 
     async def write(self, stream: int, data: bytes) -> None:
         if stream not in self._unwanted:
-            await self._stream.write(data if self._terminal else frame(stream, data))
+            with suppress(OSError):  # the command outlasts a client that is gone
+                await self._stream.write(data if self._terminal else frame(stream, data))
 
 
 class _DetachedClient:
