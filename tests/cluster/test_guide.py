@@ -53,6 +53,8 @@ def test_the_guide_can_be_followed(lab: TestLab, tmp_path: Path) -> None:
         for part in PARTS:
             commands = commands_of(part)
             assert commands, part
+            # The last part expects a lost volume. One that `node drain w1` has moved would stay in use on its new node.
+            lab.swarmctl("node", "update", f"--availability={'pause' if part == STACK else 'active'}", "w1")
             for command in commands:
                 line = command.replace("/root/", f"{tmp_path}/").replace(
                     "service create", f"service create {' '.join(MONITOR)}"
