@@ -51,7 +51,8 @@ def test_commands_need_no_connection_to_the_agents(large: TestLab) -> None:
     assert answer("volume", "rm", "--force", "unknown", node="m2") == ["unknown"]
 
     drop_incoming(large, "w1")  # nothing
-    large.swarmctl("rm", "--node", "w1", "alone")
+    # The manager may still hold a connection that the agent has given up meanwhile. Its first use then fails.
+    eventually(lambda: large.run("rm", "--node", "w1", "alone").returncode == 0)
     eventually(lambda: large.run("volume", "rm", "own").returncode == 0)
     assert answer("volume", "ls", "--quiet", node="m1") == ["data"]
 
