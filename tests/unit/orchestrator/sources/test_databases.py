@@ -49,7 +49,8 @@ def pushes(swarm: Swarm, monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_only_the_first_deployment_says_what_counts_as_a_database(swarm: Swarm) -> None:
     text = COMPOSE.replace("'web:1',", f"'web:1', {DATABASE},")
-    assert "label that service swarm.database=true or false" in swarm.deploy(text)
+    said = swarm.deploy(text)
+    assert "s_web counts as a database" in said and "If a guess is wrong" not in said  # its label leaves none
     said = swarm.deploy(text.replace("'web:1',", "'web:1', hostname: other,"))
     assert "Updating service s_web" in said and "database" not in said
 
