@@ -24,7 +24,8 @@ TIMEOUT = 600  # seconds for each command
 _BLOCK = re.compile(r"^( *)```console\n(.*?)^ *```$", re.DOTALL | re.MULTILINE)
 _PROGRESS = re.compile(
     r"^( *(overall progress|job progress|verify):.*|Forecast:[\s\S]*?--without each|Waiting for service .*"
-    r"| +\S+B (of \S+B|so far)|#\d+ .*|Sent .* of the build context|.*Still waiting after .*)\n",
+    r"| +\S+B (of \S+B|so far)|#\d+ .*|Sent .* of the build context|.*Still waiting after .*"
+    r"|volume \S+: the tasks stop, .*)\n",
     re.MULTILINE,
 )
 _VARYING = re.compile(
