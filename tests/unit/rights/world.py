@@ -150,7 +150,8 @@ class World:
     async def ask(self, client: TlsFiles, request: str, body: str = "") -> tuple[int, str]:
         """The status of Docker's answer, and all of its text. Of a connection that is taken over, only the status."""
         reader, writer = await self.connect(client)
-        head = f"{request} HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: {len(body)}\r\n\r\n"
+        head = f"{request} HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Type: application/json\r\n"
+        head += f"Content-Length: {len(body)}\r\n\r\n"
         writer.write((head + body).encode())
         try:
             status = int((await reader.readline()).split()[1])
