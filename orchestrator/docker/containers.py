@@ -300,9 +300,8 @@ def _completed(document: Mapping[str, Any], defaults: Json, if_set: Iterable[str
 def _host_config(each: containers.LocalContainer, document: Loose) -> Json:
     spec, host = each.spec, document.get("HostConfig") or Loose()
     found = _completed(host, HOST_CONFIG, HOST_CONFIG_IF_SET)
-    kept = [
-        link for link in found["Links"] or () if any(link in one.links for one in spec.endpoints)
-    ]  # see `rm --link`
+    # A user may have removed a link.
+    kept = [link for link in found["Links"] or () if any(link in one.links for one in spec.endpoints)]
     found["Links"] = [f"/{target}:/{each.name}/{alias}" for target, alias in map(split_link, kept)] or None
     found["PidsLimit"] = spec.task.limits.pids or None
     found["MemorySwap"] = found["MemorySwap"] or 2 * found["Memory"]
