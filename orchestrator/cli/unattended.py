@@ -9,7 +9,6 @@ from __future__ import annotations
 import ctypes
 import json
 import os
-import subprocess
 import sys
 
 from swarm.identity.peers import TlsMaterial
@@ -23,8 +22,6 @@ _SET_DUMPABLE = 4  # prctl(2)
 def main() -> None:
     ctypes.CDLL(None).prctl(_SET_DUMPABLE, 0, 0, 0, 0)  # programs that the command starts cannot read its memory
     job = json.load(sys.stdin)
-    with os.fdopen(job["archive"], "rb") as archive:
-        subprocess.run(["tar", "--extract", "--touch"], stdin=archive, check=True)
     del os.environ["PYTHONPATH"]
     os.environ.update(job["variables"])
     tls = TlsMaterial(*(pem.encode() for pem in job["tls"]))

@@ -102,7 +102,7 @@ from orchestrator.raft.admission import supported_level
 from orchestrator.raft.config import CompactionPolicy
 from orchestrator.requests.approval import conclude
 from orchestrator.requests.keeping import keep_requests
-from orchestrator.sources.caches import SourceCaches
+from orchestrator.sources.budget import Workspaces
 from orchestrator.sources.follower import SourceFollower
 from orchestrator.sources.workers import ConfinedWorkers
 from orchestrator.store import Store, Transactions, collector, features
@@ -182,14 +182,14 @@ class Manager:
             now=self._clock.wall(),
         )
         self._control = self._make_control()
-        caches = SourceCaches(self.store, paths.manager)
+        workspaces = Workspaces(self.store, paths.manager)
         self._sources = SourceFollower(
             self.store,
             self._transactions,
             self._clock,
             id_source(),
-            ConfinedWorkers(self.store, self._clock, (options.advertise, options.cluster_port), caches),
-            caches,
+            ConfinedWorkers(self.store, self._clock, (options.advertise, options.cluster_port)),
+            workspaces,
         )
         self._leader_work = LeaderWork(
             self.consensus.leadership,
@@ -200,7 +200,7 @@ class Manager:
                 "release history": self._control.releases.reap,
                 "requests of stacks": partial(keep_requests, self._control.releases),
                 "sources": partial(self._sources.run, supervisor),
-                "caches of sources": caches.run,
+                "workspaces of sources": workspaces.run,
                 "clones of stacks": partial(
                     CloneKeeper(self._control.releases, Agents(self._channels.to_agent), conclude).run, supervisor
                 ),

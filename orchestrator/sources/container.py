@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from ipaddress import IPv4Address
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from swarm.host import seccomp
 
@@ -23,7 +23,27 @@ _FIRST_STEP = (
     f'exec setpriv --reuid={USER} --regid={USER} --clear-groups --bounding-set=-all -- "$@"'
 )
 _FIRST_CAPABILITIES = ("CAP_SYS_ADMIN", "CAP_SETUID", "CAP_SETGID", "CAP_SETPCAP")
+HOST_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+WORKSPACE_ON_HOST = "/dev/shm"  # in the mount namespace of a workspace; each host has it, and no program lies below it
 _CGROUPS = Path("/sys/fs/cgroup")
+
+
+class Mount(NamedTuple):
+    source: str
+    destination: str
+    mode: str  # "ro" or "rw"
+
+
+class View(NamedTuple):
+    """What a sandbox sees of a workspace, and its working directory."""
+
+    mounts: tuple[Mount, ...]
+    directory: str
+
+
+NOTHING = View((), "/tmp")
+WHOLE = View((Mount(WORKSPACE_ON_HOST, limits.WORKSPACE, "rw"),), limits.FILES)
+ONLY_FILES = View((Mount(f"{WORKSPACE_ON_HOST}/files", "/checkout", "ro"),), "/checkout")
 
 
 def launch_settings(container: Mapping[str, Any], host: str, ports: Iterable[int]) -> dict[str, Any]:
@@ -44,13 +64,15 @@ def launch_settings(container: Mapping[str, Any], host: str, ports: Iterable[int
     }
 
 
-def oci_spec(id_: str, command: Sequence[str], variables: Sequence[str], shown: Iterable[str]) -> dict[str, Any]:
+def oci_spec(
+    id_: str, command: Sequence[str], variables: Sequence[str], shown: Iterable[str], view: View
+) -> dict[str, Any]:
     """`shown`: the paths of the host that the container sees, if they exist."""
     rlimits = {"CORE": 0, "DATA": limits.MAX_DATA_BYTES, "FSIZE": limits.MAX_FILE_BYTES, "NPROC": limits.MAX_PROCESSES}
+    mounts = [*(Mount(path, path, "ro") for path in shown if Path(path).exists()), *view.mounts]
     binds = [
-        {"destination": path, "type": "bind", "source": path, "options": ["bind", "ro", "nosuid", "nodev"]}
-        for path in shown
-        if Path(path).exists()
+        {"destination": destination, "type": "bind", "source": source, "options": ["bind", mode, "nosuid", "nodev"]}
+        for source, destination, mode in mounts
     ]
     calls = seccomp.profile(())
     return {
@@ -60,7 +82,7 @@ def oci_spec(id_: str, command: Sequence[str], variables: Sequence[str], shown: 
         "process": {
             "args": ["/bin/sh", "-c", _FIRST_STEP, "sandbox", *command],
             "env": variables,
-            "cwd": "/checkout",
+            "cwd": view.directory,
             "user": {"uid": 0, "gid": 0},
             "capabilities": dict.fromkeys(("bounding", "effective", "permitted"), _FIRST_CAPABILITIES),
             "noNewPrivileges": True,

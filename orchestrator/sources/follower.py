@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import hmac
-import os
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack, nullcontext, suppress
@@ -30,9 +29,10 @@ from orchestrator.queries.standby import is_on_standby
 from orchestrator.requests.ledger import Ledger
 from orchestrator.requests.states import FIRST_RETRY, move
 from orchestrator.sources import deployments
-from orchestrator.sources.caches import SourceCaches
+from orchestrator.sources.budget import Workspaces
 from orchestrator.sources.repository import Polled
 from orchestrator.sources.workers import Workers
+from orchestrator.sources.workspace import Workspace
 from orchestrator.store import Snapshot, Store, Transactions, copy_of, kinds
 from orchestrator.store.jobs import Job, run_jobs
 from orchestrator.store.watch import Events
@@ -50,7 +50,7 @@ class SourceFollower:
     clock: Clock
     ids: IdSource
     workers: Workers
-    files: SourceCaches
+    workspaces: Workspaces
 
     def __post_init__(self) -> None:
         self._triggers: dict[str, asyncio.Event] = {}  # by the id of the source
@@ -103,8 +103,7 @@ class SourceFollower:
             return False
         if running.generation < before.spec.generation:  # a rehearsal outlasts a change of the settings
             return False
-        with self.files.archive() as archive:
-            polled = await self._poll(source, running.commit, archive)
+        polled = await self._poll(source, running.commit, None)
         if polled.commit != running.commit:
             return False
 
@@ -138,8 +137,8 @@ class SourceFollower:
                 earliest, deployment_id = self.clock.monotonic() + MIN_PAUSE, self.ids()
                 self._running.add(deployment_id)
                 try:
-                    with self.files.archive() as archive:
-                        await self._poll_and_deploy(source, deployment_id, archive)
+                    with self.workspaces.lent(source_id) as workspace:
+                        await self._poll_and_deploy(source, deployment_id, workspace)
                 finally:
                     self._running.discard(deployment_id)
                 await self._until_next_poll(source_id, trigger)
@@ -158,13 +157,13 @@ class SourceFollower:
             if left <= FIRST_RETRY:
                 return
 
-    async def _poll(self, source: Source, known_commit: str, archive: int) -> Polled:
+    async def _poll(self, source: Source, known_commit: str, workspace: Workspace | None) -> Polled:
         async with self._polls_of[source.team_id], self._polls:
-            return await self.workers.poll(source, known_commit, archive)
+            return await self.workers.poll(source, known_commit, workspace)
 
-    async def _poll_and_deploy(self, source: Source, deployment_id: str, archive: int) -> None:
+    async def _poll_and_deploy(self, source: Source, deployment_id: str, workspace: Workspace) -> None:
         known_commit = "" if deployments.is_due(source, self.clock.wall()) else source.status.head
-        polled = await self._poll(source, known_commit, archive)
+        polled = await self._poll(source, known_commit, workspace)
         noted = await self._edit(source.id, partial(self._note_poll, source.spec, polled, deployment_id))
         if noted is None or not _is_newest(noted, deployment_id, SourceDeployment.QUEUED):
             return
@@ -172,20 +171,20 @@ class SourceFollower:
         def start(ledger: Ledger) -> None:
             move(ledger.push, StackRequest.CAUSE_BUILD_BEGAN, ledger.push.detail)
 
-        size = os.fstat(archive).st_size
+        workspace.tree = polled.tree
         async with AsyncExitStack() as turn:
             for lock in (self._deployment_of[source.team_id], self._deployments):
-                with self.files.queued(archive) if lock.locked() else nullcontext():
+                with self.workspaces.queued(workspace) if lock.locked() else nullcontext():
                     await turn.enter_async_context(lock)
             started = await self._edit(source.id, start)
             if not started or not _is_newest(started, deployment_id, SourceDeployment.BUILDING):
                 return
-            if os.fstat(archive).st_size == size or await self._fetched_again(started, polled, archive):
-                await self._deploy(source, deployment_id, archive)
+            if workspace.tree or await self._fetched_again(started, polled, workspace):
+                await self._deploy(source, deployment_id, workspace)
 
-    async def _fetched_again(self, source: Source, first: Polled, archive: int) -> bool:
-        """For an archive that had no room. Interrupts the deployment unless the repository still has the same files."""
-        again = await self._poll(source, "", archive)
+    async def _fetched_again(self, source: Source, first: Polled, workspace: Workspace) -> bool:
+        """For a workspace that had no room. Interrupts the deployment unless the repository still has the same files."""
+        again = await self._poll(source, "", workspace)
         if again.tree == first.tree:
             return True
         code, error = Unavailable.exit_code, again.error or again.refusal or f"commit {again.commit[:7]} was pushed"
@@ -196,14 +195,14 @@ class SourceFollower:
         if ledger.source.spec == spec:  # otherwise this task is about to be cancelled
             deployments.note_poll(ledger, polled, new_id, self.clock.wall())
 
-    async def _deploy(self, source: Source, deployment_id: str, archive: int) -> None:
+    async def _deploy(self, source: Source, deployment_id: str, workspace: Workspace) -> None:
         async def on_log(text: str, skipped: int) -> None:
             def note_log(ledger: Ledger) -> None:
                 ledger.source.status.log, ledger.source.status.log_skipped = text, skipped
 
             await self._edit(source.id, note_log)
 
-        code, error = await self.workers.deploy(source, deployment_id, archive, on_log)
+        code, error = await self.workers.deploy(source, deployment_id, workspace, on_log)
         await self._edit(source.id, partial(deployments.note_exit, code=code, error=error, now=self.clock.wall()))
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
 import socket
 from contextlib import suppress
 from functools import partial
@@ -20,7 +19,9 @@ from swarm.specs.teams.ownership import who_can
 from swarm.v1.sources_pb2 import Source
 from swarm.v1.teams_pb2 import TeamSpec
 
+from orchestrator.sources.container import WHOLE
 from orchestrator.sources.sandbox import Sandbox
+from orchestrator.sources.workspace import Workspace
 from orchestrator.store import Snapshot
 from orchestrator.teams.sources import team_of
 from orchestrator.validation.sources import server_of
@@ -30,46 +31,46 @@ FETCH_TIMEOUT = 300.0  # seconds
 
 class Polled(NamedTuple):
     commit: str = ""
-    tree: str = ""  # empty if the commit is the known one
+    tree: str = ""  # empty if no files were written
     subject: str = ""
     known_hosts: str = ""
     error: str = ""  # the next poll may succeed
     refusal: str = ""  # why this commit can never be checked out; `tree` is then the commit
 
 
-async def poll(snapshot: Snapshot, source: Source, known_commit: str, archive: int, cache: int) -> Polled:
-    """Writes the files of a new commit to the descriptor `archive`. Failures are in the result.
+async def poll(snapshot: Snapshot, source: Source, known_commit: str, workspace: Workspace | None) -> Polled:
+    """Writes the files of a new commit to the workspace, if there is one. Failures are in the result."""
+    if workspace is not None and workspace.namespace is None and known_commit:  # most polls find nothing to write
+        polled = await poll(snapshot, source, known_commit, None)
+        if polled.error or polled.commit == known_commit:
+            return polled
+    try:
+        return await _poll(snapshot, source, known_commit, workspace)
+    except SwarmError as error:
+        return Polled(error=str(error))
 
-    A poll empties the descriptor `cache` if that may be why it failed. It is then repeated."""
-    files, had_cache = {"archive": archive, "cache": cache}, os.fstat(cache).st_size > 0
-    polled = await _poll_once(snapshot, source, known_commit, files)
-    if (polled.error or polled.refusal) and had_cache and not os.fstat(cache).st_size:
-        os.ftruncate(archive, 0)
-        os.lseek(archive, 0, os.SEEK_SET)
-        return await _poll_once(snapshot, source, known_commit, files)
-    return polled
 
-
-async def _poll_once(snapshot: Snapshot, source: Source, known_commit: str, files: dict[str, int]) -> Polled:
+async def _poll(snapshot: Snapshot, source: Source, known_commit: str, workspace: Workspace | None) -> Polled:
+    """Raises SwarmError."""
     spec, server = source.spec, server_of(source.spec.url)
     job = {name: getattr(spec, name) for name in ("url", "branch", "path", "username", "password", "ssh_key", "ca_pem")}
     job |= {"known_hosts": spec.known_hosts or source.status.known_hosts, "known_commit": known_commit}
     job["is_whole"] = has_defaults(snapshot.cluster, WHOLE_CHECKOUTS)  # an unused submodule may refuse a commit
-    cached_bytes = os.fstat(files["cache"]).st_size
+    team = team_of(snapshot, source)
+    addresses = _allowed(snapshot, team, await _resolved(team, server.host), server.port)
+    sandbox = Sandbox(server.host, server.port, addresses)
+    if job["is_whole"]:
+        sandbox.tunnel = partial(lfs_addresses, snapshot, team, addresses)
+    code = None
     try:
-        team = team_of(snapshot, source)
-        addresses = _allowed(snapshot, team, await _resolved(team, server.host), server.port)
-        sandbox = Sandbox(server.host, server.port, addresses)
-        if job["is_whole"]:
-            sandbox.tunnel = partial(lfs_addresses, snapshot, team, addresses)
-        code = await sandbox.run(f"{__package__}.confined.fetching", job, files, FETCH_TIMEOUT)
-    except SwarmError as error:
-        if os.fstat(files["cache"]).st_size != cached_bytes:  # the process was killed before it finished the file
-            os.ftruncate(files["cache"], 0)
-        return Polled(error=str(error))
+        if workspace is not None:
+            sandbox.namespace, sandbox.view = await workspace.provide(), WHOLE
+        code = await sandbox.run(f"{__package__}.confined.fetching", job, {}, FETCH_TIMEOUT)
+    finally:
+        if code != 0 and workspace is not None:  # it may be half written
+            workspace.clear()
     last_line = sandbox.output.decode(errors="replace").strip().rpartition("\n")[2]
     if code != 0:
-        os.ftruncate(files["cache"], 0)
         return Polled(error=last_line.removeprefix("Error: ") or "the process that fetches it was killed")
     polled = Polled(**json.loads(last_line))
     if polled.error and sandbox.connection_error:

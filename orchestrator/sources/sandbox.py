@@ -27,7 +27,7 @@ from swarm.rpc.cancellation import cancelled
 
 import orchestrator
 from orchestrator.sources.confined import limits
-from orchestrator.sources.container import launch_settings, oci_spec
+from orchestrator.sources.container import HOST_PATH, NOTHING, View, launch_settings, oci_spec
 
 MAX_OUTPUT = 32 << 10  # bytes that are kept
 CONNECT_TIMEOUT = 10.0  # seconds
@@ -38,7 +38,6 @@ _SYSTEM = (
     "/bin", "/lib", "/lib64", "/usr/bin", "/usr/lib", "/usr/lib64", "/usr/libexec", "/usr/local/bin", "/usr/local/lib",
     "/usr/share/zoneinfo", "/etc/ld.so.cache", "/etc/ssl/certs/ca-certificates.crt",
 )  # fmt: skip
-_HOST_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _UNSHARE = ("unshare", "--net", "--pid", "--fork", "--kill-child", "--mount-proc", "--propagation=slave")
 _FIRST_FILE = 3  # the runtime passes descriptors on from this number
 _KILLED = 128 + signal.SIGKILL  # the exit code
@@ -52,6 +51,8 @@ class Sandbox:
     host: str
     port: int
     addresses: Sequence[str]
+    namespace: int | None = None  # of a workspace
+    view: View = NOTHING  # of that workspace
     tunnel: Callable[[str, int], Awaitable[Sequence[str]]] | None = None  # the addresses of another host and port
     output: bytes = b""  # the end of stdout and stderr so far
     skipped: int = 0  # bytes before `output`
@@ -98,21 +99,24 @@ class Sandbox:
             python("-s", "-u", "-X", "utf8", "-m", module),
             ["PATH=/usr/local/bin:/usr/bin:/bin", "HOME=/tmp", f"PYTHONPATH={search_path}"],
             [*_SYSTEM, *interpreter, *map(str, _PACKAGES)],
+            self.view,
         )
         return json.dumps(launch_settings(container, self.host, self._ports)).encode() + b"\n"
 
     async def _start(self, *descriptors: int) -> asyncio.subprocess.Process:
         launching = Path(__file__).with_name("confined") / "launching.py"
+        namespaces = [] if self.namespace is None else [self.namespace]
         try:
             return await start_helper(
+                *(word for each in namespaces for word in ("nsenter", f"--mount=/proc/self/fd/{each}")),
                 *_UNSHARE,
                 *python("-I", "-S", str(launching), *map(str, descriptors)),
                 stdin=asyncio.subprocess.PIPE,
                 stdout=asyncio.subprocess.PIPE,
                 stderr=asyncio.subprocess.STDOUT,
-                env={"PATH": _HOST_PATH},
+                env={"PATH": HOST_PATH},
                 cwd="/",
-                pass_fds=descriptors,
+                pass_fds=(*descriptors, *namespaces),
                 start_new_session=True,
             )
         except OSError as error:

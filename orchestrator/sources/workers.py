@@ -18,9 +18,10 @@ from swarm.v1.sources_pb2 import Source, SourceSpec
 
 from orchestrator.identity.authority import Subject
 from orchestrator.identity.signing import sign
-from orchestrator.sources.caches import SourceCaches
+from orchestrator.sources.container import ONLY_FILES
 from orchestrator.sources.repository import Polled, poll
 from orchestrator.sources.sandbox import Sandbox
+from orchestrator.sources.workspace import Workspace
 from orchestrator.store import Store
 from orchestrator.teams.sources import user_of
 
@@ -32,11 +33,10 @@ OnLog = Callable[[str, int], Awaitable[object]]  # gets the end of the output, a
 
 
 class Workers(Protocol):
-    """`archive` is a descriptor, which takes the files from the poll to the deployment."""
+    async def poll(self, source: Source, known_commit: str, workspace: Workspace | None) -> Polled:
+        """Without a workspace, it only names the newest commit."""
 
-    async def poll(self, source: Source, known_commit: str, archive: int) -> Polled: ...
-
-    async def deploy(self, source: Source, deployment_id: str, archive: int, on_log: OnLog) -> tuple[int, str]:
+    async def deploy(self, source: Source, deployment_id: str, workspace: Workspace, on_log: OnLog) -> tuple[int, str]:
         """Returns the exit code and the error."""
 
 
@@ -47,24 +47,21 @@ class ConfinedWorkers:
     store: Store
     clock: Clock
     cluster_port: tuple[str, int]
-    caches: SourceCaches
 
-    async def poll(self, source: Source, known_commit: str, archive: int) -> Polled:
-        with self.caches.lent(source.id) as cache:
-            return await poll(self.store.snapshot(), source, known_commit, archive, cache)
+    async def poll(self, source: Source, known_commit: str, workspace: Workspace | None) -> Polled:
+        return await poll(self.store.snapshot(), source, known_commit, workspace)
 
-    async def deploy(self, source: Source, deployment_id: str, archive: int, on_log: OnLog) -> tuple[int, str]:
+    async def deploy(self, source: Source, deployment_id: str, workspace: Workspace, on_log: OnLog) -> tuple[int, str]:
         address, port = self.cluster_port
-        sandbox = Sandbox("127.0.0.1", port, [address])
+        sandbox = Sandbox("127.0.0.1", port, [address], workspace.namespace, ONLY_FILES)
         job = {
             "manager": f"{sandbox.host}:{port}",
             "tls": await self._certificate(source, deployment_id),
             "arguments": list(_arguments(source.spec)),
             "variables": dict(source.spec.variables),
         }
-        os.lseek(archive, 0, os.SEEK_SET)
         with os.fdopen(os.memfd_create("error"), "rb") as errors:
-            files = {"archive": archive, "error": errors.fileno()}
+            files = {"error": errors.fileno()}
             process = asyncio.create_task(sandbox.run("orchestrator.cli.unattended", job, files, DEPLOY_TIMEOUT))
             try:
                 is_done = False

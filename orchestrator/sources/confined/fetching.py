@@ -1,7 +1,7 @@
 """`python -m orchestrator.sources.confined.fetching` polls a repository from within a sandbox.
 
 It reads a job from its input, and prints the fields of `Polled`; both are JSON. If the branch has another commit than the
-known one, it writes the files of the path to an inherited descriptor, as a tar archive. That has nothing of `.git`.
+known one, and if the sandbox has a workspace, it writes the files of the path there. They include nothing of `.git`.
 """
 
 import json
@@ -9,8 +9,8 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from orchestrator.sources.confined.programs import KNOWN_HOSTS, Credentials, Failed, Refused, TooLarge, configure, run
-from orchestrator.sources.confined.remotes import parsed
+from orchestrator.sources.confined.limits import WORKSPACE
+from orchestrator.sources.confined.programs import KNOWN_HOSTS, Credentials, Failed, configure, run
 
 _MAX_TEXTS = {"subject": 300, "error": 800, "refusal": 800}  # characters that a server or a commit chooses
 _MAX_KNOWN_HOSTS = 8192  # characters
@@ -33,23 +33,11 @@ def _head(url: str, branch: str) -> tuple[str, str]:
 
 def _fetch(job: dict[str, Any], credentials: Credentials) -> dict[str, str]:
     ref, head = _head(job["url"], job["branch"])
-    if head == job["known_commit"]:
+    if head == job["known_commit"] or not Path(WORKSPACE).exists():
         return {"commit": head}
-    from orchestrator.sources.confined.cache import opened  # most polls need neither
-    from orchestrator.sources.confined.checkouts import Checkout
+    from orchestrator.sources.confined.updating import update  # most polls do not need it
 
-    if (remote := parsed(job["url"])) is None:
-        raise Failed("its URL names no server")
-    with opened(job["cache"]) as cache:
-        checkout, subject = Checkout(remote, credentials, cache, head, Path(), is_partial=bool(job["path"])), ""
-        try:
-            subject = checkout.fetch(ref)
-            result = {"tree": checkout.write(job["path"], is_whole=job["is_whole"])}
-            run("tar", "--create", ".", output=job["archive"])
-        except Refused as refusal:
-            cache.is_discarded |= isinstance(refusal, TooLarge)  # earlier commits take room too
-            result = {"tree": checkout.commit, "refusal": str(refusal)}
-    return result | {"commit": checkout.commit, "subject": subject}
+    return update(job, credentials, ref, head)
 
 
 def _one_line(text: str) -> str:

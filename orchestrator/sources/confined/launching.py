@@ -49,9 +49,8 @@ def _write_bundle(settings: dict[str, Any]) -> None:
     root = _BUNDLE / settings["container"]["root"]["path"]
     root.mkdir()
     _mount_tmpfs(root, settings["root_options"])
-    for name in ("tmp", "checkout"):
-        (root / name).mkdir()
-        os.chown(root / name, settings["user"], settings["user"])
+    (root / "tmp").mkdir()
+    os.chown(root / "tmp", settings["user"], settings["user"])
     (root / "etc").mkdir()
     for name, text in settings["etc"].items():
         (root / "etc" / name).write_text(text)

@@ -2,6 +2,8 @@
 
 Hosts have no `git-lfs`, and a download needs only two kinds of requests. The server may name other hosts for both.
 These get only the headers that it gives for them, never our credentials.
+
+Git puts the pointers back at each checkout. So each downloaded file has a second name in the workspace's cache.
 """
 
 from __future__ import annotations
@@ -23,8 +25,7 @@ from pathlib import Path, PurePosixPath
 from typing import Any, NamedTuple
 from urllib.parse import urljoin
 
-from orchestrator.sources.confined.cache import Cache
-from orchestrator.sources.confined.limits import TUNNEL_PORT
+from orchestrator.sources.confined.limits import CACHE, TUNNEL_PORT
 from orchestrator.sources.confined.programs import SYSTEM_CAS, Credentials, Failed, Refused, TooLarge, free_bytes, run
 from orchestrator.sources.confined.remotes import HTTPS_PORT, Remote, parsed, shown_server
 
@@ -33,6 +34,7 @@ MAX_BATCH = 100  # objects; servers refuse more
 MAX_REDIRECTS = 5
 TIMEOUT = 60.0  # seconds of silence
 _CHUNK = 1 << 20  # bytes
+_KEPT = Path(CACHE, "lfs")
 _MEDIA_TYPE = "application/vnd.git-lfs+json"
 _POINTER = re.compile(rb"version https://git-lfs\.github\.com/spec/v1\s+oid sha256:([0-9a-f]{64})\s+size ([0-9]+)\s*")
 
@@ -42,10 +44,24 @@ class Pointer(NamedTuple):
     oid: str
     size: int
 
+    @property
+    def kept(self) -> Path:
+        """All names of a file have the same mode."""
+        return _KEPT / f"{self.oid}-{self.file.stat().st_mode:o}"
 
-def pointers(directory: Path) -> Iterator[Pointer]:
+
+def remove_unused() -> None:
+    for file in _KEPT.glob("*"):
+        if file.stat().st_nlink == 1:
+            file.unlink()
+
+
+def pointers(directory: Path, submodules: Sequence[Path]) -> Iterator[Pointer]:
     """It follows no links."""
-    for parent, _, names in os.walk(directory):
+    skipped = set(submodules)
+    for parent, below, names in os.walk(directory):
+        if skipped:
+            below[:] = [each for each in below if Path(parent, each) not in skipped]
         for name in sorted(names):
             if os.lstat(f"{parent}/{name}").st_size > MAX_POINTER or (file := Path(parent, name)).is_symlink():
                 continue
@@ -71,11 +87,12 @@ class Downloads:
         self._server = (remote.host, HTTPS_PORT if remote.scheme == "ssh" else remote.port)
         self._tls, self._tls_elsewhere = _trusting(credentials.ca_file), _trusting(credentials.ca_file, SYSTEM_CAS)
 
-    def replace(self, wanted: Sequence[Pointer], cache: Cache) -> None:
-        """Raises Failed, Refused."""
-        if sum(each.size for each in wanted) > free_bytes():
+    def replace(self, wanted: Sequence[Pointer]) -> None:
+        """Raises Failed, Refused, OSError."""
+        _KEPT.mkdir(exist_ok=True)
+        missing = [each for each in wanted if not _restored(each)]
+        if sum(each.size for each in missing) > free_bytes():
             raise TooLarge
-        missing = [each for each in wanted if not cache.restore(f"lfs/{each.oid}", each.file)]
         for start in range(0, len(missing), MAX_BATCH):
             batch = missing[start : start + MAX_BATCH]
             with _naming(batch[0]):
@@ -83,7 +100,8 @@ class Downloads:
             for pointer in batch:
                 with _naming(pointer):
                     self._download(pointer, answers[pointer.oid])
-                cache.add(f"lfs/{pointer.oid}", pointer.file)
+                with suppress(FileExistsError):  # another pointer names it too
+                    pointer.kept.hardlink_to(pointer.file)
 
     def _endpoint(self) -> dict[str, Any]:
         remote = self._remote
@@ -147,6 +165,15 @@ class Downloads:
         except OSError as error:
             raise Failed(f"cannot connect to {target.host}: {error}") from None
         return connection
+
+
+def _restored(pointer: Pointer) -> bool:
+    """Whether an earlier poll has downloaded its file."""
+    if not (kept := pointer.kept).exists():
+        return False
+    pointer.file.unlink()
+    pointer.file.hardlink_to(kept)
+    return True
 
 
 def _server_of(url: str) -> tuple[str, int] | None:

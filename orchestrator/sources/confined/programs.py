@@ -12,7 +12,7 @@ from orchestrator.sources.confined.limits import MAX_FILE_BYTES
 
 KNOWN_HOSTS, _KEY, _CA = (Path("/tmp", name) for name in ("known_hosts", "key", "ca.pem"))
 SYSTEM_CAS = Path("/etc/ssl/certs/ca-certificates.crt")
-_NO_SPACE = re.compile(b"^(?!remote:).*No space left on device", re.MULTILINE)
+_NO_SPACE = re.compile(b"^(?!remote:).*(No space left on device|unable to write file)", re.MULTILINE)
 _CHATTER = (
     "hint:", "warning:", "Warning:", "fatal: Could not read from remote", "Please make sure you have",
     "and the repository exists",
@@ -79,21 +79,21 @@ def configure(job: dict[str, Any]) -> Credentials:
     return Credentials(settings["core.sshCommand"].split(), headers, _CA if job["ca_pem"] else SYSTEM_CAS)
 
 
-def run(*command: str, output: int = subprocess.PIPE) -> str:
+def run(*command: str) -> str:
     """Raises Failed, TooLarge."""
     try:
-        done = subprocess.run(command, stdout=output, stderr=subprocess.PIPE, check=False)
+        done = subprocess.run(command, capture_output=True, check=False)
     except FileNotFoundError:
         raise Failed(f"the leader's host has no `{command[0]}`; install it on all managers") from None
     if done.returncode == 0:
-        return os.fsdecode(done.stdout or b"")
+        return os.fsdecode(done.stdout)
     if done.returncode == -signal.SIGXFSZ or _NO_SPACE.search(done.stderr) or not free_bytes():
         raise TooLarge
     raise Failed(explained(done.stderr.decode(errors="replace")) or f"{command[0]} exited with {done.returncode}")
 
 
 def free_bytes() -> int:
-    space = os.statvfs("/tmp")
+    space = os.statvfs(os.curdir)
     return space.f_bavail * space.f_frsize if space.f_favail else 0
 
 

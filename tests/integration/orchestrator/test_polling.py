@@ -3,21 +3,27 @@
 from __future__ import annotations
 
 import asyncio
+import io
 import os
 import random
 import subprocess
 import tarfile
 import tempfile
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import pytest
+from swarm.host.process import run
 from swarm.v1.sources_pb2 import Source, SourceSpec
 from swarm.v1.types_pb2 import Cluster
 
+from orchestrator.sources import workspace
 from orchestrator.sources.confined import limits
+from orchestrator.sources.container import WORKSPACE_ON_HOST
 from orchestrator.sources.repository import Polled, poll
+from orchestrator.sources.workspace import Workspace
 from orchestrator.store import Create, Store
 from tests.support.gitea import PASSWORD, USER, Gitea, Repository, gitea
 
@@ -30,23 +36,34 @@ def server() -> Iterator[Gitea]:
         yield running
 
 
+@pytest.fixture
+def kept(tmp_path: Path) -> Iterator[Workspace]:
+    with closing(Workspace(tmp_path)) as empty:
+        yield empty
+
+
 async def polled(
-    repository: Repository, known: str = "", defaults: int = 8, cache: int = 0, **fields: Any
+    repository: Repository, known: str = "", defaults: int = 8, kept: Workspace | None = None, **fields: Any
 ) -> tuple[Polled, dict[str, bytes]]:
     """Also returns the files whose names have no leading dot."""
     login = {"username": USER, "password": PASSWORD, "ca_pem": repository.server.ca_file.read_text()}
     source, files = Source(spec=SourceSpec(name="shop", **{"url": repository.https_url, **login, **fields})), {}
     snapshot = Store().snapshot().with_changes([Create(Cluster(id="c", spec={"defaults_level": defaults}))])
-    with tempfile.TemporaryFile() as archive, tempfile.TemporaryFile() as empty:
-        result = await poll(snapshot, source, known, archive.fileno(), cache or empty.fileno())
+    with closing(Workspace(Path(tempfile.gettempdir()))) as new:
+        result = await poll(snapshot, source, known, kept or new)
         if result.tree and not result.refusal:
-            archive.seek(0)
-            with tarfile.open(fileobj=archive) as tar:
+            with tarfile.open(fileobj=io.BytesIO(within(kept or new, "tar --create --hard-dereference ."))) as tar:
                 for each in tar:
                     assert ".git" not in Path(each.name).parts
                     if each.isfile() and "/." not in each.name and (file := tar.extractfile(each)):
                         files[each.name.removeprefix("./")] = file.read()
     return result, files
+
+
+def within(kept: Workspace, script: str) -> bytes:
+    """Runs it in the checkout."""
+    entering = ["nsenter", f"--mount=/proc/{os.getpid()}/fd/{kept.namespace}"]
+    return subprocess.check_output([*entering, "sh", "-ec", f"cd {WORKSPACE_ON_HOST}/files; {script}"], timeout=60)
 
 
 async def test_submodules_and_lfs_files_are_fetched(server: Gitea, tmp_path: Path) -> None:
@@ -114,15 +131,9 @@ async def test_a_commit_past_the_size_limit_is_refused(server: Gitea, monkeypatc
     ):
         commit = site.push(files | {"deploy/a": "a"})
         result, _ = await polled(site)
-        assert result.commit == commit and "size limit of 768 MiB" in result.refusal, result
+        assert result.commit == commit and "size limit of 1024 MiB" in result.refusal, result
         assert (await polled(site, path="deploy"))[1] == {"a": b"a"}
         site.git("rm", "-r", "big")
-
-
-@pytest.fixture
-def cache() -> Iterator[int]:
-    with tempfile.TemporaryFile() as file:
-        yield file.fileno()
 
 
 def noise(seed: int, size: int = 400_000) -> str:
@@ -132,7 +143,7 @@ def noise(seed: int, size: int = 400_000) -> str:
 
 @pytest.mark.parametrize("path", ["", "www"])
 async def test_only_what_is_new_is_fetched(
-    server: Gitea, cache: int, monkeypatch: pytest.MonkeyPatch, path: str
+    server: Gitea, kept: Workspace, monkeypatch: pytest.MonkeyPatch, path: str
 ) -> None:
     write, relayed = asyncio.StreamWriter.write, []
 
@@ -143,7 +154,7 @@ async def test_only_what_is_new_is_fetched(
     async def fetched_bytes() -> int:
         expected = await polled(site, path=path)
         relayed.clear()
-        assert await polled(site, path=path, cache=cache) == expected and expected[1]
+        assert await polled(site, path=path, kept=kept) == expected and expected[1]
         return sum(relayed)
 
     monkeypatch.setattr(asyncio.StreamWriter, "write", counting)
@@ -158,22 +169,84 @@ async def test_only_what_is_new_is_fetched(
     site.git("reset", "--soft", "HEAD~2")
     site.push({"www/line": "forced"})
     assert await fetched_bytes() < 50_000
-    assert (await polled(site, cache=cache))[1]["other"] == (site.directory / "other").read_bytes()
+    assert (await polled(site, kept=kept))[1]["other"] == (site.directory / "other").read_bytes()
 
 
-async def test_a_full_or_damaged_cache_costs_no_commit(
-    server: Gitea, cache: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_kept_checkout_equals_a_new_one_and_only_changed_files_are_written(server: Gitea, kept) -> None:
+    async def push(files: dict[str, str]) -> None:
+        site.push(files)
+        with closing(Workspace(Path(tempfile.gettempdir()))) as new:
+            expected = await polled(site, kept=new)
+            assert await polled(site, kept=kept) == expected and expected[1]
+            assert within(kept, listing) == within(new, listing)
+
+    listing, stamp = "find . -printf '%p %M %l\\n' | sort", "stat --format='%i %z' same"
+    site, theme, other = map(server.repository, ("kept", "kept-theme", "kept-other"))
+    pointer = theme.upload(b"unwanted")
+    themed = theme.push({"a.css": "a", "big": pointer, ".lfsconfig": "[lfs]\nfetchexclude = big\n"})
+    site.add_submodule("theme", theme.https_url, themed)
+    video = site.upload(b"video")
+    await push({"same": "1\n", "changed": "1", "gone/file": "1", "video": video, "tool": video, "kind": "file"})
+    before = within(kept, stamp)
+
+    site.git("rm", "-r", "gone", "kind")
+    (site.directory / "tool").chmod(0o755)
+    site.add_submodule("theme", theme.https_url, theme.push({"b.css": "b"}))
+    await push({"changed": "2", "kind/file": "directory"})
+    site.add_submodule("theme", other.https_url, other.push({"c.css": "c"}))
+    await push({"video": site.upload(b"another")})
+    assert within(kept, stamp) == before
+    assert len(within(kept, "ls ../cache/lfs").split()) == 2
+
+    await push({".gitattributes": "same eol=crlf\n"})
+    assert within(kept, "cat same") == b"1\r\n"
+    site.git("config", "--file=.gitmodules", "submodule.theme.update", "none")
+    await push({})
+    assert not within(kept, "ls theme")
+
+
+async def test_earlier_commits_cost_no_commit_its_room(server: Gitea, kept, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "MAX_FILE_BYTES", 2 << 20)
     site = server.repository("growing")
     for seed in range(6):
         data = noise(seed, 900_000)
         site.push({"large": data if seed < 3 else site.upload(data.encode())})
-        result, files = await polled(site, cache=cache)
-        assert files == {"large": data.encode()} and os.fstat(cache).st_size <= 2 << 20, result
-    assert os.fstat(cache).st_size > 900_000
-    os.pwrite(cache, b"damage", 500_000)
-    assert await polled(site, cache=cache) == (result, files)
+        result, files = await polled(site, kept=kept)
+        assert files == {"large": data.encode()} and 900_000 < kept.bytes_on_disk < 3 << 20, result
+
+
+async def test_a_full_disk_below_the_workspace_deploys_no_half_written_file(server: Gitea, tmp_path: Path) -> None:
+    site = server.repository("cramped")
+    site.push({"small": "1"})
+    await run(["mount", "-t", "tmpfs", "-o", "size=4m", "small", tmp_path])
+    try:
+        with closing(Workspace(tmp_path)) as kept:
+            assert (await polled(site, kept=kept))[1] == {"small": b"1"}
+            site.push({"large": noise(0, 6_000_000)})
+            result, _ = await polled(site, kept=kept)
+            assert "cannot write the checkout to its disk" in result.error and not kept.bytes_on_disk, result
+            await run(["mount", "-o", "remount,size=32m", tmp_path])
+            assert (await polled(site, kept=kept))[1]["large"] == noise(0, 6_000_000).encode()
+    finally:
+        await run(["umount", "--lazy", tmp_path])
+
+
+async def test_a_host_that_cannot_mount_a_file_checks_out_into_memory(
+    server: Gitea, kept, monkeypatch, tmp_path
+) -> None:
+    (tmp_path / "mkfs.ext4").symlink_to("/bin/false")
+    monkeypatch.setattr(workspace, "HOST_PATH", f"{tmp_path}:{workspace.HOST_PATH}")
+    site = server.repository("in-memory")
+    site.push({"a": "1"})
+    assert (await polled(site, kept=kept))[1] == {"a": b"1"} and not kept.bytes_on_disk
+
+
+async def test_a_poll_that_finds_nothing_new_creates_no_file_system(server: Gitea, kept) -> None:
+    site = server.repository("quiet")
+    first = site.push({"a": "1"})
+    assert (await polled(site, first, kept=kept))[0] == Polled(first) and kept.namespace is None
+    site.push({"a": "2"})
+    assert (await polled(site, first, kept=kept))[1] == {"a": b"2"}
 
 
 async def test_branches_and_tags_have_their_usual_names(server: Gitea) -> None:

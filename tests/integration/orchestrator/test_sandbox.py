@@ -9,6 +9,7 @@ import socket
 import sys
 import tempfile
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -17,6 +18,7 @@ from swarm.errors import DeadlineExceeded, ResourceExhausted
 from orchestrator.sources import container, sandbox
 from orchestrator.sources.confined import limits
 from orchestrator.sources.sandbox import Sandbox
+from orchestrator.sources.workspace import Workspace
 from tests.support.waiting import TIMEOUT, until
 
 pytestmark = [pytest.mark.root, pytest.mark.slow]
@@ -34,6 +36,14 @@ if job.get("hoards"):
     for _ in range(job["hoards"]):
         os.write(held, bytes(1 << 20))
     sys.exit()
+if "changes" in job:
+    def works(change):
+        try:
+            eval(change)
+        except OSError:
+            return False
+        return True
+    sys.exit(print(json.dumps([each for each in job["changes"] if works(each)])))
 def answer(port):
     try:
         return socket.create_connection(("git.test", port), 30).recv(9).decode()
@@ -89,9 +99,9 @@ async def test_a_process_has_only_our_code_and_one_port() -> None:
             ports = [server.sockets[0].getsockname()[1], other.getsockname()[1]]
             paths = [private.name, __file__, "/proc", "/sys", "/run", "/var/lib", "/etc/shadow", sys.executable]
             box = Sandbox("git.test", ports[0], ["127.0.0.1"])
-            assert (
-                await box.run("probe", {"paths": paths, "ports": ports}, {"archive": private.fileno()}, TIMEOUT) == 0
-            ), box.output
+            assert await box.run("probe", {"paths": paths, "ports": ports}, {"file": private.fileno()}, TIMEOUT) == 0, (
+                box.output
+            )
     assert json.loads(box.output) == {
         "ids": [65533, 65533, 1],
         "variables": ["HOME", "PATH", "PYTHONPATH"],
@@ -107,16 +117,30 @@ async def test_a_process_has_only_our_code_and_one_port() -> None:
     }
 
 
+async def test_a_poll_cannot_replace_the_checkout_and_a_deployment_can_only_read_it(tmp_path: Path) -> None:
+    async def working(view: container.View, *changes: str) -> list[str]:
+        box = Sandbox("git.test", 1, [], await workspace.provide(), view)
+        assert await box.run("probe", {"changes": changes}, {}, TIMEOUT) == 0, box.output
+        return json.loads(box.output)
+
+    with closing(Workspace(tmp_path)) as workspace:
+        allowed = ["open('a', 'w')", "open('../cache/b', 'w')"]
+        assert await working(container.WHOLE, *allowed, "os.rename('../files', '../cache/files')") == allowed
+        reading = "open('a')"
+        refused = ("open('a', 'w')", "open('../cache/b')", "open('/workspace/cache/b')")
+        assert await working(container.ONLY_FILES, reading, *refused) == [reading]
+
+
 async def test_no_process_outlasts_a_cancellation_or_the_deadline() -> None:
     held, inherited = os.pipe()
     box = Sandbox("git.test", 1, [])
-    running = asyncio.create_task(box.run("probe", {"hangs": True}, {"archive": inherited}, TIMEOUT))
+    running = asyncio.create_task(box.run("probe", {"hangs": True}, {"file": inherited}, TIMEOUT))
     await until(lambda: b"detached" in box.output)
     running.cancel()
     await asyncio.wait([running])
     for timeout in (0.001, 0.5):
         with pytest.raises(DeadlineExceeded):
-            await Sandbox("git.test", 1, []).run("probe", {"hangs": True}, {"archive": inherited}, timeout)
+            await Sandbox("git.test", 1, []).run("probe", {"hangs": True}, {"file": inherited}, timeout)
     await check_all_exit(held, inherited)
 
 
@@ -141,7 +165,7 @@ async def test_no_process_outlasts_the_manager() -> None:
 
 async def test_the_memory_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "MAX_MEMORY_BYTES", 64 << 20)
-    with tempfile.TemporaryFile() as archive:
-        assert await Sandbox("git.test", 1, []).run("probe", {"hoards": 8}, {"archive": archive.fileno()}, TIMEOUT) == 0
+    with tempfile.TemporaryFile() as file:
+        assert await Sandbox("git.test", 1, []).run("probe", {"hoards": 8}, {"file": file.fileno()}, TIMEOUT) == 0
         with pytest.raises(ResourceExhausted, match="the limit is 64 MiB"):
-            await Sandbox("git.test", 1, []).run("probe", {"hoards": 96}, {"archive": archive.fileno()}, TIMEOUT)
+            await Sandbox("git.test", 1, []).run("probe", {"hoards": 96}, {"file": file.fileno()}, TIMEOUT)

@@ -18,7 +18,7 @@ from orchestrator.manager.release_snapshots import ReleaseSnapshots
 from orchestrator.releases.carrying import Carrier
 from orchestrator.requests.approval import conclude
 from orchestrator.requests.keeping import keep_requests
-from orchestrator.sources.caches import SourceCaches
+from orchestrator.sources.budget import Workspaces
 from orchestrator.sources.follower import SourceFollower
 from orchestrator.sources.workers import Workers
 from orchestrator.store import Change
@@ -112,9 +112,9 @@ class Leader:
             if self.meters is not None:
                 loops.append(MeteredAutoscaler(world, self, self.meters).run())
             if self.workers is not None:
-                files = SourceCaches(world.store, Path(gettempdir()))
-                follower = SourceFollower(world.store, self, world.clock, world.new_id, self.workers, files)
-                loops.append(self._follow(follower))
+                workspaces = Workspaces(world.store, Path(gettempdir()))
+                follower = SourceFollower(world.store, self, world.clock, world.new_id, self.workers, workspaces)
+                loops += [workspaces.run(), self._follow(follower)]
             self.tasks, self.is_replaced = [self.loop.create_task(each) for each in loops], False
         self.loop.run_forever()  # until it is idle
         for task in self.tasks:

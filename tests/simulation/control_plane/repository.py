@@ -20,6 +20,7 @@ from orchestrator.releases.contents import service_named
 from orchestrator.requests import submission
 from orchestrator.sources.repository import Polled
 from orchestrator.sources.workers import OnLog
+from orchestrator.sources.workspace import Workspace
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.plan import merged
 from orchestrator.store import Create, kinds
@@ -51,13 +52,13 @@ class Repository:
         self.commits[commit := _hash(len(self.commits))] = deepcopy(stack)
         return commit
 
-    async def poll(self, source: Source, known_commit: str, archive: int) -> Polled:
+    async def poll(self, source: Source, known_commit: str, workspace: Workspace | None) -> Polled:
         if not self.commits:
             return Polled(error="the repository is empty")
         head = next(reversed(self.commits))
         return Polled(head, "" if head == known_commit else _hash(self.commits[head]))
 
-    async def deploy(self, source: Source, deployment_id: str, archive: int, on_log: OnLog) -> tuple[int, str]:
+    async def deploy(self, source: Source, deployment_id: str, workspace: Workspace, on_log: OnLog) -> tuple[int, str]:
         stack = deepcopy(self.commits[self.newest.commit])
         self.builds += 1
         await on_log("Building\n", 0)

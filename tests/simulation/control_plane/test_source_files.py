@@ -10,50 +10,51 @@ import pytest
 from swarm.clock import duration
 from swarm.v1.sources_pb2 import Source
 
-from orchestrator.sources import caches
+from orchestrator.sources import budget
 from orchestrator.sources.repository import Polled
 from orchestrator.sources.workers import OnLog
+from orchestrator.sources.workspace import Workspace
 from orchestrator.store import Create, kinds
 from tests.simulation.control_plane.test_requests import RequestWorld
 
-SIZE, NAMES = 100, "abcdef"
+SIZE, NAMES = 64 << 10, "abcdef"
 
 
 class Repositories:
-    """Each source has one of its own. An archive repeats the commit's only character."""
+    """Each source has one of its own. A workspace repeats the commit's only character."""
 
     def __init__(self) -> None:
         self.heads = dict.fromkeys(NAMES, "1")
-        self.archives: dict[str, int] = {}
+        self.waiting: dict[str, Workspace] = {}
         self.deployed: list[tuple[str, bytes]] = []
         self.fetches: Counter[str] = Counter()
         self.most_bytes = 0
 
-    async def poll(self, source: Source, known_commit: str, archive: int) -> Polled:
+    async def poll(self, source: Source, known_commit: str, workspace: Workspace) -> Polled:
         if (head := self.heads[source.id]) == known_commit:
             return Polled(head)
-        os.write(archive, head.encode() * SIZE)
-        self.archives[source.id] = archive
+        os.pwrite(workspace.image, head.encode() * SIZE, 0)
+        self.waiting[source.id] = workspace
         self.fetches[source.id] += 1
         return Polled(head, head)
 
-    async def deploy(self, source: Source, deployment_id: str, archive: int, on_log: OnLog) -> tuple[int, str]:
+    async def deploy(self, source: Source, deployment_id: str, workspace: Workspace, on_log: OnLog) -> tuple[int, str]:
         await asyncio.sleep(5)
-        self.most_bytes = max(self.most_bytes, sum(os.fstat(each).st_size for each in self.archives.values()))
-        self.deployed.append((source.id, os.pread(self.archives.pop(source.id), 2 * SIZE, 0)))
+        self.most_bytes = max(self.most_bytes, sum(each.bytes_on_disk for each in self.waiting.values()))
+        self.deployed.append((source.id, os.pread(self.waiting.pop(source.id).image, 2 * SIZE, 0)))
         return 0, ""
 
 
 @pytest.mark.parametrize("is_pushed_meanwhile", [False, True])
 def test_files_without_room_are_fetched_again(monkeypatch: pytest.MonkeyPatch, is_pushed_meanwhile: bool) -> None:
-    monkeypatch.setattr(caches, "MAX_BYTES", 3 * SIZE)
+    monkeypatch.setattr(budget, "MAX_BYTES", 3 * SIZE)
     world, repositories = RequestWorld(1), Repositories()
     specs = ({"name": name, "url": f"https://git.test/{name}", "interval": duration(2)} for name in NAMES)
     world._api([Create(Source(id=spec["name"], spec=spec)) for spec in specs])
     world.leader.workers = repositories
     world.leader.restart()
     world.run(1)
-    last = list(repositories.archives)[-1]
+    last = list(repositories.waiting)[-1]
     if is_pushed_meanwhile:
         repositories.heads[last] = "2"
     world.run(60)

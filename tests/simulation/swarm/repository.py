@@ -38,16 +38,16 @@ class Workers:
     def __init__(self, host, confined):
         self._host, self._world, self._confined = host, host.world, confined
 
-    async def poll(self, source, known_commit, archive):
+    async def poll(self, source, known_commit, workspace):
         await asyncio.sleep(FETCH_TIME)
         repository = self._world.repository
-        if repository.head == known_commit:
-            return Polled(known_commit)
-        os.pwrite(archive, repository.head.encode(), 0)
+        if repository.head == known_commit or workspace is None:
+            return Polled(repository.head)
+        os.pwrite(workspace.image, repository.head.encode(), 0)
         return Polled(repository.head, _hash(repository.projects[repository.head].name))
 
-    async def deploy(self, source, deployment_id, archive, on_log):
-        world, commit = self._world, os.pread(archive, 100, 0).decode()
+    async def deploy(self, source, deployment_id, workspace, on_log):
+        world, commit = self._world, os.pread(workspace.image, 100, 0).decode()
         world.on_build(commit)
         tls = TlsMaterial(*(pem.encode() for pem in await self._confined._certificate(source, deployment_id)))
         await on_log("Building\n", 0)
