@@ -6,15 +6,20 @@ import math
 from pathlib import Path
 
 from tests.soak.limits import UNTIMED
-from tests.soak.plan import BLACKOUT, BLOG, LEADER, LEDGER, WEB, Action, Change, Fault, Kind, Operation, Round
+from tests.soak.plan import ALBUM, BLACKOUT, BLOG, LEADER, LEDGER, WEB, Action, Change, Fault, Kind, Operation, Round
 from tests.soak.promises import Promise
 from tests.soak.run import run
 
 ROUNDS = (
-    Round(1, Action.DROP_COLUMN, (Operation(BLOG, Change.CRASH), Operation(LEDGER, Change.MOVE))),
+    Round(
+        1,
+        Action.DROP_COLUMN,
+        (Operation(BLOG, Change.CRASH), Operation(LEDGER, Change.MOVE), Operation(ALBUM, Change.BAD_SETTING)),
+    ),
     Round(2, Action.PUSH, (Operation(BLOG, Change.DURING_MIGRATION),), (Fault(Kind.KILL_MANAGER, LEADER),), hold=2),
     Round(3, Action.NONE, (Operation(LEDGER, Change.RENAME),), (Fault(Kind.POWER_CUT, WEB),)),
     Round(4, Action.NONE, (Operation(BLOG, Change.GOOD),), BLACKOUT, hold=2),
+    Round(5, Action.NONE, (Operation(ALBUM, Change.RESTORE),)),
 )
 
 

@@ -61,7 +61,9 @@ def soak(
     code = 1
     try:
         limits = UNTIMED if untimed else Limits()
-        verdict = run(plan.rounds(seed, actions, kinds), minutes * 60, kept, limits, standbys=standbys)
+        verdict = run(
+            plan.with_album(seed, plan.rounds(seed, actions, kinds)), minutes * 60, kept, limits, standbys=standbys
+        )
         if not verdict.violations:
             code = 3 if verdict.untried else 0
     except KeyboardInterrupt:

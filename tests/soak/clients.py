@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import http.client
 import itertools
+import json
 import re
 import threading
 import time
@@ -13,15 +14,19 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import partial
 
-from tests.soak import projects, shop
-from tests.soak.facts import Ack, Container, Probe, Problem, Reading, Span, Write
-from tests.soak.plan import BLOG, LEDGER, STEADY
+from tests.soak import album, projects, shop
+from tests.soak.facts import Ack, Album, Container, Probe, Problem, Reading, Span, Write
+from tests.soak.plan import ALBUM, BLOG, LEDGER, STEADY
 from tests.soak.projects import WRITER_PORTS
 from tests.support.https.site import Site
 from tests.support.lab import TestLab
 from tests.support.waiting import eventually
 
-PAGES, ORDERS, UPLOADS = OF_SHOP = "pages", "orders", "uploads"  # clients; the blog's visitor has the stack's name
+PAGES, ORDERS, UPLOADS = OF_SHOP = (
+    "pages",
+    "orders",
+    "uploads",
+)  # clients; those of the blog and the album have their stacks' names
 CROWD = "the crowd"
 PAUSE = 0.4  # seconds between two steps of each loop
 STATUS_PAUSE = 4.0
@@ -78,7 +83,7 @@ def _repeating(pause: float, *steps: Callable[[], None]) -> Iterator[None]:
 
 
 class Clients:
-    """Visitors and customers at the floating address, a user of the ledger, and watchers of the containers and of `status`."""
+    """Users of all stacks, and watchers of the containers and of `status`."""
 
     def __init__(
         self,
@@ -90,11 +95,13 @@ class Clients:
         self._lab, self._containers, self._status = lab, containers, status
         self.shop = Site(shop.DOMAIN, floating_address(lab), lab.swarmctl("route", "ca"), timeout=timeout)
         self._blog = replace(self.shop, domain=projects.DOMAIN)
+        self._album = replace(self.shop, domain=album.DOMAIN)
         self._numbers, self._names = itertools.count(1), map(str, itertools.count(1))
         self._writer_ports = list(WRITER_PORTS.values())  # the one that responded last comes first
-        self._probes: dict[str, list[Probe]] = {client: [] for client in (BLOG, *OF_SHOP, CROWD)}
+        self._probes: dict[str, list[Probe]] = {client: [] for client in (BLOG, ALBUM, *OF_SHOP, CROWD)}
         self.manager = STEADY  # the one to ask; each round chooses one that its faults spare
         self.acks: list[Ack] = []
+        self.photos: list[Ack] = []
         self.confirmed: dict[str, list[Write]] = {ORDERS: [], UPLOADS: []}
         self.readings: list[Reading] = []
         self.versions: set[str] = set()  # of the small stacks, that have answered
@@ -103,7 +110,8 @@ class Clients:
     @contextlib.contextmanager
     def running(self) -> Iterator[None]:
         visit = partial(self._probe, BLOG, lambda: self.versions.add(_text(self._blog)))
-        with self.shopping(), _repeating(PAUSE, visit, self._write, self._watch):
+        upload = partial(self._probe, ALBUM, self._upload_photo)
+        with self.shopping(), _repeating(PAUSE, visit, upload, self._write, self._watch):
             yield
 
     @contextlib.contextmanager
@@ -119,7 +127,7 @@ class Clients:
         """Up to 20 further pages a second."""
         return _repeating(PAUSE, *[partial(self._probe, CROWD, partial(version_of, self.shop))] * 8)
 
-    def since(self, began: float, clients: Iterable[str] = (BLOG, *OF_SHOP)) -> dict[str, list[Probe]]:
+    def since(self, began: float, clients: Iterable[str] = (BLOG, ALBUM, *OF_SHOP)) -> dict[str, list[Probe]]:
         return {client: [each for each in self._probes[client] if each.ended >= began] for client in clients}
 
     def shop_versions(self) -> set[str]:
@@ -150,6 +158,16 @@ class Clients:
         rows = self._ask_writer(self.shop.address, "/cgi-bin/read")
         end = re.search(r"end (\w+)$", rows)
         return (end[1], numbers_in(rows)) if end else None
+
+    def album(self) -> Album:
+        """Raises one of FAILURES."""
+        return Album(**json.loads(_text(self._album, "/contents")))
+
+    def _upload_photo(self) -> None:
+        number = next(self._numbers)
+        answer = Album(**json.loads(_text(self._album, f"/upload/{number}", "photo")))
+        self.photos.append(Ack(number, answer.node))
+        self.versions.add(answer.version)
 
     def _probe(self, client: str, request: Callable[[], object]) -> None:
         began, error = time.time(), ""

@@ -7,7 +7,7 @@ import subprocess
 from collections.abc import Iterable
 from pathlib import Path
 
-from tests.soak.plan import BLOG, LEDGER, SHOP
+from tests.soak.plan import SHOP, SMALL_STACKS
 from tests.support import daemon_logs
 from tests.support.lab import LOGS, TestLab
 
@@ -21,7 +21,7 @@ COMMANDS = (
     *(f"service logs --all --timestamps --tail=60 {SHOP}_{name}" for name in ("web", "db", "postgres")),
     *(
         f"stack {words} {stack}"
-        for stack in (SHOP, BLOG, LEDGER)
+        for stack in (SHOP, *SMALL_STACKS)
         for words in ("ps --no-trunc", "history --format full")
     ),
 )

@@ -79,7 +79,7 @@ class Release(NamedTuple):
 
 
 class Container(NamedTuple):
-    role: str  # web, worker, migrate, writer
+    role: str  # web, worker, migrate, writer, album
     version: str
     node: str
 
@@ -89,6 +89,15 @@ class Ack(NamedTuple):
 
     number: int
     node: str
+
+
+class Album(NamedTuple):
+    """What the album says of itself."""
+
+    node: str
+    version: str
+    numbers: Sequence[int] = ()  # of the uploads that it has rows for
+    lacking: Sequence[str] = ()  # the files that these name in vain
 
 
 class Migration(NamedTuple):

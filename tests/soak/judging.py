@@ -6,11 +6,11 @@ import itertools
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
 from tests.soak.facts import Ack, Container, Exit, Migration, Problem, Release, Usage, View
-from tests.soak.plan import BLOG, LEDGER, Operation
+from tests.soak.plan import ALBUM, BLOG, LEDGER, Operation
 from tests.soak.projects import CONTAINERS
 
 SERVED, OPEN = ("current", "served"), ("pending", "updating")
-STACK_OF = {"web": BLOG, "worker": BLOG, "migrate": BLOG, "writer": LEDGER}
+STACK_OF = {"web": BLOG, "worker": BLOG, "migrate": BLOG, "writer": LEDGER, "album": ALBUM}
 FAILOVER = 28.0  # seconds for which a node must be lost before a copy may be promoted
 
 WINDOW = 3  # samples; growth must show in all of them, so that a peak does not count
@@ -65,8 +65,9 @@ def unsettled(view: View, recent_write: int) -> Iterator[str]:
 def writers(sightings: Iterable[Sequence[Container]]) -> Iterator[str]:
     """Each sighting has containers that ran at the same moment."""
     for containers in sightings:
-        if len(found := [each for each in containers if each.role == "writer"]) > 1:
-            yield f"two writers ran at once: {_listed(found)}"
+        for role in ("writer", "album"):
+            if len(found := [each for each in containers if each.role == role]) > 1:
+                yield f"two writers ran at once: {_listed(found)}"
 
 
 def writes(

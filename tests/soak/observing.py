@@ -17,7 +17,7 @@ from orchestrator.wording.releases import outcome_of
 from tests.soak import rules
 from tests.soak.clients import Clients, numbers_in
 from tests.soak.facts import Container, Effect, Problem, Push, Release, View
-from tests.soak.plan import BLOG, LEDGER, MONITORING, SHOP
+from tests.soak.plan import MONITORING, SHOP, SMALL_STACKS
 from tests.soak.projects import VOLUME
 from tests.support.lab import TestLab
 
@@ -32,7 +32,7 @@ def view(lab: TestLab, clients: Clients) -> View:
     for each in listed.services:
         if each.service.spec.mode.HasField("replicated") and each.healthy < each.desired:
             unready.append(each.service.spec.name)
-    history = [each for stack in (SHOP, BLOG, LEDGER) for each in releases(lab, stack)]
+    history = [each for stack in (SHOP, *SMALL_STACKS) for each in releases(lab, stack)]
     silent = [
         f"{client} at the floating address" for client, own in clients.since(0).items() if not rules.is_served(own)
     ]
@@ -42,7 +42,7 @@ def view(lab: TestLab, clients: Clients) -> View:
     others = {host.name for host in lab.layout.hosts} - {each.node for each in running if each.role == "writer"}
     copied = frozenset().union(*(copy_on(lab, host) for host in others))
     names = [each.service.spec.name for each in listed.services]
-    clones = [name for name in names if name.partition("_")[0] not in (SHOP, BLOG, LEDGER, MONITORING)]
+    clones = [name for name in names if name.partition("_")[0] not in (SHOP, *SMALL_STACKS, MONITORING)]
     clones += [
         f"rehearsal {each.number}"
         for each in _stack(lab, SHOP).rehearsals

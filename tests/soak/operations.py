@@ -9,9 +9,9 @@ from collections.abc import Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass
 
-from tests.soak import observing
+from tests.soak import album, observing
 from tests.soak.facts import Exit, Release
-from tests.soak.plan import BLOG, LEDGER, Change, Operation, Round
+from tests.soak.plan import ALBUM, BLOG, LEDGER, Change, Operation, Round
 from tests.soak.projects import WRITER_PORTS, Projects
 from tests.support.lab import TestLab
 from tests.support.waiting import eventually
@@ -39,10 +39,13 @@ class Operations:
         self.overtaken: set[tuple[str, int]] = set()
 
     @contextlib.contextmanager
-    def running(self) -> Iterator[None]:
-        """Deploys both stacks. Afterwards it kills the clients that still run."""
+    def running(self, stacks: Sequence[str] = (BLOG, LEDGER)) -> Iterator[None]:
+        """Deploys the stacks. Afterwards it kills the clients that still run."""
         try:
-            for stack in (BLOG, LEDGER):
+            if ALBUM in stacks:
+                created = self._lab.run("secret", "create", album.SECRET, "-", stdin="RESTIC_PASSWORD=negatives\n")
+                assert created.returncode == 0, created
+            for stack in stacks:
                 arguments = self._deployment(stack, FIRST_VERSION, Change.GOOD, next(iter(WRITER_PORTS)))
                 self._lab.swarmctl(*arguments, timeout=TIMEOUT)
             yield
@@ -51,8 +54,8 @@ class Operations:
                 client.kill()
             self._pool.shutdown()
 
-    def prepare(self, round_: Round, operation: Operation, writer: str, primary: str) -> Attempt:
-        """`writer` is the current name of the writer in its Compose file, and `primary` its node."""
+    def prepare(self, round_: Round, operation: Operation, writer: str, node: str) -> Attempt:
+        """`writer` is the current name of the ledger's writer in its Compose file. `node` has the stack's volumes."""
         stack, change = operation.stack, operation.change
         version = f"v{round_.number}-{stack}"
         if change == Change.DURING_MIGRATION:
@@ -62,8 +65,10 @@ class Operations:
         if change.is_bad:
             self.bad_versions.add(version)
         if change == Change.MOVE:
-            destination = [host.name for host in self._lab.layout.hosts if host.name != primary][round_.destination]
-            arguments = "service", "move", f"{LEDGER}_{writer}", destination
+            destination = [host.name for host in self._lab.layout.hosts if host.name != node][round_.destination]
+            arguments = "service", "move", f"{stack}_{'web' if stack == ALBUM else writer}", destination
+        elif change == Change.RESTORE:
+            arguments = "stack", "restore", "--yes", stack
         else:
             arguments = self._deployment(stack, version, change, writer)
         return Attempt(operation, version, arguments, observing.releases(self._lab, stack)[0].number)

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import TypeVar
 
@@ -12,13 +12,15 @@ from orchestrator.lab import layout
 
 T = TypeVar("T")
 
-SHOP, BLOG, LEDGER = "shop", "blog", "ledger"  # the stacks: the production example, and two small ones
+SHOP = "shop"  # the production example
+SMALL_STACKS = BLOG, LEDGER, ALBUM = "blog", "ledger", "album"
 MONITORING = "swarm-monitoring"
 MANAGERS, WORKERS = ("m1", "m2", "m3"), ("w1", "w2")
 HOSTS = (*MANAGERS, *WORKERS)
 BUILDER = "m1"  # clients build on the first host that responds
 STEADY = "m3"  # only a blackout kills its daemons, so that they live long enough to show a leak
 # Targets that become hosts when the round begins. PRIMARY has the ledger, and HOLDER the floating address.
+# ALBUM is a target too.
 LEADER, PRIMARY, HOLDER, WEB, DATABASE = "leader", "primary", "holder", "web", "database"
 FIRST_BLACKOUT, BLACKOUT_PERIOD = 5, 30  # rounds
 LASTING = 45  # a single fault with this hold continues until the sites are back
@@ -62,11 +64,17 @@ class Change(StrEnum):
     DURING_MIGRATION = "during-migration"  # a good release, while the migration of another one runs
     RENAME = "rename"
     CRASHING_RENAME = "crashing-rename"
-    MOVE = "move"  # of the writer with its volume; it makes no release
+    MOVE = "move"  # of the writer with its volumes
+    BAD_SETTING = "bad-setting"  # the release writes it to the volume, and the old version fails on it too
+    RESTORE = "restore"  # of the whole stack
 
     @property
     def is_bad(self) -> bool:
-        return self in (Change.CRASH, Change.FAILED_MIGRATION, Change.CRASHING_RENAME)
+        return self in (Change.CRASH, Change.FAILED_MIGRATION, Change.CRASHING_RENAME, Change.BAD_SETTING)
+
+    @property
+    def makes_release(self) -> bool:
+        return self not in (Change.MOVE, Change.RESTORE)
 
 
 class Kind(StrEnum):
@@ -191,6 +199,22 @@ def rounds(
             delay=1.5 * chance.random() ** 2,  # mostly short: images travel in a release's first moments
             destination=chance.randrange(len(HOSTS) - 1),
         )
+
+
+def with_album(seed: int, planned: Iterable[Round]) -> Iterator[Round]:
+    """Adds changes of the album, and aims a third of the faults at its host.
+
+    After a bad setting, the swarm asks a person if it cannot know who has used the data. So that change meets no fault."""
+    chance = random.Random(f"album {seed}")
+    calm = _in_turn(chance, [Change.BAD_SETTING, Change.RESTORE, Change.MOVE])
+    disturbed = _in_turn(chance, [Change.GOOD, Change.CRASH, Change.MOVE, None, None])
+    for each in planned:
+        change = None if each.action in OF_HOSTS else next(disturbed if each.faults else calm)
+        faults = each.faults
+        if faults and faults[0].kind.hits_node and not each.is_blackout and chance.random() < 1 / 3:
+            faults = (Fault(faults[0].kind, ALBUM), *faults[1:])
+        added = [Operation(ALBUM, change)] if change else []
+        yield replace(each, operations=(*each.operations, *added), faults=faults)
 
 
 def _in_turn(chance: random.Random, choices: Sequence[T]) -> Iterator[T]:

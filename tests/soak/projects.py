@@ -1,7 +1,7 @@
-"""The files of the two small stacks. Each release builds a new image.
+"""The files of the small stacks. Each release builds a new image.
 
 `blog` has a web service with a domain, a worker, and a migration job that logs to a directory outside the lab.
-`ledger` has the writer, which appends to a file in a volume with a copy and failover.
+`ledger` has the writer, which appends to a file in a volume with a copy and failover. `album` has a module of its own.
 """
 
 from __future__ import annotations
@@ -10,14 +10,15 @@ import shutil
 from pathlib import Path
 
 from orchestrator.lab.quickstart import BUSYBOX
+from tests.soak import album
 from tests.soak.facts import Migration
-from tests.soak.plan import BLOG, LEDGER, Change
+from tests.soak.plan import ALBUM, BLOG, LEDGER, Change
 
 DOMAIN = "blog.localhost"
 # The writer's names. With a common port, the handover of the port would hide a missing handover of the volume.
 WRITER_PORTS = {"books": 8081, "journal": 8082}
 VOLUME = f"{LEDGER}_data"
-CONTAINERS = ["web", "web", "worker", "writer"]  # the roles that run in a converged swarm
+CONTAINERS = ["album", "web", "web", "worker", "writer"]  # the roles that run in a converged swarm
 
 DOCKERFILE = """FROM scratch
 COPY busybox /bin/busybox
@@ -96,28 +97,43 @@ class Projects:
         self._outside = directory / "outside"
         self._outside.mkdir()
         (self._outside / "migrations").touch()
+        self._backups = directory / "album-backups"
+        self._backups.mkdir()
         self.hold = self._outside / "hold"  # migrations continue to run while this file exists
 
     def deployment(self, stack: str, version: str, change: Change, writer: str) -> tuple[str, ...]:
         """Writes the stack's files, and returns the arguments that deploy them."""
         project = self._directory / stack
-        broken = "migrate" if change == Change.FAILED_MIGRATION else "web\nwriter"
-        settings = {"lab": self._lab, "outside": self._outside, "domain": DOMAIN, "port": WRITER_PORTS[writer]}
-        files = {
-            "compose.yaml": COMPOSE[stack].format(version=version, writer=writer, **settings),
-            "Dockerfile": DOCKERFILE,
-            "root/start": START,
-            "root/broken": broken if change.is_bad else "",
-            "root/www/index.html": version,
-            "root/www/cgi-bin/append": CGI + APPEND,
-            "root/www/cgi-bin/read": CGI + READ,
-        }
+        flaw = {Change.FAILED_MIGRATION: "migrate", Change.BAD_SETTING: "setting"}.get(change, "web\nwriter\nalbum")
+        files = self._of_album(version) if stack == ALBUM else self._of_busybox(stack, version, writer)
+        files["root/broken"] = flaw if change.is_bad else ""
         for name, text in files.items():
             (project / name).parent.mkdir(parents=True, exist_ok=True)
             (project / name).write_text(text)
             (project / name).chmod(0o755)
         shutil.copy(BUSYBOX, project / "busybox")
         return "stack", "deploy", "--prune", "-c", str(project / "compose.yaml"), stack
+
+    def _of_busybox(self, stack: str, version: str, writer: str) -> dict[str, str]:
+        settings = {"lab": self._lab, "outside": self._outside, "domain": DOMAIN, "port": WRITER_PORTS[writer]}
+        return {
+            "compose.yaml": COMPOSE[stack].format(version=version, writer=writer, **settings),
+            "Dockerfile": DOCKERFILE,
+            "root/start": START,
+            "root/www/index.html": version,
+            "root/www/cgi-bin/append": CGI + APPEND,
+            "root/www/cgi-bin/read": CGI + READ,
+        }
+
+    def _of_album(self, version: str) -> dict[str, str]:
+        settings = {"lab": self._lab, "backups": self._backups, "secret": album.SECRET, "domain": album.DOMAIN}
+        return {
+            "compose.yaml": album.COMPOSE.format(version=version, **settings),
+            "Dockerfile": album.DOCKERFILE,
+            "root/start": album.START,
+            "root/album.py": album.PROGRAM,
+            "root/version": version,
+        }
 
     def migrations(self, *versions: str) -> list[Migration]:
         """What the migrations of these versions have logged."""

@@ -13,6 +13,7 @@ class Promise(Enum):
     WRITES = 1, "Only announced writes are lost", "lost"
     STANDBYS = 1, "Standbys lose no confirmed row", "lost"
     RESTORE = 1, "A backup restores its moment"
+    TOGETHER = 1, "Rows and their files stay together"
     NEWEST = 2, "The newest good request serves"
     NOTICES = 3, "status reports an outage within 30 s", "s"
     FORGETS = 3, "status drops a problem that has ended"

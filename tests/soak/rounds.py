@@ -12,14 +12,14 @@ from functools import partial
 
 from swarm.errors import SwarmError
 
-from tests.soak import advice, faults, judging, observing, plan, rules, usage
+from tests.soak import advice, album, faults, judging, observing, plan, rules, usage
 from tests.soak.actions import Team, volumes_of
 from tests.soak.clients import CROWD, OF_SHOP, PAGES, Clients, stored
 from tests.soak.facts import Ack, Effect, Problem, Report, Span, Usage, View, Write
 from tests.soak.limits import CONVERGENCE, FORGETTING, RELEASE, Limits, Stuck, lasting
 from tests.soak.maintenance import Maintenance
 from tests.soak.operations import Attempt, Operations
-from tests.soak.plan import BLOG, LEDGER, SHOP, Action, Change, Fault, Kind, Round
+from tests.soak.plan import ALBUM, BLOG, LEDGER, SHOP, SMALL_STACKS, Action, Change, Fault, Kind, Operation, Round
 from tests.soak.projects import DOMAIN, Projects
 from tests.soak.promises import Promise, Trial
 from tests.soak.shop import FIRST_VERSION, Shop
@@ -68,6 +68,9 @@ class Soak:
         self._lost: set[Ack | Write] = set()  # in earlier rounds
         self._long_outages: Counter[str] = Counter()  # by node; each may have caused a failover
         self._untrue: set[tuple[str, ...]] = set()  # what `status` said wrongly; no later round waits for it again
+        self._backup: tuple[Ack, Ack] | None = (
+            None  # if this round restores the album: uploads before and after its backup
+        )
         self.samples: list[Usage] = []
         self.disturbed = self.overlapped = 0  # rounds with faults, and those in which they hit a change
 
@@ -84,7 +87,7 @@ class Soak:
         report.step(f"{report.summary[0]}; {hosts}")
         team = Team(self._shop, self._clients, round_, report, self._version)
         try:
-            attempts = self._change(round_, team, damage, hosts[plan.PRIMARY], report)
+            attempts = self._change(round_, team, damage, hosts, report)
             self._recover(report)
         finally:
             self._check_readings(began, report)
@@ -96,6 +99,7 @@ class Soak:
             self._check_calm(round_.action, began, tasks, report)
         self._check_shop_writes(damage, team.discarded, report)
         self._check_ledger_writes(before.copied, damage.outages, report)
+        self._check_album(hosts[ALBUM], damage.outages, report)
         self._check_small_stacks(before, attempts, damage.outages, report)
         self._check_status(began, report)
         self.samples.append(usage.measure(self._lab, self._operations.builds + 2 * round_.number))  # and the pushes
@@ -115,12 +119,15 @@ class Soak:
         return self._maintenance.successors | {
             plan.LEADER: eventually(self._lab.leader),
             plan.PRIMARY: next(each.node for each in self._view.containers if each.role == "writer"),
+            ALBUM: next(each.node for each in self._view.containers if each.role == "album"),
             plan.HOLDER: eventually(lambda: observing.holder(self._lab, self._clients.shop.address)),
             plan.WEB: self._lab.running(f"{SHOP}_web")[0].node,
             plan.DATABASE: eventually(self._shop.primary).node,
         }
 
-    def _change(self, round_: Round, team: Team, damage: Damage, primary: str, report: Report) -> list[Attempt]:
+    def _change(
+        self, round_: Round, team: Team, damage: Damage, hosts: Mapping[str, str], report: Report
+    ) -> list[Attempt]:
         """Returns when the faults are healed, and the people have finished."""
         hit = {fault.target for fault in damage.faults}
         managers = [plan.STEADY, *(host.name for host in self._lab.layout.managers)]
@@ -131,7 +138,11 @@ class Soak:
             action = thread.submit(self._act, round_, team, report)
             eventually(lambda: action.done() or team.under_way.is_set() or not hit, timeout=RELEASE)
             wait([action], round_.head_start)
-            attempts = [self._operations.prepare(round_, each, writer, primary) for each in round_.operations]
+            self._backup = self._back_up_album() if Operation(ALBUM, Change.RESTORE) in round_.operations else None
+            attempts = [
+                self._operations.prepare(round_, each, writer, hosts[ALBUM if each.stack == ALBUM else plan.PRIMARY])
+                for each in round_.operations
+            ]
             if damage.outages:
                 damage.forecast = observing.forecast(self._lab, damage.outages)
                 report.step(f"forecast: {list(damage.forecast.values())}")
@@ -147,6 +158,13 @@ class Soak:
         self._finish(attempts, report)
         return attempts
 
+    def _back_up_album(self) -> tuple[Ack, Ack]:
+        photos, before = self._clients.photos, self._clients.photos[-1]
+        self._lab.swarmctl("stack", "backups", "--now", ALBUM, timeout=RELEASE)
+        count = len(photos)
+        eventually(lambda: len(photos) > count + 1)  # the next one may have begun during the backup
+        return before, photos[count + 1]
+
     def _act(self, round_: Round, team: Team, report: Report) -> None:
         if round_.action in plan.OF_HOSTS:
             host = [each.name for each in self._lab.layout.hosts if each.name != plan.STEADY][round_.destination]
@@ -157,7 +175,7 @@ class Soak:
 
     def _await_moment(self, round_: Round, attempts: Sequence[Attempt]) -> None:
         """Builds take longer on a busy machine, so a delay alone would not find the release."""
-        if attempts and round_.after_submission and (first := attempts[0]).operation.change != Change.MOVE:
+        if attempts and round_.after_submission and (first := attempts[0]).operation.change.makes_release:
             eventually(lambda: first.client.done() or self._operations.release_of(first), timeout=CONVERGENCE)
         time.sleep(round_.delay)
 
@@ -191,7 +209,7 @@ class Soak:
         damage.span = Span(began, time.time())
 
     def _follow_advice(self, report: Report, spare: str = "") -> None:
-        for problem in rules.ended(observing.problems(self._lab, self._clients.manager), (BLOG, LEDGER)):
+        for problem in rules.ended(observing.problems(self._lab, self._clients.manager), SMALL_STACKS):
             report.step(f"status says: {problem}; it advises: {problem.advice}")
             report.trials += advice.follow(self._lab, self._clients, problem, self._limits, spare)
 
@@ -215,7 +233,7 @@ class Soak:
         for attempt in attempts:
             self._collect(attempt, report)
         for attempt in attempts:
-            if attempt.operation.change != Change.MOVE and not self._operations.release_of(attempt):
+            if attempt.operation.change.makes_release and not self._operations.release_of(attempt):
                 self._converge(recent_write=0)
                 self._operations.start(attempt)
                 self._collect(attempt, report)
@@ -245,17 +263,25 @@ class Soak:
     def _check_survival(self, round_: Round, damage: Damage, began: float, report: Report) -> None:
         """Keeps the fault until the sites are back, or until they should long have been."""
         (fault,), limits, probes = damage.faults, self._limits, partial(self._clients.since, began)
-        lasting(lambda: [own for own in probes().values() if not rules.is_served(own)], limits.recovery - round_.hold)
+        is_album_changed = any(each.stack == ALBUM for each in round_.operations)  # it stops for that, however long
+        stateful = OF_SHOP if is_album_changed else (*OF_SHOP, ALBUM)
+
+        def failing() -> list[str]:
+            return [client for client, own in probes([BLOG, *stateful]).items() if not rules.is_served(own)]
+
+        lasting(failing, limits.recovery - round_.hold)
         if fault.kind in plan.HALF_WORKING:
             limit = limits.leaders_disk if fault == Fault(Kind.HUNG_DISK, damage.leader) else limits.stateful
-            report.trials += rules.survived(Promise.HALF_WORKING, str(fault), probes(), limit)
+            report.trials += rules.survived(Promise.HALF_WORKING, str(fault), probes([BLOG, *stateful]), limit)
             return
         report.trials += rules.survived(Promise.STATELESS, str(fault), probes([BLOG]), limits.stateless)
-        report.trials += rules.survived(Promise.STATEFUL, str(fault), probes(OF_SHOP), limits.stateful)
+        report.trials += rules.survived(Promise.STATEFUL, str(fault), probes(stateful), limits.stateful)
         # The forecast knows nothing of a change that moves or stops the tasks afterwards.
         sites = {} if round_.action in plan.INTERRUPTING else {self._clients.shop.domain: PAGES}
         if all(each.stack != BLOG for each in round_.operations):
             sites[DOMAIN] = BLOG
+        if not is_album_changed:
+            sites[album.DOMAIN] = ALBUM
         for domain, client in sites.items():
             report.trials += rules.foreseen(damage.forecast[domain], probes()[client], limits.stateless)
 
@@ -334,6 +360,23 @@ class Soak:
             report.summary.append(f"{len(lost)} writes lost")
             report.step(f"the volume is on {primary}, without {lost}; outages: {outages}")
 
+    def _check_album(self, earlier_node: str, outages: Mapping[str, float], report: Report) -> None:
+        acks = [ack for ack in self._clients.photos.copy() if ack not in self._lost]
+        found = eventually(self._clients.album, timeout=CONVERGENCE)
+        stored = set(found.numbers)
+        lost = [ack for ack in acks if ack.number not in stored]
+        self._lost.update(lost)
+        if self._backup:
+            before, after = self._backup
+            report.trials += rules.restored("photos", set(map(str, stored)), str(before.number), str(after.number))
+            acks = [ack for ack in acks if ack.number <= before.number]
+        violation = "; ".join(judging.writes(acks, stored, (), outages, found.node))
+        report.trials.append(Trial(Promise.WRITES, violation and f"of the album, {violation}", len(lost)))
+        report.trials += rules.together(found.lacking, was_replaced=bool(self._backup) or found.node != earlier_node)
+        if lost:
+            report.summary.append(f"{len(lost)} photos lost")
+            report.step(f"the album is on {found.node}, without {lost[0]} to {lost[-1]}; outages: {outages}")
+
     def _check_status(self, began: float, report: Report) -> None:
         newest = {each.stack: each for each in reversed(self._view.releases) if each.is_deployment}
         rolled_back = [stack for stack, release in newest.items() if release.outcome not in judging.SERVED]
@@ -358,4 +401,4 @@ def _title(round_: Round, chosen: Sequence[Fault]) -> str:
 
 
 def _should_serve(attempt: Attempt) -> bool:
-    return not attempt.operation.change.is_bad and attempt.operation.change != Change.MOVE
+    return not attempt.operation.change.is_bad and attempt.operation.change.makes_release

@@ -56,6 +56,16 @@ def restored(what: str, stored: Collection[str], before: str, after: str) -> Ite
     yield Trial(Promise.RESTORE, "" if found == [before] else f"the restored {what} have {found}, not only {before}")
 
 
+def together(lacking: Sequence[str], *, was_replaced: bool) -> Iterator[Trial]:
+    """`lacking` has the files that rows name in vain. `was_replaced`: copies or backups took the place of the volumes."""
+    if lacking:
+        yield Trial(
+            Promise.TOGETHER, f"{len(lacking)} rows name a file that is missing or damaged, such as {lacking[0]}"
+        )
+    elif was_replaced:
+        yield Trial(Promise.TOGETHER)
+
+
 # -------------------------------------------------------------------------------------------------------- 2: requests
 
 

@@ -17,7 +17,7 @@ from tests.soak.clients import Clients, floating_address
 from tests.soak.facts import Report
 from tests.soak.limits import UNTIMED, Limits, Stuck
 from tests.soak.operations import Operations
-from tests.soak.plan import MANAGERS, WORKERS, Round
+from tests.soak.plan import MANAGERS, SMALL_STACKS, WORKERS, Round
 from tests.soak.projects import Projects
 from tests.soak.promises import Promise, Trial
 from tests.soak.rounds import Soak
@@ -89,8 +89,8 @@ def _prepared(kept: Path, limits: Limits, *, standbys: bool) -> Iterator[tuple[T
         try:
             maintenance.enable_monitoring(lab, Path(directory))
             maintenance.share_processors(lab)  # the first container has made their cgroup
-            running.enter_context(operations.running())
             example = running.enter_context(shop.running(lab, Path(directory), standbys=standbys))
+            running.enter_context(operations.running(SMALL_STACKS))  # the album needs the shop's base image
             watchers = partial(observing.containers, lab.name), partial(observing.problems, lab)
             clients = Clients(lab, *watchers, limits.request)
             running.enter_context(clients.running())

@@ -11,7 +11,10 @@ from tests.soak.facts import Ack, Container, Exit, Migration, Problem, Process, 
 from tests.soak.plan import Change, Operation
 
 WEB, WORKER, WRITER = Container("web", "v1", "m1"), Container("worker", "v1", "m2"), Container("writer", "v2", "w1")
-CONVERGED = View([], [Release("blog", 1, "current")], ["ledger_books"], [WEB, WEB, WORKER, WRITER], [], frozenset({7}))
+ALBUM = Container("album", "v1", "w2")
+CONVERGED = View(
+    [], [Release("blog", 1, "current")], ["ledger_books"], [ALBUM, WEB, WEB, WORKER, WRITER], [], frozenset({7})
+)
 
 
 def assert_finds(violations, words):

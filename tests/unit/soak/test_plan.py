@@ -11,7 +11,7 @@ from tests.soak.plan import Action, Kind
 
 
 def rounds(seed, *mix):
-    return list(islice(plan.rounds(seed, *mix), 100))
+    return list(islice(plan.with_album(seed, plan.rounds(seed, *mix)), 100))
 
 
 def test_a_seed_fixes_rounds_that_have_all_changes_and_faults():
@@ -24,7 +24,7 @@ def test_a_seed_fixes_rounds_that_have_all_changes_and_faults():
 def test_only_a_blackout_hits_all_managers_or_kills_the_steady_host():
     for each, leader, primary in product(rounds(1), plan.MANAGERS, plan.HOSTS):
         hosts = {host: host for host in plan.HOSTS} | dict.fromkeys((plan.LEADER, plan.HOLDER), leader)
-        hosts |= dict.fromkeys((plan.PRIMARY, plan.WEB, plan.DATABASE), primary)
+        hosts |= dict.fromkeys((plan.PRIMARY, plan.WEB, plan.DATABASE, plan.ALBUM), primary)
         kinds = {fault.target: fault.kind for fault in plan.aimed(each, hosts)}
         assert set(kinds) <= set(plan.HOSTS)
         assert (set(kinds) >= set(plan.MANAGERS)) == (kinds.get(plan.STEADY) in plan.SPARING) == each.is_blackout

@@ -55,6 +55,14 @@ def test_1_a_restore_brings_the_moment_of_the_backup(stored, words):
     assert_verdict(rules.restored("orders", set(stored), "a", "b"), words)
 
 
+@pytest.mark.parametrize(
+    ("lacking", "was_replaced", "words"),
+    [([], True, HELD), ([], False, UNTRIED), (["cover-7"], False, "such as cover-7")],
+)
+def test_1_each_row_has_its_file(lacking, was_replaced, words):
+    assert_verdict(rules.together(lacking, was_replaced=was_replaced), words)
+
+
 @pytest.mark.parametrize(("serving", "words"), [("1", HELD), ("2", "on 2 instead"), ("12", "on 1, 2"), ("", "nothing")])
 def test_2_only_the_newest_good_request_serves(serving, words):
     assert_verdict(rules.settled("shop", "1", set(serving)), words)
