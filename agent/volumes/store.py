@@ -1,8 +1,7 @@
 """Stores the volumes of this node.
 
 If a container uses a volume that does not exist yet, `VolumeStore` creates it, fills it from the image and mounts it if it
-has options or a plugin. A volume is the directory STATE/volumes/NAME, and `.NAME.spec` beside it holds its options. Each
-container's directory lists the volumes that it uses. So a restarted agent still knows which volumes are in use.
+has options or a plugin. A volume is the directory STATE/volumes/NAME, and `.NAME.spec` beside it holds its options.
 
 Each volume has a lock. Creating, removing, copying or replacing a volume takes it, and containers that need it wait.
 
@@ -38,7 +37,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.volume_versions import is_left_behind, summary
 
 from agent.host.disk import exchange, remove_tree, scratch, tree_sizes
-from agent.host.layout import Directories, Owner
+from agent.host.layout import Directories
 from agent.host.mounting import unmount
 from agent.volumes.copies import About, CopyStore
 from agent.volumes.expected import ExpectedVolumes
@@ -47,14 +46,13 @@ from agent.volumes.mounting import COPY_TIMEOUT, check_same, fill, is_mounted, m
 from agent.volumes.plugins.drivers import Drivers
 from agent.volumes.plugins.mounts import Kill, PluginVolumes
 from agent.volumes.subpaths import release_subpaths
+from agent.volumes.uses import VolumeUses
 
 RELEASE_TIMEOUT = 10.0  # for tasks that are stopping
 SHARED_PREFIX = "shared-"  # of the last part in the name of an anonymous volume that sidecars mount too
 SCRATCH = ".scratch"  # volumes that are being created or removed; emptied when swarmd starts
 MAX_EXAMINED = 10_000  # files that are examined to find the last write
 _REPORTED = re.compile(r"(?!anonymous\.|[0-9a-f]{64}$).{1,128}")  # names that users chose
-_USED = "volumes"  # the file in a container's directory
-_WRITES = "volumes-written"  # the same while a standalone container runs: those that are not read-only
 _NOT_INHERITED = (FRESH_LABEL, "com.docker.compose.", "com.docker.volume.")  # a snapshot must not pass for its volume
 _NOT_A_VOLUME = "lost+found"  # if the volumes have a separate disk
 P = ParamSpec("P")
@@ -75,7 +73,7 @@ class SwarmHooks:
     catch_up: Callable[[str], Awaitable[None]] = lambda name: asyncio.sleep(0)  # updates the volume's copies
 
 
-class VolumeStore:
+class VolumeStore(VolumeUses):
     """The volumes of tasks and of standalone containers. `kill` is for containers that have lost a plugin's volume."""
 
     def __init__(
@@ -88,10 +86,10 @@ class VolumeStore:
         emit: Callable[[str, str, str, Mapping[str, str]], None] = lambda *_: None,
     ) -> None:
         """`emit` is that of the node's `EventFeed`."""
+        super().__init__(directories)
         self._emit = emit
         self._release_timeout = release_timeout
         self._directory = directories.volumes
-        self._directories = directories
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._released = Pulse()
         self._provided: set[str] = set()  # the containers that got volumes from this process
@@ -123,7 +121,7 @@ class VolumeStore:
             try:
                 if writes:
                     await asyncio.to_thread(self._check_writer, container_id, spec)
-                await asyncio.to_thread(self._record_use, container_id, spec.name, writes=writes)
+                await asyncio.to_thread(self.record_use, container_id, spec.name, writes=writes)
                 if self.sole_users.get(spec.name) != container_id:
                     self.sole_users.pop(spec.name, None)
                 await self.swarm.admit(spec.name)
@@ -188,19 +186,12 @@ class VolumeStore:
         declared = self.swarm.declared(name)
         return is_single_writer(*specs, self._spec(name) if declared is None else declared.spec)
 
-    def is_standalone(self, container_id: str) -> bool:
-        return self._directories.owner_of(container_id) is Owner.STANDALONE
-
     def has_provided(self, container_id: str) -> bool:
         """Whether the container got its volumes from this process."""
         return container_id in self._provided
 
     def has_served_tasks(self, name: str) -> bool:
         return is_named(name) and self._used_file(name).exists()
-
-    def stop_writing(self, container_id: str) -> None:
-        """Call this when a standalone container has exited."""
-        self._list(container_id, _WRITES).unlink(missing_ok=True)
 
     def used(self) -> list[types.UsedVolume]:
         """The named volumes with data of their own, the last used first. Reads files."""
@@ -233,8 +224,7 @@ class VolumeStore:
         release_subpaths(self.subpaths(container_id))  # an earlier agent process may have been killed meanwhile
         await self.plugins.let_go(container_id)
         used = await asyncio.to_thread(self.used_by, container_id)
-        self._list(container_id).unlink(missing_ok=True)
-        self.stop_writing(container_id)
+        self.stop_using(container_id)
         for name in used:
             async with self._lock(name):
                 if not self.is_standalone(container_id):
@@ -501,7 +491,7 @@ class VolumeStore:
         if not self.is_single_writer(name, spec):
             return
         for user in self.users(name):
-            is_writing = name in self.used_by(user, _WRITES) if self.is_standalone(user) else is_standalone
+            is_writing = name in self.written_by(user) if self.is_standalone(user) else is_standalone
             if is_writing and user != container_id:
                 raise InUse(
                     f"the volume {name} allows a single writer, and {'container' if self.is_standalone(user) else 'task'} "
@@ -559,39 +549,6 @@ class VolumeStore:
     async def _unmount(self, name: str) -> None:
         if is_mounted(self.path(name)) and not self.plugin_of(name):
             await asyncio.to_thread(unmount, self.path(name))  # it first writes to the file server, which may be gone
-
-    def _list(self, container_id: str, file: str = _USED) -> Path:
-        """The file that lists the volumes of a container."""
-        return self._directories.container(container_id, self._directories.owner_of(container_id)) / file
-
-    def _record_use(self, container_id: str, name: str, *, writes: bool) -> None:
-        for file in (_USED, _WRITES) if writes and self.is_standalone(container_id) else (_USED,):
-            if name not in self.used_by(container_id, file):
-                path = self._list(container_id, file)
-                path.parent.mkdir(parents=True, exist_ok=True)
-                with path.open("a") as stream:
-                    stream.write(f"{name}\n")
-                if file == _USED and self.is_standalone(container_id):  # or a prune after a power cut takes the volume
-                    durable.sync(path, path.parent)
-
-    def used_by(self, container_id: str, file: str = _USED) -> set[str]:
-        try:
-            return set(self._list(container_id, file).read_text().split())
-        except FileNotFoundError:
-            return set()
-
-    def users(self, name: str) -> list[str]:
-        """The ids of the containers that use the volume. Some may have exited."""
-        return self.all_users().get(name, [])
-
-    def all_users(self) -> dict[str, list[str]]:
-        """The ids of the tasks and containers that use each volume."""
-        found: dict[str, list[str]] = {}
-        parents = map(self._directories.containers, Owner)
-        for path in sorted(path for parent in parents for path in parent.glob(f"*/{_USED}")):
-            for name in self.used_by(path.parent.name):
-                found.setdefault(name, []).append(path.parent.name)
-        return found
 
 
 def is_named(name: str) -> bool:

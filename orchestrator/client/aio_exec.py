@@ -36,7 +36,7 @@ class CommandSession:
         """`connect` is the method of `NodeInside` or `Inside`. The other arguments are those of `ExecSession`.
 
         With `detached`, `run` still waits for the exit code."""
-        self.is_started = asyncio.Event()  # only once it is detached
+        self.runs_detached = asyncio.Event()
         self._outlasts_detach = detached
         self._connect = connect
         self._session = ExecSession(opening, secrets.token_hex(16), keys, detached=detached)
@@ -116,7 +116,7 @@ class CommandSession:
                     await streams.write(1 if frame.kind == OUTPUT else 2, frame.content)
             self._session.acknowledge()
         if self._session.finished and not self._session.error:
-            self.is_started.set()
+            self.runs_detached.set()
         if self.has_exited or (self._session.finished and not self._outlasts_detach):
             self._finished.set()
         self._changed.beat()

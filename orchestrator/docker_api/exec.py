@@ -176,12 +176,12 @@ async def _start_detached(call: Call, command: Command, session: CommandSession)
     """Returns when the command runs. Raises SwarmError if it cannot start."""
     client = _DetachedClient()
     command.waiting = asyncio.create_task(_run(call, command, session, client))
-    started = asyncio.create_task(session.is_started.wait())
+    started = asyncio.create_task(session.runs_detached.wait())
     try:
         await asyncio.wait([command.waiting, started], return_when=asyncio.FIRST_COMPLETED)
     finally:
         await cancelled(started)
-    if not session.is_started.is_set():
+    if not session.runs_detached.is_set():
         raise command.waiting.result() or FailedPrecondition(client.message or "the command failed")
 
 
@@ -190,7 +190,7 @@ async def _run(call: Call, command: Command, session: CommandSession, client: St
     try:
         command.exit_code = await session.run(client)
     except SwarmError as error:
-        command.exit_code = None if session.is_started.is_set() else CANNOT_START
+        command.exit_code = None if session.runs_detached.is_set() else CANNOT_START
         return error
     finally:
         command.is_over = True
