@@ -9,6 +9,7 @@
 `./dev bench --loop [--git] [--vs-docker]` measures how soon a changed line is served: see `tests.bench.loop`.
 `./dev bench --production` measures a rehearsed push beside a plain one: see `tests.bench.production`.
 `./dev bench --idle` measures the CPU time, wake-ups, memory and written bytes of the idle quickstart: see `tests.bench.idle`.
+`./dev bench --ageing [DEPLOYMENTS]` compares a swarm after months of work with a new one: see `tests.bench.ageing`.
 `./dev bench --doctor` times `doctor --full` on five hosts: see `tests.bench.doctor`.
 `./dev bench --teams` measures a member's list beside an administrator's: see `tests.bench.teams`.
 `./dev bench --webhook` measures what a push adds to a direct deployment: see `tests.bench.webhooks`.
@@ -34,6 +35,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.bench import (
+    ageing,
     availability,
     builds,
     dashboard,
@@ -83,6 +85,9 @@ def main() -> None:
     parser.add_argument("--git", action="store_true", help="with --loop: also from fresh checkouts, and by pushes")
     parser.add_argument("--production", action="store_true", help="only pushes of the production example")
     parser.add_argument("--idle", action="store_true", help="only what the daemons of the idle quickstart cost")
+    parser.add_argument(
+        "--ageing", type=int, nargs="?", const=2000, metavar="DEPLOYMENTS", help="only a swarm before and after so many"
+    )
     parser.add_argument("--doctor", action="store_true", help="only `doctor --full` on five hosts")
     parser.add_argument("--engine", action="store_true", help="only `docker run` and `docker cp`, on one host")
     parser.add_argument("--builds", action="store_true", help="only builds; with --vs-docker beside Docker 26")
@@ -140,6 +145,8 @@ def main() -> None:
         )  # fmt: skip
     elif options.production:
         production.main(options.megabytes or 100, options.runs)
+    elif options.ageing:
+        ageing.main(options.ageing, options.runs)
     elif options.doctor:
         doctor.main(options.runs)
     elif options.idle:

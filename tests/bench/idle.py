@@ -33,12 +33,12 @@ _SECTORS_WRITTEN, _SECTOR = 6, 512  # a column of a block device's `stat`, and i
 def measure(daemons: Mapping[str, Sequence[int]]) -> Figures:
     """`daemons` has the processes of each host. The CPU time includes the programs that they run."""
     pids = [pid for some in daemons.values() for pid in some]
-    began, used, before = time.monotonic(), sum(map(_cpu_seconds, pids)), _wake_ups(pids)
+    began, used, before = time.monotonic(), cpu_seconds(daemons), _wake_ups(pids)
     time.sleep(PERIOD)
     seconds = time.monotonic() - began
     wake_ups = sum(count - before.get(thread, 0) for thread, count in _wake_ups(pids).items())
     return {
-        "idle CPU, % of a core": 100 * (sum(map(_cpu_seconds, pids)) - used) / seconds,
+        "idle CPU, % of a core": 100 * (cpu_seconds(daemons) - used) / seconds,
         "idle wake-ups a second": wake_ups / seconds,
     }
 
@@ -64,6 +64,10 @@ def _bytes_written(directory: Path) -> int:
 def memory(daemons: Mapping[str, Sequence[int]]) -> dict[str, int]:
     """Resident KiB of each host."""
     return {host: sum(map(resident, pids)) for host, pids in daemons.items()}
+
+
+def cpu_seconds(daemons: Mapping[str, Sequence[int]]) -> float:
+    return sum(_cpu_seconds(pid) for pids in daemons.values() for pid in pids)
 
 
 def _cpu_seconds(pid: int) -> float:
