@@ -6,12 +6,14 @@ from collections.abc import Iterable
 from copy import deepcopy
 from zlib import crc32
 
+from swarm.clock import seconds_of
 from swarm.v1.stacks_pb2 import RELEASE_SOURCE_AUTOMATIC_ROLLBACK, StackRequest
 from swarm.v1.types_pb2 import ServiceSpec
 
 from orchestrator.releases.contents import by_name, captured
 from orchestrator.releases.scope import named_by
 from orchestrator.stacks.model import Stack
+from orchestrator.stacks.states import has_outcome
 from orchestrator.store import Snapshot
 
 
@@ -26,7 +28,9 @@ def changed_since(snapshot: Snapshot, request: StackRequest, stack: Stack, *, pr
         return []
     current, released = _checksums(captured(snapshot, stack.name).services), dict(request.base)
     for release in snapshot.releases.of_stack(stack.name):
-        if release.source == RELEASE_SOURCE_AUTOMATIC_ROLLBACK or 0 < release.request < request.number:
+        # What had ended before the request is in its base. If a service has that spec again, a user has returned to it.
+        is_recent = not has_outcome(release) or seconds_of(release.meta.updated_at) >= seconds_of(request.created_at)
+        if is_recent and (release.source == RELEASE_SOURCE_AUTOMATIC_ROLLBACK or 0 < release.request < request.number):
             released |= _checksums(spec for spec in release.contents.services if spec.name in named_by(release))
     touched = sorted({*by_name(stack, "service"), *(current if prune else ())})
     return [each for each in touched if current.get(each) not in (request.base.get(each), released.get(each))]

@@ -300,6 +300,19 @@ def test_an_approved_request_that_cannot_begin_has_failed_and_waits_no_more(worl
 
 
 @pytest.mark.slow
+def test_a_push_waits_if_a_user_returns_a_service_to_the_last_release(world) -> None:
+    repair(world)
+    world.run(30)
+    git = Repository(world)
+    git.push(files("C"))
+    world.run(6)
+    world.update_service(world.service("web").id, lambda spec: spec.task.container.env.remove("FIX=1"))
+    world.run(20)
+    world.until_quiet()
+    assert world.production() == {"B"} and "shop_web after it began" in git.newest.error
+
+
+@pytest.mark.slow
 def test_restarts_and_earlier_requests_hold_up_no_push(world) -> None:
     git = Repository(world)
     git.build_time = 40
