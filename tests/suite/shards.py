@@ -1,5 +1,7 @@
 """The shards: named parts of the tests outside the gate. Each should take at most 15 minutes on two cores.
 
+Only `ageing` takes longer, because it needs one lab for all its 2,500 deployments.
+
 A test file belongs to the first shard that has a pattern for it. The last shard of each directory takes the remaining
 files, so a new file needs no entry. In a pattern, `*` also matches `/`.
 """
@@ -56,6 +58,9 @@ SHARDS = (
     ),
     Shard("servers", "cluster/servers/*test_*", f"{_SERVERS} agent/node/*"),
     Shard("soak", "cluster/test_soak.py", f"{_RELEASES} tests/soak/* compose-examples/production/*"),
+    Shard(
+        "ageing", "cluster/test_ageing.py", "agent/node/cleanup.py agent/images/* agent/logs/* orchestrator/images/*"
+    ),
     Shard(
         "postgres-ha", "cluster/test_examples_postgres_ha.py", "compose-examples/postgres-ha/* compose-examples/base/*"
     ),

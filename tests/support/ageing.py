@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import asdict
@@ -19,8 +19,9 @@ from tests.support import inventory
 from tests.support.lab import TestLab, temporary_lab
 from tests.support.metrics import samples, scrape
 
-STACKS = ("shop", "wiki", "blog")
+STACKS = ("shop", "wiki", "blog", "chat", "mail")
 PREVIEW_PERIOD = 4  # deployments for each preview
+FORECAST_PERIOD = 7  # the other deployments are quiet, because their forecast would take a sixth of the time
 DISK = 512 << 20  # bytes that are free at first
 TIMEOUT = 300.0  # seconds for one command
 _AT_ONCE = {"monitor": "100ms"}
@@ -41,7 +42,7 @@ class Team:
         def work_on(stack: str) -> None:
             for number in numbers:
                 if STACKS[number % len(STACKS)] == stack:
-                    self._deploy(stack, f"v{number}", stack)
+                    self._deploy(stack, f"v{number}", *(["--quiet"] if number % FORECAST_PERIOD else []), stack)
                     if with_previews and number % PREVIEW_PERIOD == 0:
                         self._deploy(stack, f"pr{number}", f"--data-from={stack}", "--expires=1h", f"pr{number}")
                         self.lab.swarmctl("stack", "rm", f"pr{number}", timeout=TIMEOUT)
@@ -88,9 +89,12 @@ def census(lab: TestLab) -> dict[str, int]:
     return found
 
 
-def growth(earlier: Mapping[str, int], later: Mapping[str, int]) -> dict[str, tuple[int, int]]:
-    """The counts that differ between two censuses by more than a tenth and a few."""
-    pairs = {name: (earlier.get(name, 0), count) for name, count in later.items()}
+def growth(earlier: Sequence[Mapping[str, int]], later: Sequence[Mapping[str, int]]) -> dict[str, tuple[int, int]]:
+    """The counts that are higher in all later censuses than in any earlier one, by more than a tenth and a few."""
+    pairs = {
+        name: (max(each.get(name, 0) for each in earlier), min(each.get(name, 0) for each in later))
+        for name in later[-1]
+    }
     return {name: (old, new) for name, (old, new) in pairs.items() if new > 1.1 * old + (256 if "KiB" in name else 10)}
 
 

@@ -15,6 +15,7 @@ _KEPT_BYTES = 1 << 20  # free memory that stays at the end of the heap
 _MAPPED_BYTES = 1 << 20  # allocations of at least this size are mapped, and returned to the system when freed
 SMALL_BLOCKS = 330_000  # of Python's allocator; a manager starts with about 250,000
 _PILE = 200  # objects that are new since the last collection
+_GROWTH = 1.25  # of the blocks that the last collection has left
 _FULL_PERIOD = 600.0  # seconds between two full collections, at most
 
 
@@ -30,17 +31,19 @@ async def keep_small(period: float = 1.0) -> None:
     """Frees garbage and calls `give_back`, until cancelled. Call `gc.freeze` first, which makes this quick.
 
     Each gRPC call leaves a reference cycle that holds its buffers, and one that fails may hold much more. A small process frees
-    these as soon as some have piled up. A large one does so rarely: a manager stops for 0.1 s for each thousand sessions.
+    these as soon as some have piled up. A large one waits until it has grown by a quarter, or for ten minutes.
+    That is because a manager stops for 0.1 s for each thousand sessions.
     """
     import asyncio  # imported late, because short-lived processes use only `bound_heaps`
 
-    waited = 0.0
+    waited, left = 0.0, sys.getallocatedblocks()
     while True:
-        is_small = sys.getallocatedblocks() < SMALL_BLOCKS
+        blocks = sys.getallocatedblocks()
+        is_small = blocks < SMALL_BLOCKS
         has_garbage = is_small and (gc.get_count()[0] > _PILE or any(gc.get_count()[1:]))
-        if has_garbage or waited >= _FULL_PERIOD:
+        if has_garbage or blocks > _GROWTH * left or waited >= _FULL_PERIOD:
             gc.collect()
-            waited = 0.0
+            waited, left = 0.0, sys.getallocatedblocks()
         give_back()
         await asyncio.sleep(pause := period * (1 if has_garbage else 5 if is_small else 10))
         waited += pause

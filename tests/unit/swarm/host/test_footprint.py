@@ -1,4 +1,4 @@
-"""What the daemons load at their start."""
+"""What the daemons load at their start, and when they free garbage."""
 
 from __future__ import annotations
 
@@ -95,3 +95,27 @@ def test_a_new_manager_counts_as_small() -> None:
     program = f"import sys; {MANAGER}; print(sys.getallocatedblocks())"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=120, check=True)
     assert int(done.stdout) < SMALL_BLOCKS - 40_000  # room for the objects of a small swarm
+
+
+@pytest.mark.slow
+def test_a_large_process_frees_garbage_once_it_has_grown_by_a_quarter() -> None:
+    code = """
+import asyncio, gc, sys, weakref
+from swarm.host import footprint
+
+async def main():
+    keeping = asyncio.create_task(footprint.keep_small(0.001))
+    await asyncio.sleep(0)
+    class Cycle: ...
+    cycle = Cycle()
+    cycle.own, cycle.load = cycle, [object() for _ in range(sys.getallocatedblocks() // 3)]
+    gone = asyncio.Event()
+    weakref.finalize(cycle, gone.set)
+    del cycle
+    await gone.wait()
+
+gc.disable()
+footprint.SMALL_BLOCKS = 0
+asyncio.run(main())
+"""
+    subprocess.run([sys.executable, "-c", code], check=True, timeout=60)
