@@ -17,6 +17,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.controllers import ControlCore
 from orchestrator.controllers.progress import TaskCounts
 from orchestrator.images import catalog
+from orchestrator.images.holders import ImageHolders
 from orchestrator.scheduler.volumes.contents import reported_by
 from orchestrator.scheduler.volumes.placement import report_of, volumes_with_primary
 from orchestrator.store import Change, SetTaskStatus, Snapshot, Update, copy_of, kinds
@@ -58,6 +59,13 @@ def _is_up(snapshot: Snapshot, node_id: str) -> bool:
     return node_id in snapshot.nodes and snapshot.nodes[node_id].status.state != types.NODE_STATE_DOWN
 
 
+class _SameHolders(ImageHolders):
+    """No agent fetches an image here, so new holders would change nothing. And each image's timer would cost a round."""
+
+    def step(self, snapshot: Snapshot, now: float) -> list[Change]:
+        return []
+
+
 class Play:
     """What follows from changes of the nodes `node_ids`. `now` is the wall-clock time."""
 
@@ -67,7 +75,7 @@ class Play:
         self.outages: dict[str, float] = {}  # by service id: the seconds for which it had no ready task
         self.is_complete = True
         self._began = self.now = now
-        self._core = ControlCore(id_source(random.Random(f"forecast {before.index}")))
+        self._core = ControlCore(id_source(random.Random(f"forecast {before.index}")), image_holders=_SameHolders())
         self._down_since: dict[str, float] = {}
         # The tasks that agents must look at.
         self._changed = {task.id for node_id in node_ids for task in before.tasks.on_node(node_id)}

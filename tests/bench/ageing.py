@@ -15,6 +15,7 @@ from tests.support.ageing import STACKS, TIMEOUT, Team, team_on_small_disks
 from tests.support.lab import TestLab
 
 SAMPLE = 30  # deployments for one value
+SETTLING = 150.0  # seconds in which the nodes remove the last images; a year would leave time for that
 IMAGES = 750  # that the clean-up removes
 
 Values = dict[tuple[str, str], list[float]]
@@ -28,6 +29,7 @@ def main(deployments: int, runs: int) -> None:
         while team.deployments < deployments:
             team.work(min(100, deployments - team.deployments))
             say(f"{team.deployments} deployments")
+        time.sleep(SETTLING)
         _costs(team, "aged", values, runs)
         report(["new", "aged"], values, title=f"{deployments} deployments")
         report(["usual", "in a clean-up"], _starts(team.lab, runs))

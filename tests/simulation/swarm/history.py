@@ -52,7 +52,7 @@ class History:
     def note(self, snapshot):
         written = [each for each in snapshot.releases if each.stack == STACK and each.meta.version == snapshot.index]
         written.sort(key=lambda each: (not each.HasField("rehearsal"), each.number))
-        pairs = [(self._note_release(each), each) for each in written]
+        pairs = [(self._note_release(snapshot, each), each) for each in written]
         if change := self._change_in(snapshot, pairs):
             self._world.tell(f"  {change.author.value} sets web to {change.replicas} x {change.setup}")
             self.changes.append(change)
@@ -61,7 +61,7 @@ class History:
         for before, release in pairs:
             self.on_release(before, release)
 
-    def _note_release(self, release):
+    def _note_release(self, snapshot, release):
         is_rehearsal = release.HasField("rehearsal")
         known = self.rehearsals if is_rehearsal else self.releases
         before, known[release.number] = known.get(release.number, stacks.Release()), release
@@ -70,7 +70,10 @@ class History:
             self._world.tell(f"  {_described(release)}")
         if release.state == stacks.RELEASE_STATE_SERVED and not is_rehearsal and release.number not in self.ever_served:
             self.ever_served.add(release.number)
-            self.last_served = max(0, len(self.changes) - 1)
+            web = snapshot.services.by_name(WEB) or types.Service()
+            is_unfinished = web.update_status.state in (types.UPDATE_STATE_UPDATING, types.UPDATE_STATE_PAUSED)
+            if not (release.source == stacks.RELEASE_SOURCE_ADOPTED and is_unfinished):  # that leaves the update out
+                self.last_served = max(0, len(self.changes) - 1)
         return before
 
     def _change_in(self, snapshot, pairs):

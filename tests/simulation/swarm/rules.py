@@ -184,7 +184,7 @@ class Rules:
     def _no_update_needed(self, secret):
         snapshot = self._world.snapshot
         service = snapshot.services.by_name(WEB)
-        if service.update_status.state != types.UPDATE_STATE_UPDATING:
+        if service.update_status.state != types.UPDATE_STATE_UPDATING or not service.previous_revision_id:
             return
         previous = snapshot.revisions[service.previous_revision_id]
         if any(each.name == secret for each in previous.spec.task.container.secrets):
