@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from copy import deepcopy
+from dataclasses import replace
 from itertools import chain
 
 from swarm.errors import FailedPrecondition
@@ -16,6 +17,7 @@ from orchestrator.clones.submission import is_in_use, lasting_settings, with_pol
 from orchestrator.queries.clones import stack_named
 from orchestrator.queries.requests import keeps_requests
 from orchestrator.releases import candidates
+from orchestrator.releases.contents import current_objects
 from orchestrator.releases.history import History, preceded_by
 from orchestrator.releases.left_data import left_data
 from orchestrator.releases.policy import deploy_with_policy
@@ -26,6 +28,7 @@ from orchestrator.requests.ledger import Ledger
 from orchestrator.requests.pushes import may_release
 from orchestrator.requests.states import UNATTENDED, is_unsubmitted, move
 from orchestrator.stacks.model import Stack
+from orchestrator.stacks.replicas import keep_replicas
 from orchestrator.store import Change, Snapshot, copy_of, features
 
 
@@ -43,6 +46,9 @@ def deploy(
 
     An image update names the request that it retries in `wanted.request`."""
     ledger, wanted = Ledger(snapshot, stack.name), copy_of(wanted)
+    if request.uncounted:
+        stack = replace(stack, services=deepcopy(stack.services), uncounted=request.uncounted)
+        keep_replicas(stack, current_objects(snapshot))
     entry = _entry(ledger, trigger, wanted, now)
     options = with_policy(snapshot, _with_authors(snapshot, request, entry.author))
     changes = lasting_settings(snapshot, options, stack, wanted, now, ids=ids)

@@ -7,6 +7,7 @@ from swarm.clock import duration
 from swarm.errors import FailedPrecondition, NotFound
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
+from swarm.v1.control_pb2 import DeployStackRequest
 from swarm.v1.sources_pb2 import SourceDeployment
 from swarm.v1.stacks_pb2 import RehearsalSpec, Release, ReleasePolicy
 from swarm.v1.teams_pb2 import Team, TeamSpec
@@ -15,7 +16,7 @@ from orchestrator.queries.clones import stack_named
 from orchestrator.requests.approval import approve
 from orchestrator.requests.history import described
 from orchestrator.requests.rollbacks import roll_back
-from orchestrator.requests.submission import abandon
+from orchestrator.requests.submission import abandon, deploy
 from orchestrator.services.changes import roll_back_service
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_served
@@ -297,6 +298,17 @@ def test_an_approved_request_that_cannot_begin_has_failed_and_waits_no_more(worl
     world.run(20)
     world.ask(approve, git.newest.waiting_request)
     assert world.stages() == ["served", "failed"] and "keeps shop-rehearsal" in git.newest.error
+
+
+@pytest.mark.slow
+def test_files_without_a_count_keep_the_one_that_the_managers_find(world) -> None:
+    stack = files("C", None)
+    world.update_service(world.service("web").id, lambda spec: setattr(spec.mode.replicated, "replicas", 5))
+    request = DeployStackRequest(name="shop", uncounted=["shop_web"])
+    for changes in deploy(world.snapshot, stack, Release(), world.now, request=request, ids=world.new_id).commits:
+        world._api(changes)
+    world.finish()
+    assert (world.production(), world.service("web").spec.mode.replicated.replicas) == ({"C"}, 5)
 
 
 @pytest.mark.slow

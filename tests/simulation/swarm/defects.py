@@ -64,7 +64,9 @@ DEFECTS = {
         rules.NOTHING_OLDER, 10, [(module, "changed_since", _NOTHING) for module in (approval, submission)]
     ),
     "manual-change-is-not-named": Defect(rules.NOTHING_OLDER, 3, [(deploy, "undone_changes", _NOTHING)]),
-    "unstated-replicas-are-reset": Defect(rules.NOTHING_OLDER, 43, [(deploy, "keep_replicas", _NOTHING)]),
+    "unstated-replicas-are-reset": Defect(
+        rules.NOTHING_OLDER, 43, [(module, "keep_replicas", _NOTHING) for module in (deploy, submission)]
+    ),
     "rehearsals-never-end": Defect(rules.BUDGET, 12, [(states, "RULES", states.RULES | _ENDLESS)]),
     "approval-stops-image-polls": Defect(
         rules.BUDGET, 12, [(image_updates, "_may_follow", _follows_only_without_open_rehearsals)]

@@ -118,8 +118,9 @@ def deploy_stack(context: typer.Context, stack: Stack, options: DeployFlags, att
     attempt.failure = "a build failed"
     built = build_images(made, stack, cluster, quiet=options.quiet) if builds else {}
     attempt.failure = "it was refused"
-    if builds and not is_clone and has_defaults(cluster, KEPT_REPLICAS):  # a user may have scaled during the builds
-        kept = keep_replicas(stack, read_current(managers, of_stack(stack.name)))
+    if not is_clone and has_defaults(cluster, KEPT_REPLICAS):  # a user may scale during the builds, or just after them
+        kept = keep_replicas(stack, read_current(managers, of_stack(stack.name))) if builds else kept
+        asked.uncounted.extend(sorted(stack.uncounted))
     if current.has_level(REQUESTS):
         _complete(asked, built, leaves_data=leaves_data, is_whole=options.prune or not left_over(stack, current))
     asked.built.extend(built if is_temporary else ())
