@@ -513,7 +513,8 @@ class BuildahImages:
         layers, filesystems = await self.storage.open()
         cache = await self.builder.records()
         results = {record.id for record in await _nameless_results(layers, layers.records())}
-        return disk_usage(layers.records(), layers.sizes(), filesystems.image_users(), cache, results)
+        users, held = filesystems.image_users(), self.storage.holds.used
+        return disk_usage(layers.records(), layers.sizes(), users, cache, results, held=held)
 
     async def pull_plugin(self, reference: str, digest: str, changes: list[str]) -> str:
         """See `ImageStore`. Docker gives a plugin's layer a wrong diff id, so newer versions of buildah cannot pull it."""

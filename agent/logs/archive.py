@@ -33,6 +33,7 @@ class LogArchive:
         self._directory, self._retention, self._clock = directory, retention, clock
         self._writing = asyncio.Lock()
         self._grown = asyncio.Event()
+        self._known: dict[str, ArchivedLog] = {}  # by the task's id; a description never changes
 
     async def add(self, path: Path, description: ArchivedLog) -> None:
         """Archives the complete log at `path`, unless it is empty. The caller removes the original.
@@ -82,8 +83,13 @@ class LogArchive:
         return found if found.task_id == task_id else None
 
     async def all(self) -> list[ArchivedLog]:
-        """Raises OSError."""
-        return await asyncio.to_thread(lambda: list(filter(None, map(self._read, self._ids()))))
+        """Raises OSError. Callers must not change the results."""
+
+        def described() -> dict[str, ArchivedLog]:
+            return {id_: found for id_ in self._ids() if (found := self._known.get(id_) or self._read(id_))}
+
+        self._known = await asyncio.to_thread(described)
+        return list(self._known.values())
 
     def path_of(self, archived: ArchivedLog) -> Path:
         """The path for `agent.logs.reading`."""

@@ -315,7 +315,7 @@ def _set_aside(snapshot: Snapshot) -> Iterator[Finding]:
         in_all = f"; {memory(total)} in all" if total and len(found) > 1 else ""
         names = list(dict.fromkeys(used.name for used, _ in found[:MAX_NAMED]))
         way_back = ""
-        what, advice = "contents that were replaced", "if you no longer need them: " + swarmctl("volume rm {}", names)
+        what, advice = "earlier contents", "if you no longer need them: " + swarmctl("volume rm {}", names)
         for release in one_way:
             if superseded_volume(name, release.snapshots.at.seconds) in names:
                 what = f"contents from before the one-way release {release.number}"

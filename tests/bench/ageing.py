@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
+from itertools import product
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -14,37 +15,40 @@ from tests.bench.reporting import report, say
 from tests.support.ageing import STACKS, TIMEOUT, Team, team_on_small_disks
 from tests.support.lab import TestLab
 
-SAMPLE = 30  # deployments for one value
-SETTLING = 150.0  # seconds in which the nodes remove the last images; a year would leave time for that
+SAMPLE = 15  # deployments for one value
+TIDYING = 5.0  # seconds after deployments in which the nodes still work for them
+SETTLING = 200.0  # seconds in which the nodes remove the last images; a year would leave time for that
 IMAGES = 750  # that the clean-up removes
 
 Values = dict[tuple[str, str], list[float]]
 
 
 def main(deployments: int, runs: int) -> None:
+    """The rounds alternate between the two swarms."""
     values: Values = defaultdict(list)
-    with team_on_small_disks() as team:
-        team.work(len(STACKS))
-        _costs(team, "new", values, runs)
-        while team.deployments < deployments:
-            team.work(min(100, deployments - team.deployments))
-            say(f"{team.deployments} deployments")
-        time.sleep(SETTLING)
-        _costs(team, "aged", values, runs)
-        report(["new", "aged"], values, title=f"{deployments} deployments")
-        report(["usual", "in a clean-up"], _starts(team.lab, runs))
+    with team_on_small_disks() as aged:
+        while aged.deployments < deployments:
+            aged.work(min(100, deployments - aged.deployments))
+            say(f"{aged.deployments} deployments")
+        with team_on_small_disks() as new:
+            new.work(len(STACKS))
+            teams = {"new": new, "aged": aged}
+            time.sleep(SETTLING)
+            for _, (age, team) in product(range(runs), teams.items()):
+                for figure, value in idle.measure(daemons_of(team.lab)).items():
+                    values[figure, age].append(value)
+            for _, (age, team) in product(range(runs), teams.items()):
+                values["CPU ms of a deployment", age].append(_deployment_cost(team))
+        report(list(teams), values, title=f"{deployments} deployments")
+        report(["usual", "in a clean-up"], _starts(aged.lab, runs))
 
 
-def _costs(team: Team, age: str, values: Values, runs: int) -> None:
+def _deployment_cost(team: Team) -> float:
     daemons = daemons_of(team.lab)
-    for _ in range(runs):
-        before = idle.cpu_seconds(daemons)
-        team.work(SAMPLE, with_previews=False)
-        values["CPU ms of a deployment", age].append(1000 * (idle.cpu_seconds(daemons) - before) / SAMPLE)
-    time.sleep(idle.PERIOD)  # the builder tidies up
-    for _ in range(runs):
-        for figure, value in idle.measure(daemons).items():
-            values[figure, age].append(value)
+    before = idle.cpu_seconds(daemons)
+    team.work(SAMPLE, with_previews=False)
+    time.sleep(TIDYING)
+    return 1000 * (idle.cpu_seconds(daemons) - before) / SAMPLE
 
 
 def _starts(lab: TestLab, runs: int) -> Values:

@@ -188,17 +188,18 @@ class BuildCache:
             some = unmeasured[start : start + _MEASURED_AT_ONCE]
             for entry, size in zip(some, await tree_sizes([entry.files.resolve() for entry in some]), strict=True):
                 entry.size_bytes = size
+        lent = {entry for entry in self._entries.values() if entry.is_lent}
         return [
             CacheRecord(
                 entry.id,
                 entry.type,
                 entry.description,
-                0 if entry.is_lent else entry.size_bytes or 0,
+                0 if entry in lent else entry.size_bytes or 0,
                 entry.created_at,
                 entry.used_at,
                 in_use=entry.users > 0,
                 shared=entry.layer in stored_layers or entry.id in needed,
-                is_lent=entry.is_lent,
+                is_lent=entry in lent,
             )
             for entry in self._entries.values()
         ]

@@ -17,6 +17,8 @@ def disk_usage(
     users: Mapping[str, Collection[str]],
     cache: Iterable[CacheRecord] = (),
     results: Collection[str] = (),
+    *,
+    held: Collection[str] = (),
 ) -> list[system.DiskUsage]:
     """Returns the usage of images, then of the build cache, which consists of `cache` and the images of build steps.
 
@@ -24,9 +26,9 @@ def disk_usage(
 
     Images share layers with each other and with the cache. Each layer counts once, and counts as part of an image if it
     can. `sizes` maps each layer to (layer below it, own size), and `users` maps the ids of images to the containers
-    that use them.
+    that use them. No prune removes the images whose ids are in `held`.
     """
-    needed = _layers([record for record in records if users.get(record.id)], sizes)
+    needed = _layers([record for record in records if users.get(record.id) or record.id in held], sizes)
     whole = {record.id for record in records if record.names or users.get(record.id) or record.id in results}
     images = [record for record in records if record.id in whole]
     steps = [record for record in records if record.id not in whole]

@@ -182,12 +182,15 @@ def prune(
 ) -> None:
     """Remove unused images from a host."""
     kind = "all images that no container of this host uses" if every else "all images without a tag"
-    question = f"This removes {kind}, and the build cache that the other images do not share. Continue?"
     client = session(context)
     if not force and sys.stdin.isatty():
         if every and (lost := lost_by_pruning(client, [state.node_id for state in client.states()])):
-            output.note(f"Warning: {lost}")
-        if not typer.confirm(question, err=True):
+            output.long_note(f"Warning: {lost}")
+        output.long_note(
+            f"This removes {kind}, and the build cache that the other images do not share. "
+            "The images that the swarm keeps for its services and their rollbacks stay."
+        )
+        if not typer.confirm("Continue?", err=True):
             raise typer.Exit(1)
     request = node.PruneImagesRequest(all=every)
     response = client.images().call(lambda stub: stub.Prune, request, timeout=PRUNE_TIMEOUT)

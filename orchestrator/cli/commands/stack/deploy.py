@@ -125,8 +125,7 @@ def deploy_stack(context: typer.Context, stack: Stack, options: DeployFlags, att
         _complete(asked, built, leaves_data=leaves_data, is_whole=options.prune or not left_over(stack, current))
     asked.built.extend(built if is_temporary else ())
     resolving = {spec.name: note_build(spec, built, options.resolve_image) for spec in stack.services}
-    images = {spec.name: spec.task.container.image for spec in stack.services if options.with_registry_auth}
-    logins = {name: service_login(managers, image) for name, image in images.items()}
+    logins = _logins(managers, stack) if options.with_registry_auth else {}
     refused = check_images(managers, stack, resolving, current, no_build=options.no_build)
 
     show_notes = partial(_show_notes, stack, [*first.notes, *kept], current, quiet=options.quiet)
@@ -147,6 +146,10 @@ def deploy_stack(context: typer.Context, stack: Stack, options: DeployFlags, att
         target = RemoteTarget(managers, show_warnings, resolving, logins, leave_timeout(stack, current))
         attempt.failure = ""
         _deploy_from_here(target, stack, options, show_notes)
+
+
+def _logins(managers: Managers, stack: Stack) -> dict[str, types.LoginSpec | None]:
+    return {spec.name: service_login(managers, spec.task.container.image) for spec in stack.services}
 
 
 def _warn(managers: Managers, stack: Stack, planned: Plan, current: CurrentObjects, options: DeployFlags) -> None:

@@ -109,13 +109,14 @@ def prune(context: typer.Context, *, options: PruneFlags) -> None:
     client = session(context)
     if not options.force:
         output.note(f"This removes {where}:")
-        output.note(f"  - all images {'that no task uses' if options.all else 'without a tag that no task uses'}")
+        output.note(f"  - all images {'that no task uses' if options.all else 'without a tag that no task uses'},")
+        output.note("    except those that the swarm keeps for its services and their rollbacks")
         output.note("  - the build cache")
         output.note("  - the logs of stopped tasks")
         if options.volumes:
             output.note("  - all anonymous volumes that no task uses, and all unused copies of volumes")
         if options.all and (lost := lost_by_pruning(client, request.nodes)):
-            output.note(f"Warning: {lost}")
+            output.long_note(f"Warning: {lost}")
         typer.confirm("Continue?", abort=True, err=True)
     total = system.PruneResponse()
 

@@ -119,7 +119,7 @@ def test_contents_that_were_set_aside_are_a_note_with_their_size() -> None:
     (kept,) = found(first, second, down)
     assert (kept.name, kept.kind, kept.severity) == ("rows", "contents-set-aside", "note")
     assert kept.problem == (
-        "keeps contents that were replaced: rows.before-2026-01-02T030405 on w1 (20MiB), "
+        "keeps earlier contents: rows.before-2026-01-02T030405 on w1 (20MiB), "
         "rows.before-2026-01-03T030405 on w2 (5MiB); 25MiB in all"
     )
     assert kept.advice.endswith(": swarmctl volume rm rows.before-2026-01-02T030405 rows.before-2026-01-03T030405")

@@ -82,6 +82,8 @@ def test_layers_that_images_share_take_their_space_once() -> None:
         ("r:5000/shop:1", 105, []),
     ]
     assert (cache.total, cache.active, cache.size_bytes, cache.reclaimable_bytes) == (2, 0, 1, 1)
+    images, _ = disk_usage([web, shop], sizes, {"web": {"t1"}}, held={"shop"})
+    assert (images.active, images.reclaimable_bytes) == (1, 0), "a rollback needs it"
 
 
 def test_under_disk_pressure_the_least_recently_used_image_goes_first_and_nothing_that_a_user_named() -> None:
