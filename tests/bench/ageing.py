@@ -17,7 +17,7 @@ from tests.support.lab import TestLab
 
 SAMPLE = 15  # deployments for one value
 TIDYING = 5.0  # seconds after deployments in which the nodes still work for them
-SETTLING = 200.0  # seconds in which the nodes remove the last images; a year would leave time for that
+SETTLING = 660.0  # seconds until the last garbage of the deployments has expired; a year leaves time for that
 IMAGES = 750  # that the clean-up removes
 
 Values = dict[tuple[str, str], list[float]]
@@ -52,22 +52,26 @@ def _deployment_cost(team: Team) -> float:
 
 
 def _starts(lab: TestLab, runs: int) -> Values:
-    """Restarts a task again and again: alone, and then while its node removes many images."""
+    """Restarts a task: alone, and then while its node removes many images."""
 
     def restart() -> float:
         began = time.monotonic()
         lab.swarmctl("service", "update", "--force", f"{STACKS[0]}_web", timeout=TIMEOUT)
         return time.monotonic() - began
 
-    with TemporaryDirectory(prefix="swarm-bench-") as directory:
-        Path(directory, "Dockerfile").write_text("FROM scratch\nCOPY version /\n")
-        for number in range(IMAGES):
+    def build(number: int) -> None:
+        with TemporaryDirectory(prefix="swarm-bench-") as directory:
+            Path(directory, "Dockerfile").write_text("FROM scratch\nCOPY version /\n")
             Path(directory, "version").write_text(str(number))
             lab.swarmctl("image", "build", "--quiet", f"--tag=old:{number}", directory, node="w1")
-    usual, during = [restart() for _ in range(runs)], []
-    with ThreadPoolExecutor() as pool:
+
+    usual = []
+    with ThreadPoolExecutor(3) as pool:
+        list(pool.map(build, range(IMAGES)))
+        for _ in range(runs):
+            usual.append(restart())
+            time.sleep(TIDYING)  # a restart right after another one takes a second longer
         pruning = pool.submit(lab.swarmctl, "image", "prune", "--all", "--force", node="w1", timeout=TIMEOUT)
-        while not (during and pruning.done()):
-            during.append(restart())
+        during = restart()
         pruning.result()
-    return {("a task's start", "usual"): usual, ("a task's start", "in a clean-up"): during}
+    return {("a task's start", "usual"): usual, ("a task's start", "in a clean-up"): [during]}
