@@ -102,7 +102,8 @@ class Rules:
     def _own_failed_deployment(self, rollback):
         """The user's last request before the rollback, if that was a deployment which has not succeeded."""
         earlier = self._runs[: self._runs.index(rollback)]
-        own = [each for each in earlier if each.user == rollback.user and each.words[1] in ("deploy", "rollback")]
+        own = [each for each in earlier if each.user == rollback.user and each.words[0] == "stack"]
+        own = [each for each in own if each.words[1] in ("deploy", "rollback")]
         requests = [each for each in own if not (each.is_a("stack", "rollback") and each.exit.code != 0)]
         last = requests[-1] if requests else None
         return last if last and not last.is_a("stack", "rollback") and last.exit.code != 0 else None
@@ -132,7 +133,8 @@ class Rules:
         if not served or one_way > (served[-1].restores or served[-1].number):
             return False
         targets = served[-2:] if stored[-1].source == stacks.RELEASE_SOURCE_ADOPTED else served[-1:]
-        keys = {each.name for release in targets for each in release.contents.external}
+        secrets = (each for release in targets for task in _tasks(release) for each in task.container.secrets)
+        keys = {each.name for each in secrets if not each.name.startswith(STACK)}  # a release has those of the stack
         return all(map(snapshot.table(kinds.SECRET).by_name, keys))
 
     def _no_rollback_ends(self, rehearsal):
@@ -217,7 +219,10 @@ class Rules:
                 self._fail(NOTHING_OLDER, f"release {change.release.number} silently undoes a change of {name}")
 
     def _keeps_unstated_replicas(self, before, change):
-        if not self._traits.states_replicas and change.replicas != before.replicas:
+        is_approved = any(
+            each.is_a("stack", "approve") and each.words[-1] == str(change.release.request) for each in self._runs
+        )
+        if not self._traits.states_replicas and change.replicas != before.replicas and not is_approved:
             self._fail(NOTHING_OLDER, f"the files state no replicas, but {before.replicas} become {change.replicas}")
 
     # ------------------------------------------------------------------------------------------ 5: every retry has a budget
