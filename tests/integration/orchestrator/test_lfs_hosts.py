@@ -6,11 +6,10 @@ import hashlib
 import json
 import ssl
 import subprocess
-import tarfile
 import tempfile
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
@@ -20,7 +19,9 @@ from swarm.v1.teams_pb2 import Team, TeamSpec
 from swarm.v1.types_pb2 import Cluster
 
 from orchestrator.sources import repository
+from orchestrator.sources.workspace import Workspace
 from orchestrator.store import Create, Store
+from tests.integration.orchestrator.test_polling import within
 
 pytestmark = [pytest.mark.root, pytest.mark.slow]
 
@@ -120,17 +121,11 @@ async def logo(git: Host, team_id: str = "") -> bytes | str:
     spec = SourceSpec(name="shop", url=f"{git.url}/shop.git", username="ann", password="hush", ca_pem=ca)
     teams = [Create(Team(id=team_id, spec=TeamSpec(name="shop")))] if team_id else []
     snapshot = Store().snapshot().with_changes([Create(Cluster(id="c", spec={"defaults_level": 8})), *teams])
-    with tempfile.TemporaryFile() as archive, tempfile.TemporaryFile() as cache:
-        polled = await repository.poll(
-            snapshot, Source(spec=spec, team_id=team_id), "", archive.fileno(), cache.fileno()
-        )
+    with closing(Workspace(Path(tempfile.gettempdir()))) as workspace:
+        polled = await repository.poll(snapshot, Source(spec=spec, team_id=team_id), "", workspace)
         if polled.error or polled.refusal:
             return polled.error or f"refused: {polled.refusal}"
-        archive.seek(0)
-        with tarfile.open(fileobj=archive) as tar:
-            file = tar.extractfile("./logo.png")
-            assert file is not None
-            return file.read()
+        return within(workspace, "cat logo.png")
 
 
 async def test_another_host_gets_only_the_header_that_the_server_gave_for_it(git: Host, storage: Host) -> None:
