@@ -17,7 +17,7 @@ from orchestrator.clones.submission import is_in_use, lasting_settings, with_pol
 from orchestrator.queries.clones import stack_named
 from orchestrator.queries.requests import keeps_requests
 from orchestrator.releases import candidates
-from orchestrator.releases.contents import current_objects
+from orchestrator.releases.contents import services_of
 from orchestrator.releases.history import History, preceded_by
 from orchestrator.releases.left_data import left_data
 from orchestrator.releases.policy import deploy_with_policy
@@ -27,7 +27,7 @@ from orchestrator.requests.bases import changed_since, rebase
 from orchestrator.requests.ledger import Ledger
 from orchestrator.requests.pushes import may_release
 from orchestrator.requests.states import UNATTENDED, is_unsubmitted, move
-from orchestrator.stacks.model import Stack
+from orchestrator.stacks.model import CurrentObjects, Stack
 from orchestrator.stacks.replicas import keep_replicas
 from orchestrator.store import Change, Snapshot, copy_of, features
 
@@ -48,7 +48,7 @@ def deploy(
     ledger, wanted = Ledger(snapshot, stack.name), copy_of(wanted)
     if request.uncounted:
         stack = replace(stack, services=deepcopy(stack.services), uncounted=request.uncounted)
-        keep_replicas(stack, current_objects(snapshot))
+        keep_replicas(stack, CurrentObjects(services=services_of(snapshot, stack.name)))
     entry = _entry(ledger, trigger, wanted, now)
     options = with_policy(snapshot, _with_authors(snapshot, request, entry.author))
     changes = lasting_settings(snapshot, options, stack, wanted, now, ids=ids)

@@ -171,7 +171,7 @@ class SourceFollower:
         def start(ledger: Ledger) -> None:
             move(ledger.push, StackRequest.CAUSE_BUILD_BEGAN, ledger.push.detail)
 
-        workspace.tree = polled.tree
+        workspace.has_checkout = bool(polled.tree)
         async with AsyncExitStack() as turn:
             for lock in (self._deployment_of[source.team_id], self._deployments):
                 with self.workspaces.queued(workspace) if lock.locked() else nullcontext():
@@ -179,7 +179,7 @@ class SourceFollower:
             started = await self._edit(source.id, start)
             if not started or not _is_newest(started, deployment_id, SourceDeployment.BUILDING):
                 return
-            if workspace.tree or await self._fetched_again(started, polled, workspace):
+            if workspace.has_checkout or await self._fetched_again(started, polled, workspace):
                 await self._deploy(source, deployment_id, workspace)
 
     async def _fetched_again(self, source: Source, first: Polled, workspace: Workspace) -> bool:

@@ -20,7 +20,7 @@ from swarm.v1.sources_pb2 import Source
 from swarm.v1.teams_pb2 import TeamSpec
 
 from orchestrator.sources.container import WHOLE
-from orchestrator.sources.sandbox import Sandbox
+from orchestrator.sources.sandbox import Mounted, Sandbox
 from orchestrator.sources.workspace import Workspace
 from orchestrator.store import Snapshot
 from orchestrator.teams.sources import team_of
@@ -64,7 +64,7 @@ async def _poll(snapshot: Snapshot, source: Source, known_commit: str, workspace
     code = None
     try:
         if workspace is not None:
-            sandbox.namespace, sandbox.view = await workspace.provide(), WHOLE
+            sandbox.workspace = Mounted(await workspace.provide(), WHOLE)
         code = await sandbox.run(f"{__package__}.confined.fetching", job, {}, FETCH_TIMEOUT)
     finally:
         if code != 0 and workspace is not None:  # it may be half written

@@ -17,6 +17,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
+from typing import NamedTuple
 
 import swarm
 from swarm.errors import DeadlineExceeded, ResourceExhausted, SwarmError, Unavailable
@@ -44,6 +45,13 @@ _KILLED = 128 + signal.SIGKILL  # the exit code
 _PACKAGES = [Path(path) for package in (swarm, orchestrator) for path in package.__path__]
 
 
+class Mounted(NamedTuple):
+    """A workspace: the descriptor of its mount namespace, and what the sandbox sees of it."""
+
+    namespace: int
+    view: View
+
+
 @dataclass(eq=False)
 class Sandbox:
     """Connections to `host` and `port` reach the first of `addresses` that accepts them."""
@@ -51,8 +59,7 @@ class Sandbox:
     host: str
     port: int
     addresses: Sequence[str]
-    namespace: int | None = None  # of a workspace
-    view: View = NOTHING  # of that workspace
+    workspace: Mounted | None = None
     tunnel: Callable[[str, int], Awaitable[Sequence[str]]] | None = None  # the addresses of another host and port
     output: bytes = b""  # the end of stdout and stderr so far
     skipped: int = 0  # bytes before `output`
@@ -99,13 +106,13 @@ class Sandbox:
             python("-s", "-u", "-X", "utf8", "-m", module),
             ["PATH=/usr/local/bin:/usr/bin:/bin", "HOME=/tmp", f"PYTHONPATH={search_path}"],
             [*_SYSTEM, *interpreter, *map(str, _PACKAGES)],
-            self.view,
+            self.workspace.view if self.workspace else NOTHING,
         )
         return json.dumps(launch_settings(container, self.host, self._ports)).encode() + b"\n"
 
     async def _start(self, *descriptors: int) -> asyncio.subprocess.Process:
         launching = Path(__file__).with_name("confined") / "launching.py"
-        namespaces = [] if self.namespace is None else [self.namespace]
+        namespaces = [self.workspace.namespace] if self.workspace else []
         try:
             return await start_helper(
                 *(word for each in namespaces for word in ("nsenter", f"--mount=/proc/self/fd/{each}")),

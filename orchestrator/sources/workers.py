@@ -20,7 +20,7 @@ from orchestrator.identity.authority import Subject
 from orchestrator.identity.signing import sign
 from orchestrator.sources.container import ONLY_FILES
 from orchestrator.sources.repository import Polled, poll
-from orchestrator.sources.sandbox import Sandbox
+from orchestrator.sources.sandbox import Mounted, Sandbox
 from orchestrator.sources.workspace import Workspace
 from orchestrator.store import Store
 from orchestrator.teams.sources import user_of
@@ -53,7 +53,7 @@ class ConfinedWorkers:
 
     async def deploy(self, source: Source, deployment_id: str, workspace: Workspace, on_log: OnLog) -> tuple[int, str]:
         address, port = self.cluster_port
-        sandbox = Sandbox("127.0.0.1", port, [address], workspace.namespace, ONLY_FILES)
+        sandbox = Sandbox("127.0.0.1", port, [address], Mounted(await workspace.provide(), ONLY_FILES))
         job = {
             "manager": f"{sandbox.host}:{port}",
             "tls": await self._certificate(source, deployment_id),

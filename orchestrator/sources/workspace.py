@@ -22,7 +22,8 @@ TIMEOUT = 60.0  # seconds to create one
 _BLOCK = 512  # bytes; the unit of `st_blocks`
 _OVERHEAD = 1.125  # ext4 needs room for its inodes
 
-# The root stays root's. Otherwise a poll could replace `files` with a link, which the next sandbox would mount.
+# Only root may write to the top directory.
+# Otherwise a poll could replace `files` with a link, which the next sandbox would mount.
 _CREATE = """
 image=/proc/self/fd/$1 place=$2 user=$3 size=$4 image_size=$5 most_files=$6
 {
@@ -47,7 +48,7 @@ class Workspace:
         self._directory = directory
         self.image = _unnamed_file(directory)
         self.namespace: int | None = None  # a descriptor
-        self.tree = ""  # Git's id of the files that wait for their deployment
+        self.has_checkout = False  # that waits for its deployment
 
     @property
     def bytes_on_disk(self) -> int:
@@ -93,7 +94,7 @@ class Workspace:
     def clear(self) -> None:
         image = _unnamed_file(self._directory)  # the kernel still writes to the old one while it unmounts
         self.close()
-        self.image, self.namespace, self.tree = image, None, ""
+        self.image, self.namespace, self.has_checkout = image, None, False
 
     def close(self) -> None:
         os.close(self.image)

@@ -10,7 +10,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass
 
 from tests.soak import album, observing
-from tests.soak.facts import Exit, Release
+from tests.soak.facts import Ack, Exit, Release
 from tests.soak.plan import ALBUM, BLOG, LEDGER, Change, Operation, Round
 from tests.soak.projects import WRITER_PORTS, Projects
 from tests.support.lab import TestLab
@@ -27,6 +27,7 @@ class Attempt:
     arguments: tuple[str, ...]
     after: int  # the number of the stack's newest release before it
     client: Future[Exit] | None = None
+    around_backup: tuple[Ack, Ack] | None = None  # of a restore: the uploads before and after its backup
 
 
 class Operations:

@@ -68,9 +68,6 @@ class Soak:
         self._lost: set[Ack | Write] = set()  # in earlier rounds
         self._long_outages: Counter[str] = Counter()  # by node; each may have caused a failover
         self._untrue: set[tuple[str, ...]] = set()  # what `status` said wrongly; no later round waits for it again
-        self._backup: tuple[Ack, Ack] | None = (
-            None  # if this round restores the album: uploads before and after its backup
-        )
         self.samples: list[Usage] = []
         self.disturbed = self.overlapped = 0  # rounds with faults, and those in which they hit a change
 
@@ -99,7 +96,7 @@ class Soak:
             self._check_calm(round_.action, began, tasks, report)
         self._check_shop_writes(damage, team.discarded, report)
         self._check_ledger_writes(before.copied, damage.outages, report)
-        self._check_album(hosts[ALBUM], damage.outages, report)
+        self._check_album(hosts[ALBUM], attempts, damage.outages, report)
         self._check_small_stacks(before, attempts, damage.outages, report)
         self._check_status(began, report)
         self.samples.append(usage.measure(self._lab, self._operations.builds + 2 * round_.number))  # and the pushes
@@ -138,11 +135,13 @@ class Soak:
             action = thread.submit(self._act, round_, team, report)
             eventually(lambda: action.done() or team.under_way.is_set() or not hit, timeout=RELEASE)
             wait([action], round_.head_start)
-            self._backup = self._back_up_album() if Operation(ALBUM, Change.RESTORE) in round_.operations else None
             attempts = [
                 self._operations.prepare(round_, each, writer, hosts[ALBUM if each.stack == ALBUM else plan.PRIMARY])
                 for each in round_.operations
             ]
+            for attempt in attempts:
+                if attempt.operation == Operation(ALBUM, Change.RESTORE):
+                    attempt.around_backup = self._back_up_album()
             if damage.outages:
                 damage.forecast = observing.forecast(self._lab, damage.outages)
                 report.step(f"forecast: {list(damage.forecast.values())}")
@@ -360,19 +359,21 @@ class Soak:
             report.summary.append(f"{len(lost)} writes lost")
             report.step(f"the volume is on {primary}, without {lost}; outages: {outages}")
 
-    def _check_album(self, earlier_node: str, outages: Mapping[str, float], report: Report) -> None:
+    def _check_album(
+        self, earlier_node: str, attempts: Sequence[Attempt], outages: Mapping[str, float], report: Report
+    ) -> None:
         acks = [ack for ack in self._clients.photos.copy() if ack not in self._lost]
         found = eventually(self._clients.album, timeout=CONVERGENCE)
         stored = set(found.numbers)
         lost = [ack for ack in acks if ack.number not in stored]
         self._lost.update(lost)
-        if self._backup:
-            before, after = self._backup
+        backups = [each.around_backup for each in attempts if each.around_backup]
+        for before, after in backups:
             report.trials += rules.restored("photos", set(map(str, stored)), str(before.number), str(after.number))
             acks = [ack for ack in acks if ack.number <= before.number]
         violation = "; ".join(judging.writes(acks, stored, (), outages, found.node))
         report.trials.append(Trial(Promise.WRITES, violation and f"of the album, {violation}", len(lost)))
-        report.trials += rules.together(found.lacking, was_replaced=bool(self._backup) or found.node != earlier_node)
+        report.trials += rules.together(found.lacking, was_replaced=bool(backups) or found.node != earlier_node)
         if lost:
             report.summary.append(f"{len(lost)} photos lost")
             report.step(f"the album is on {found.node}, without {lost[0]} to {lost[-1]}; outages: {outages}")

@@ -1,4 +1,4 @@
-"""Updates the workspace to a new commit. What earlier polls have left there never costs a commit."""
+"""Updates the workspace to a new commit. If the files of earlier polls get in the way, it starts again without them."""
 
 from __future__ import annotations
 

@@ -17,7 +17,7 @@ from swarm.errors import DeadlineExceeded, ResourceExhausted
 
 from orchestrator.sources import container, sandbox
 from orchestrator.sources.confined import limits
-from orchestrator.sources.sandbox import Sandbox
+from orchestrator.sources.sandbox import Mounted, Sandbox
 from orchestrator.sources.workspace import Workspace
 from tests.support.waiting import TIMEOUT, until
 
@@ -119,7 +119,7 @@ async def test_a_process_has_only_our_code_and_one_port() -> None:
 
 async def test_a_poll_cannot_replace_the_checkout_and_a_deployment_can_only_read_it(tmp_path: Path) -> None:
     async def working(view: container.View, *changes: str) -> list[str]:
-        box = Sandbox("git.test", 1, [], await workspace.provide(), view)
+        box = Sandbox("git.test", 1, [], Mounted(await workspace.provide(), view))
         assert await box.run("probe", {"changes": changes}, {}, TIMEOUT) == 0, box.output
         return json.loads(box.output)
 
