@@ -45,9 +45,12 @@ def applicable(*, standbys: bool) -> list[Promise]:
     return [each for each in Promise if standbys or each != Promise.STANDBYS]
 
 
+def tried(trials: Sequence[Trial]) -> list[Promise]:
+    return [each for each in Promise if any(trial.promise == each for trial in trials)]
+
+
 def untried(promises: Iterable[Promise], trials: Sequence[Trial]) -> list[Promise]:
-    tried = {trial.promise for trial in trials}
-    return [each for each in promises if each not in tried]
+    return [each for each in promises if each not in tried(trials)]
 
 
 def table(promises: Iterable[Promise], trials: Sequence[Trial]) -> Iterator[str]:

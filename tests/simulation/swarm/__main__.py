@@ -16,6 +16,7 @@ def main():
     from tests.simulation.swarm.faults import NoSuchCommit
     from tests.simulation.swarm.plays import PLAYS
     from tests.simulation.swarm.world import Violation
+    from tests.soak import promises
 
     parser = argparse.ArgumentParser(prog=f"python -m {MODULE}", description=__doc__)
     parser.add_argument("seed", type=int, help="the first seed")
@@ -23,13 +24,13 @@ def main():
     parser.add_argument("--play", choices=PLAYS, default="random", help="what happens (default: random)")
     parser.add_argument("--defect", choices=DEFECTS, help="put this fault back into the product")
     parser.add_argument("--exit-first", "-x", action="store_true", help="stop at the first seed that fails")
-    options, passed, failed = parser.parse_args(), 0, 0
+    options, passed, failed, trials = parser.parse_args(), 0, 0, []
     flags = f"--play {options.play}" + (f" --defect {options.defect}" if options.defect else "")
     for seed in range(options.seed, options.seed + options.count):
         began = time.process_time()
         try:
             with DEFECTS[options.defect].put_back() if options.defect else nullcontext():
-                story = PLAYS[options.play](seed).world.story
+                world = PLAYS[options.play](seed).world
         except NoSuchCommit:
             break
         except Violation as violation:
@@ -40,10 +41,11 @@ def main():
                 break
         else:
             passed += 1
+            trials += world.trials
             if options.count == 1:
-                print(*story, sep="\n")
+                print(*world.story, sep="\n")
             print(f"seed {seed} passed ({time.process_time() - began:.1f} s of CPU time)", flush=True)
-    print(f"{passed} passed, {failed} failed")
+    print(*promises.table(promises.tried(trials), trials), f"{passed} passed, {failed} failed", sep="\n")
     return int(failed > 0 or not passed)
 
 

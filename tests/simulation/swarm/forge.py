@@ -23,6 +23,7 @@ from orchestrator.store import kinds
 from tests.simulation.swarm.faults import Faults, NoSuchCommit
 from tests.simulation.swarm.shop import DATABASE_IMAGE, WEB_PORT, Database, Disk, connected, database_of
 from tests.simulation.swarm.world import World
+from tests.soak.promises import Promise
 
 STACK, FILES, ROWS = "forge", "forge_files", "forge_rows"
 ONE_MOMENT, RETURNS, ADVICE = "restored data is a state that once existed", "a restore ends", "the advice helps"
@@ -148,6 +149,7 @@ class Forge:
         (finding,) = await self.findings(kind)
         self.world.tell(f"status: {finding['name']} {finding['problem']}; {finding['advice']}")
         await self.swarmctl(*finding["advice"].partition("swarmctl ")[2].split(), *more)
+        self.world.tried(Promise.ADVICE)
         if await self.findings(kind):
             self.world.fail(ADVICE, f"{kind} is still reported")
 
@@ -159,6 +161,7 @@ class Forge:
             if [each for each in self.disk(name)["uploads"] if each < before] != self.uploads_in(found, name):
                 self.world.fail(ONE_MOMENT, f"{name} does not have the uploads of its backup")
         self.check_sets()
+        self.world.tried(Promise.RESTORE, Promise.TOGETHER)
 
     async def until(self, condition, otherwise):
         deadline = self.world.loop.time() + RECOVERY

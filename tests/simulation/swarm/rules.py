@@ -15,6 +15,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.store import kinds
 from tests.simulation.swarm.history import UNFINISHED, Author
 from tests.simulation.swarm.shop import DATABASE, STACK, WEB
+from tests.soak.promises import Promise
 
 GOES_OUT = "a person's rollback goes out"
 UNDOES_EXACTLY = "an automatic rollback undoes exactly the failed release"
@@ -278,6 +279,7 @@ class Rules:
         moved = [each for each in requests if seconds_of(each.meta.updated_at) >= began]
         if any(each.state != stacks.RELEASE_STATE_SERVED for each in moved):
             return
+        self._world.tried(Promise.ADVICE)
         if ended.code == InvalidArgument.exit_code:
             self._fail(ADVICE, f"its command is invalid: {ended.last_line}")
         keys = ("type", "name", "kind", "advice")

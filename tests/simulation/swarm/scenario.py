@@ -14,6 +14,7 @@ from tests.simulation.swarm.operators import USERS, Operators
 from tests.simulation.swarm.shop import STACK, Traits
 from tests.simulation.swarm.site import Site
 from tests.simulation.swarm.world import World
+from tests.soak.promises import Promise
 
 ROUNDS = 3
 QUIET = 45.0  # seconds without news after which the swarm is at rest
@@ -87,6 +88,7 @@ class Scenario:
             self.world.fail(rules.GOES_OUT, f"release {self.history.newest.number} does not replace the running tasks")
         await self._until(lambda: self.site.serves or not self.rules.should_serve(), RECOVERY)
         self.rules.check_no_worse_off()
+        self.world.tried(Promise.NEWEST)
         if self.traits.follows_images:
             self.rules.check_images_are_polled(await self.operators.findings())
 

@@ -40,6 +40,7 @@ from tests.simulation.swarm.machines.processes import Processes, host_of
 from tests.simulation.swarm.machines.storage import Storage
 from tests.simulation.swarm.machines.system import stand_ins
 from tests.simulation.swarm.repository import Repository
+from tests.soak.promises import Trial
 from tests.support.virtual_time import PROCESS
 from tests.support.waiting import until
 
@@ -75,6 +76,7 @@ class World:
         self.pids, self.senders = itertools.count(FIRST_PID), set()
         self.commands = []  # of users, and of the leader for pushes
         self.on_exit = self.on_build = lambda _: None
+        self.trials = []  # of the manual's promises; one that fails ends the run
         self.story, self._began = [], self.loop.time()
         self._violation = self.loop.create_future()
 
@@ -106,6 +108,9 @@ class World:
     def tell(self, text):
         minutes, seconds = divmod(round(self.loop.time() - self._began, 1), 60)
         self.story.append(f"{minutes:3.0f}:{seconds:04.1f}  {text}".replace(f"{self.directory}/", ""))
+
+    def tried(self, *promises):
+        self.trials += map(Trial, promises)
 
     def fail(self, rule, text):
         if not self._violation.done():

@@ -138,7 +138,7 @@ def _connections(net):
 
 def _machine(loop):
     touch = VolumeStore._touch
-    yield os, "fsync", syncs.watched(lambda descriptor: None)
+    yield from ((os, name, syncs.watched(lambda descriptor: None)) for name in ("fsync", "fdatasync"))
     yield os, "chown", lambda *arguments, **options: None
     yield os, "sched_getaffinity", lambda pid: {0, 1, 2, 3}
     yield os, "statvfs", lambda path: os.statvfs_result((4096, 4096, *[10**7] * 6, 0, 255))
