@@ -1,7 +1,8 @@
 """This node's leases of volumes that can move to another node without it (`swarm.leases` has the rules).
 
 Each heartbeat requests them. A separate process (`guard`) gets a list of the containers that use these volumes, and kills
-them when the lease expires. No container may start with the volume without a lease.
+them when the lease expires. If the guard cannot start, this process does its work. No container may start with the volume
+without a lease.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from swarm.errors import SwarmError, Unavailable
 from swarm.host.python import python
 from swarm.leases import LEASE
 from swarm.pulse import Pulse
+from swarm.rpc.cancellation import first_failure
 from swarm.timers import sleep_about
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
@@ -61,6 +63,7 @@ class Leases:
         self._granted = Pulse()
         self._admit_timeout = admit_timeout
         self._writing = asyncio.Lock()
+        self._guard_failed = asyncio.Event()
 
     def request(self) -> int:
         """The number for a heartbeat that is sent now. 0 if this node needs no lease."""
@@ -101,9 +104,17 @@ class Leases:
 
     async def run(self) -> None:
         """Removes containers that are gone from the guard's list, and starts a guard that has died."""
+        async with first_failure() as group:
+            group.create_task(self._stand_in_for_guard())
+            while True:
+                await self.tidy()
+                await sleep_about(CLEANUP_INTERVAL)
+
+    async def _stand_in_for_guard(self) -> None:
         while True:
-            await self.tidy()
-            await sleep_about(CLEANUP_INTERVAL)
+            await self._guard_failed.wait()
+            await guard.guard(self._run)
+            self._guard_failed.clear()
 
     async def tidy(self) -> None:
         if guard.read(self._run):
@@ -120,7 +131,8 @@ class Leases:
                 words = python("-m", guard.MODULE, str(self._run.absolute()))
                 try:
                     (await processes.start(words, self._log_path, timeout=GUARD_TIMEOUT)).close()
-                except SwarmError as error:
+                except (SwarmError, OSError) as error:
+                    self._guard_failed.set()
                     log.error(
                         "the lease guard did not start, so containers would outlive their lease if swarmd dies: %s",
                         error,

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import fcntl
 import os
 import signal
 import subprocess
 from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from swarm.clock import duration
-from swarm.errors import Unavailable
+from swarm.errors import InternalError, Unavailable
 from swarm.host.python import python
-from swarm.leases import LEASE
+from swarm.leases import LEASE, STOPPING
+from swarm.rpc.cancellation import cancelled
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
@@ -108,6 +111,34 @@ async def test_the_guard_ends_a_container_when_its_lease_ends(tmp_path: Path, mo
     await guard.guard(tmp_path)
     assert ended == [("/p", "c1")] and guard.now() >= now + 0.2
     assert process.wait() == -9
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("error", [InternalError("it exited during its start"), OSError("Cannot allocate memory")])
+async def test_without_a_guard_the_agent_kills_the_container(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, error: Exception
+) -> None:
+    node = Node(tmp_path)
+    monkeypatch.setattr(processes, "start", AsyncMock(side_effect=error))
+    monkeypatch.setattr(guard, "now", lambda: node.now)
+    monkeypatch.setattr(guard, "cgroups", host := Mock(freeze=AsyncMock()))
+    running = asyncio.create_task(node.leases.run())
+    try:
+        await node.answer(node.leases.request(), "v1")
+        await asyncio.sleep(STOPPING)
+        assert "the lease guard did not start" in caplog.text and not host.kill.called
+        node.now += LEASE
+        await asyncio.sleep(STOPPING)
+        host.kill.assert_called_with(host.hierarchies(), "/parent", "c1")
+    finally:
+        await cancelled(running)
+
+
+async def test_a_second_guard_exits(tmp_path: Path) -> None:
+    with (tmp_path / guard.LOCK).open("a") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        with pytest.raises(InternalError, match=r"exited during its start \(exit code 0\)"):
+            await processes.start(python("-m", guard.MODULE, str(tmp_path)), tmp_path / "log", timeout=60)
 
 
 @pytest.mark.slow
