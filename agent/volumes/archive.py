@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import shutil
 import tempfile
 from collections.abc import AsyncGenerator, AsyncIterator
 from dataclasses import dataclass
@@ -17,6 +18,8 @@ CHUNK_BYTES = 256 << 10
 END = bytes(1024)  # every complete tar archive ends like this
 MAX_STDERR_BYTES = 4096  # of tar's stderr
 DISK_FULL = ("No space left on device", "Disk quota exceeded")
+# Users see only the first line of tar's stderr, so it must not be a harmless warning.
+_QUIET = "--warning=no-file-ignored", "--warning=no-timestamp", "--warning=no-unknown-keyword"
 _KEEP = ("--numeric-owner", "--acls", "--xattrs", "--xattrs-include=*")
 
 
@@ -46,7 +49,8 @@ async def unpack(chunks: AsyncIterator[bytes], directory: Path) -> int:
                 await stdin.drain()
         stdin.close()
         failure = await tar.failure()
-    if any(words in failure for words in DISK_FULL):
+    # tar names no cause if it wrote a part of a block, and a full disk may have lost its stderr.
+    if failure and (any(words in failure for words in DISK_FULL) or shutil.disk_usage(directory).free < CHUNK_BYTES):
         raise ResourceExhausted("the disk of this node is full; the volume was left as it was")
     if "Archive is compressed" in failure:
         raise InvalidArgument(
@@ -81,11 +85,12 @@ async def _tar(*arguments: str) -> AsyncIterator[_Tar]:
     with tempfile.TemporaryFile() as errors:
         try:
             process = await start_helper(
-                "tar", "--file=-", *arguments, stdin=pipe, stdout=pipe, stderr=errors, start_new_session=True
+                "tar", "--file=-", *_QUIET, *arguments, stdin=pipe, stdout=pipe, stderr=errors, start_new_session=True
             )
         except FileNotFoundError as error:
             raise missing_program("tar") from error
         try:
             yield _Tar(process, errors)
         finally:
-            await kill_group(process)
+            assert process.stdout is not None
+            await asyncio.gather(kill_group(process), process.stdout.read())  # `wait` needs the pipe to be read

@@ -6,7 +6,6 @@ copied, so their version does not advance. All methods read or write files; thos
 
 from __future__ import annotations
 
-import errno
 import secrets
 import threading
 from collections.abc import Callable, Iterator, Sequence
@@ -14,6 +13,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from swarm import volume_versions
+from swarm.errors import is_disk_full
+from swarm.host import durable
 from swarm.v1.types_pb2 import Contents, Term
 
 from agent.volumes.copies import About, read_about, write_about
@@ -132,8 +133,9 @@ class History:
         try:
             write_about(self._file(name), about)
         except OSError as error:
-            if error.errno != errno.ENOSPC or not self._file(name).exists():
+            if not is_disk_full(error) or not self._file(name).exists():
                 raise
             with self._file(name).open("r+b") as file:  # its block has space, and a container may have to free the disk
                 file.write(about.SerializeToString())
                 file.truncate()
+                durable.sync_stream(file)

@@ -119,6 +119,8 @@ async def _address_of(host: str) -> str:
         found = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except OSError as error:
         raise FailedPrecondition(f"the file server {host!r} was not found: {error.strerror}") from error
+    except UnicodeError as error:
+        raise FailedPrecondition(f"the file server {host!r} was not found: it is no valid host name") from error
     return str(found[0][4][0])
 
 

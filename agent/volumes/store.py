@@ -145,7 +145,7 @@ class VolumeStore(VolumeUses):
                     self._touch(spec.name)
                     self._expect(spec.name)
             except OSError as error:
-                raise ResourceExhausted(f"the volume {spec.name} cannot be created: {error}") from error
+                raise ResourceExhausted(f"the volume {spec.name} cannot be prepared: {error}") from error
             finally:
                 self.swarm.changed()
 

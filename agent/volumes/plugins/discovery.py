@@ -31,7 +31,7 @@ def _endpoint(path: Path) -> Endpoint | None:
     if path.suffix == ".spec" and path.is_file():
         return Endpoint(path.stem, text_or_empty(path).strip())
     if path.suffix == ".json" and path.is_file():
-        fields = parse_object(text_or_empty(path).encode())
+        fields = parse_object(text_or_empty(path).encode()) or {}
         tls = fields.get("tlsconfig")
         return Endpoint(path.stem, str(fields.get("addr", "")), tls if isinstance(tls, dict) else {})
     return None

@@ -78,10 +78,13 @@ class Endpoint:
             raise PluginDown(self.name, f"did not answer within {timeout:g} s") from None
         except (http.HttpError, OSError) as error:
             raise PluginDown(self.name, f"does not answer: {error}") from error
-        found = parse_object(response.body)
+        parsed, action = parse_object(response.body), method.partition(".")[2]
+        if parsed is None and response.status == 200 and response.body.strip():  # perhaps an error that was cut off
+            raise PluginDown(self.name, f"answered {action} with invalid JSON")
+        found = parsed or {}
         if response.status != 200 or found.get("err"):
             reason = str(found.get("err") or response.body.decode(errors="replace") or f"status {response.status}")
-            raise PluginRefused(self.name, f"refused {method.partition('.')[2]}: {quoted(reason, self.secrets)}")
+            raise PluginRefused(self.name, f"refused {action}: {quoted(reason, self.secrets)}")
         return found
 
     def on_host(self, mountpoint: object) -> Path:
@@ -108,20 +111,25 @@ class Endpoint:
 
     def _tls_context(self) -> ssl.SSLContext:
         authority, certificate, key = (str(self.tls.get(name) or "") for name in ("cafile", "certfile", "keyfile"))
-        context = client_context(authority or None)
+        try:
+            context = client_context(authority or None)
+            if certificate:
+                context.load_cert_chain(certificate, key or None)
+        except OSError as error:
+            raise PluginDown(self.name, f"has a TLSConfig whose files cannot be used: {error.strerror}") from error
         if self.tls.get("insecureskipverify") is True:
             context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-        if certificate:
-            context.load_cert_chain(certificate, key or None)
         return context
 
 
-def parse_object(text: bytes) -> dict[str, Any]:
-    """A JSON object with its keys in lower case, because Go ignores their case. Empty if `text` is none."""
+def parse_object(text: bytes) -> dict[str, Any] | None:
+    """A JSON object with its keys in lower case, because Go ignores their case.
+
+    Empty if `text` is another JSON value, and None if it is not JSON."""
     try:
         found = json.loads(text, object_hook=lambda each: {key.lower(): value for key, value in each.items()})
     except (ValueError, RecursionError):
-        return {}
+        return None
     return found if isinstance(found, dict) else {}
 
 

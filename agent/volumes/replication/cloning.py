@@ -76,7 +76,7 @@ async def clone(
                 else:
                     await keep(each.source, each.name, content)
             except OSError as error:
-                raise disk_error(error, content) from error
+                raise disk_error(error, store.path(each.name)) from error
             response.size_bytes += await store.size(each.name) or 0
     yield response
 
@@ -109,6 +109,10 @@ async def _restore(repository: BackupRepository, backup_id: str, place: Path) ->
     """Without an id, it takes the newest backup."""
     restic = Restic(repository)
     backups = [each for each in await restic.backups() if backup_id in ("", each.id)]
+    if backup_id and not backups:
+        raise FailedPrecondition(
+            f"the backup {backup_id} of the volume {repository.volume} no longer exists; try again"
+        )
     if not backups:
         raise FailedPrecondition(f"the volume {repository.volume} has no backup yet; wait for the first one")
     await within_room(place, restic.restore(backups[-1].id, place))

@@ -69,14 +69,20 @@ class Freezer:
             state = await self.runtime.state(user)
             if state is not None and state.phase is ContainerPhase.RUNNING:
                 running.append(user)
+        failures = []
         try:
             for user in running:
                 await self._execute(user, commands.before)
             yield
         finally:
-            for user in running:
-                if commands.after:
+            for user in running if commands.after else ():
+                try:
                     await self._execute(user, commands.after)
+                except SwarmError as error:  # the other containers still need the command
+                    log.warning("container %s: %s", user, error)
+                    failures.append(error)
+        if failures:
+            raise failures[0]
 
     async def _execute(self, container_id: str, command: str) -> None:
         words = ("/bin/sh", "-c", command)

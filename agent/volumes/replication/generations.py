@@ -152,7 +152,9 @@ async def protect_copy(store: VolumeStore, volume: types.Volume, incoming: About
                 await store.change(store.keep, superseded_name(store, name, clock.wall()), store.copies.content(name))
         except OSError as error:
             raise disk_error(error, store.path(name)) from error
-        await store.copies.forget(name)
+        finally:
+            if not store.copies.content(name).exists():  # a copy without its files must not become the volume
+                await store.copies.forget(name)
 
 
 def must_keep(copy: About, incoming: About, volume: types.Volume) -> bool:

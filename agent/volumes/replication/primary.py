@@ -198,7 +198,8 @@ class PrimaryVolumes:
             group.create_task(self._schedule(group))
             while True:
                 changed = self._changed.upcoming  # also notices changes during this pass
-                await self._adopt()
+                if not await self._adopt():  # a failed attempt is a change too, and must not repeat itself at once
+                    changed = self._changed.upcoming
                 mine = self.mine()
                 for volume in mine:
                     if volume.id not in self._progress:
@@ -228,9 +229,11 @@ class PrimaryVolumes:
             if each not in self._reported and (volume := self.mirror().find(types.Volume, each.volume_id))
         )
 
-    async def _adopt(self) -> None:
-        """Activates volumes without waiting for a new task: containers may use them already, or their service is stopped."""
-        store, mirror = self.store, self.mirror()
+    async def _adopt(self) -> bool:
+        """Activates volumes without waiting for a new task: containers may use them already, or their service is stopped.
+
+        Returns False if that failed for any volume."""
+        store, mirror, has_worked = self.store, self.mirror(), True
         for volume in list(mirror.every(types.Volume)):
             primary, name = volume.home, volume.spec.name
             try:
@@ -248,6 +251,8 @@ class PrimaryVolumes:
                     )
             except (SwarmError, OSError) as error:
                 log.warning("the volume %s cannot be copied yet: %s", name, error)
+                has_worked = False
+        return has_worked
 
     def _is_active(self, volume: types.Volume) -> bool:
         about = self.store.history.read(volume.spec.name)

@@ -28,6 +28,7 @@ from agent.volumes.archive import DISK_FULL
 CHUNK_BYTES = 256 << 10
 FILES_FAILED = 23  # exit code if some files were not copied, for any reason
 FILES_VANISHED = 24
+_NOT_FOUND = 127  # from the shell that starts the sender
 # Databases change single pages. rsync's own blocks grow with the file, so it would send several times as much.
 _PAGE_BYTES = 8192
 _HUGE = "+32G"  # the checksums of all pages of such a file would take too much memory
@@ -56,6 +57,8 @@ class End:
         code = await self._process.wait()
         if code == 0:
             return code
+        if code == _NOT_FOUND:
+            raise missing_program("rsync")
         size = os.fstat(self._errors.fileno()).st_size
         printed = os.pread(self._errors.fileno(), _MAX_STDERR_BYTES, 0)
         if size > _MAX_STDERR_BYTES:  # a fatal error comes last

@@ -14,6 +14,8 @@ from typing import IO, Any
 import grpc
 from swarm.errors import (
     DeadlineExceeded,
+    FailedPrecondition,
+    InternalError,
     InvalidArgument,
     ResourceExhausted,
     SwarmError,
@@ -132,7 +134,15 @@ async def _begin(call: Any, start: CopyTransfer.Start, peer: str) -> CopyTransfe
     except TimeoutError as error:
         raise Unavailable(f"{peer} did not begin to take a copy within {START_TIMEOUT:g} s") from error
     except grpc.aio.AioRpcError as error:
-        raise from_rpc(error, peer) from error
+        raise _peers_error(error, peer) from error
+
+
+def _peers_error(error: grpc.aio.AioRpcError, peer: str) -> SwarmError:
+    """Names the peer in an error about its programs or files. Users read it in the status of this node."""
+    found = from_rpc(error, peer)
+    if isinstance(found, (FailedPrecondition, InternalError, InvalidArgument)) and peer not in str(found):
+        return type(found)(f"{peer}: {found}")
+    return found
 
 
 async def _send(
@@ -226,7 +236,7 @@ async def _forward_responses(call: _Watched, end: rsync.End, peer: str) -> None:
             else:
                 await end.write(response.data)
     except grpc.aio.AioRpcError as error:
-        raise from_rpc(error, peer) from error
+        raise _peers_error(error, peer) from error
     finally:
         end.close()
 
@@ -243,19 +253,18 @@ async def receive(
             spares = copies.spares(start.volume)
             yield CopyTransfer(start=start, partial=True, patch_base=spares.moment)
             listing = _Listing(requests)
+            receiving = contextlib.AsyncExitStack()
             try:
                 await copies.compare(start.volume, listing.chunks())
                 async with contextlib.aclosing(apply_patches(copies, start.volume, target, listing.patches())) as signs:
                     async for sign in signs:
                         yield sign
+                end = await receiving.enter_async_context(rsync.receiver(target, huge=huge, partial=listing.partial))
             except SwarmError:
                 yield CopyTransfer(end=True)
                 await _wait_for_sender(_skip(requests))
                 raise
-            async with (
-                rsync.receiver(target, huge=huge, partial=listing.partial) as end,
-                contextlib.aclosing(_take(copies, start, requests, end)) as responses,
-            ):
+            async with receiving, contextlib.aclosing(_take(copies, start, requests, end)) as responses:
                 async for response in responses:
                     yield response
             await copies.finish(start, partial=listing.partial)
@@ -341,7 +350,10 @@ class _Feed:
                 if request.end:
                     return True
                 await self._check()
-                await self._end.write(_unpacked(request))
+                try:
+                    await self._end.write(_unpacked(request))
+                except InvalidArgument as error:
+                    self._fail(error)
             return False
         finally:
             self._end.close()
@@ -359,6 +371,9 @@ class _Feed:
             try:
                 return await self._free_space()
             except ResourceExhausted as error:
-                self.problem = error
-                self._end.kill()
+                self._fail(error)
                 return 0
+
+    def _fail(self, problem: SwarmError) -> None:
+        self.problem = problem
+        self._end.kill()

@@ -4,10 +4,16 @@ from __future__ import annotations
 
 import random
 import shutil
+from pathlib import Path
 
 import pytest
+from swarm.clock import timestamp
+from swarm.errors import NotFound
 
+from agent.host.layout import Directories
+from agent.volumes.replication.earlier_copies import earlier_copy
 from agent.volumes.retention import KEPT_FOR, MAX_BEFORE_SHRINKING, Earlier, kept
+from agent.volumes.store import VolumeStore
 from tests.integration.agent.volumes.replication.test_copies import NOW, Copying, copying
 
 __all__ = ["copying"]
@@ -58,3 +64,17 @@ async def test_earlier_copies_are_void_once_the_complete_one_became_a_volume(cop
     assert not notes(copying)
     await copying.send()
     assert not notes(copying)
+
+
+@pytest.mark.slow
+async def test_a_user_reads_the_newest_copy_up_to_a_time(copying: Copying, tmp_path: Path) -> None:
+    store = VolumeStore(Directories(tmp_path / "state", tmp_path / "run"))
+    store.copies = copying.copies
+    for at, day in ((0, "monday"), (10, "tuesday")):
+        copying.write("note", day)
+        await copying.send(at=NOW + at)
+    with pytest.raises(NotFound, match="no longer has a copy of the volume data from 1970"):
+        await earlier_copy(store, "data", timestamp(NOW - 1)).__aenter__()
+    async with earlier_copy(store, "data", timestamp(NOW + 9)) as files:
+        await copying.copies.remove("data")
+        assert (files / "note").read_text() == "monday"

@@ -4,14 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import re
+import socket
+import ssl
 import subprocess
 from collections.abc import AsyncIterator
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
 from swarm.errors import FailedPrecondition
 from swarm.escaping import is_word
+from swarm.host.process import run
 from swarm.rpc.cancellation import cancelled
 from swarm.v1 import types_pb2 as types
 from swarm.v1.types_pb2 import VolumeSpec
@@ -20,6 +25,7 @@ from agent.host.layout import Directories
 from agent.host.mounting import unmount, unmount_below
 from agent.volumes.mounting import mount
 from agent.volumes.plugins.drivers import Drivers
+from agent.volumes.plugins.protocol import PluginDown
 from agent.volumes.store import VolumeStore
 from tests.support.waiting import until
 from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of
@@ -54,7 +60,8 @@ class Plugin:
             answer = self.answers.get(method) or self._answer(method, request.get("Name"), request.get("ID"))
             if self.answers.get(method, True) is None:
                 await reader.read()
-            writer.write(b"HTTP/1.0 200 OK\r\n\r\n" + json.dumps(answer).encode())
+            body = answer if isinstance(answer, bytes) else json.dumps(answer).encode()
+            writer.write(b"HTTP/1.0 200 OK\r\n\r\n" + body)
         except asyncio.IncompleteReadError:
             pass
         finally:
@@ -128,6 +135,7 @@ async def test_a_hanging_mount_delays_no_other_volume_and_the_next_agent_undoes_
         ("Activate", {"Implements": ["NetworkDriver"]}, "provides no volumes, but .'NetworkDriver'"),
         ("Activate", "nonsense", "provides no volumes"),
         ("Create", {"Err": "wrong:\tsesame\n\x1b\ud800"}, r"refused Create: wrong: \*+ "),
+        ("Create", b'{"Err": "cut o', "answered Create with invalid JSON"),
         ("Mount", {"Err": ""}, "mount point '', which"),
         ("Mount", {"Mountpoint": [1]}, "which the host cannot see"),
         ("Mount", {"Mountpoint": "/nonexistent"}, "cannot be used"),
@@ -241,3 +249,53 @@ async def test_a_task_waits_for_its_plugin_and_holds_the_mount_only_while_it_run
         await host.sink.until("t1", state)
         assert len(plugin.volumes["data"]) == mounts
     await tasks.close()
+
+
+async def test_a_volume_is_unmounted_when_its_plugin_is_back(plugin: Plugin, caplog: pytest.LogCaptureFixture) -> None:
+    store = plugin.store()
+    await store.provide("one", SPEC, None)
+    with pytest.raises(FailedPrecondition, match="the plugin fake stores the volume data"):
+        store.local("data")
+    with socket.socket(socket.AF_UNIX) as dead:
+        dead.bind(f"/proc/self/fd/{(handle := os.open(plugin.root, os.O_PATH))}/fake.sock")  # the path may be too long
+        os.close(handle)
+    await store.release("one")
+    assert "will be unmounted later: the volume plugin fake does not answer" in caplog.text and plugin.volumes["data"]
+    (plugin.root / "fake.sock").unlink()
+    loop = asyncio.create_task(store.plugins.run())
+    await until(lambda: not plugin.volumes["data"])
+    await cancelled(loop)
+    assert not plugin.killed
+
+
+async def test_a_plugin_that_hangs_or_starts_is_down(plugin: Plugin) -> None:
+    drivers, plugin.answers["Get"] = Drivers([plugin.root]), None
+    with pytest.raises(PluginDown, match=r"fake did not answer within 0\.01 s"):
+        await (await drivers.require("fake")).call("VolumeDriver.Get", 0.01)
+    drivers.set_managed(types.VolumeDriver(name="fake"))
+    with pytest.raises(PluginDown, match="fake is starting"):
+        await drivers.require("fake")
+
+
+@pytest.mark.parametrize(
+    ("settings", "problem"),
+    [
+        ({"CAFile": "pem", "CertFile": "pem"}, ""),
+        ({"InsecureSkipVerify": True, "CertFile": "pem", "KeyFile": "pem"}, ""),
+        ({"CertFile": "pem"}, "does not answer: .*verify failed"),
+        ({"CAFile": "missing"}, "has a TLSConfig whose files cannot be used: No such file"),
+    ],
+)
+async def test_a_plugin_with_tls(plugin: Plugin, monkeypatch: pytest.MonkeyPatch, settings: dict, problem: str) -> None:
+    monkeypatch.chdir(plugin.root)
+    options = "-newkey ed25519 -nodes -subj /CN=x -addext subjectAltName=IP:127.0.0.1 -keyout - -out -"
+    (plugin.root / "pem").write_bytes((await run(["openssl", "req", "-x509", *options.split()])).stdout)
+    tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile="pem")
+    tls.load_cert_chain("pem")
+    tls.verify_mode = ssl.CERT_REQUIRED
+    async with await asyncio.start_server(plugin.serve, "127.0.0.1", 0, ssl=tls) as server:
+        address = f"tcp://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        (plugin.root / "secure.json").write_text(json.dumps({"Addr": address, "TLSConfig": settings}))
+        with pytest.raises(PluginDown, match=problem) if problem else nullcontext():
+            await plugin.store().create(VolumeSpec(name="data", driver="secure"))
+    assert bool(plugin.volumes) != bool(problem)

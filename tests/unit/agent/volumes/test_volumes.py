@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 
 import pytest
-from swarm.errors import InUse, NotFound, ResourceExhausted
+from swarm.errors import FailedPrecondition, InUse, NotFound, ResourceExhausted, Unavailable
 from swarm.host.process import Completed, run
 from swarm.v1 import types_pb2 as types
+from swarm.v1.node_pb2 import ListNodeVolumesRequest
 
 from agent.host.layout import Directories
 from agent.images.interface import Image
 from agent.runtime.interface import BindMount
+from agent.services.volumes import NodeVolumesService
 from agent.tasks.supervisor import TaskSupervisor
 from agent.volumes import store
 from agent.volumes.store import VolumeStore
@@ -259,7 +263,8 @@ def test_a_directory_in_a_volume_is_mounted_and_a_link_is_not(tmp_path: Path) ->
         assert first == whole and isinstance(second, BindMount)
         assert (second.source / "note").read_text() == "kept"
     assert not places.exists()
-    for path in ("link", "link/ssh", "missing"):
+    os.mkfifo(tmp_path / "data" / "pipe")
+    for path in ("link", "link/ssh", "missing", "pipe"):
         with (
             pytest.raises(NotFound),
             pinned_subpaths([BindMount(tmp_path / "data" / path, "/b")], tmp_path, places),
@@ -394,3 +399,19 @@ async def test_only_a_new_volume_gets_its_owner(host: FakeHost, tmp_path: Path) 
         paths = [volumes.path("data"), *volumes.path("data").iterdir()]
         assert {(path.lstat().st_uid, path.lstat().st_gid) for path in paths} == {(1000, 33)}
     assert outside.stat().st_uid == 0
+
+
+async def test_only_a_volume_with_files_on_this_node_can_be_copied(host: FakeHost) -> None:
+    with pytest.raises(NotFound, match="there is no volume data on this node"):
+        host.volumes.local("data")
+    await host.volumes.create(types.VolumeSpec(name="data", options={"type": "nfs", "device": ":/export"}))
+    with pytest.raises(FailedPrecondition, match="only mounts :/export, which is stored elsewhere"):
+        host.volumes.local("data")
+
+
+async def test_without_the_managers_the_volumes_of_tasks_are_unconfirmed(host: FakeHost) -> None:
+    await host.volumes.create(types.VolumeSpec(name="mine"))
+    for name in ("data", "anonymous.t1.0"):
+        await host.volumes.provide("t1", types.VolumeSpec(name=name), None)
+    service = NodeVolumesService(host.volumes, Mock(), Mock(), AsyncMock(side_effect=Unavailable("no manager")))
+    assert (await service.List(ListNodeVolumesRequest(services=True), None)).unconfirmed == ["data"]

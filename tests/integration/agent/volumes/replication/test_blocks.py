@@ -18,7 +18,7 @@ from swarm.errors import Conflict, DeadlineExceeded, InvalidArgument, ResourceEx
 from swarm.host.process import run
 from swarm.v1.copies_pb2 import CopyTransfer, FilePatch
 
-from agent.volumes.blocks import changes, files, patches, spares
+from agent.volumes.blocks import changes, files, patches, spares, trace
 from agent.volumes.replication import capture, rounds, transfer
 from tests.integration.agent.volumes.replication.test_capture import TICK, described, times
 from tests.integration.agent.volumes.replication.test_copies import Copying, copying
@@ -343,3 +343,41 @@ def test_a_patch_stays_inside_the_copy(tmp_path: Path, path: bytes) -> None:
     with pytest.raises((Conflict, InvalidArgument)):
         spares.Spares(tmp_path / "spares").apply(tree, iter([patch]), nullcontext)
     assert (tmp_path / "outside").read_text() == "kept"
+
+
+@pytest.mark.parametrize(
+    ("table", "replacement", "reason"),
+    [
+        ("ext4", (trace.Trace, "read", lambda _: []), "a test write did not appear"),
+        ("ext4", (Path, "exists", lambda path: path.name != "mq" and os.access(path, os.F_OK)), "not a plain disk"),
+        ("xfs", (Path, "read_bytes", lambda _: b"/dev/a /a xfs rw,rtdev=/dev/b 0 0"), "XFS has a realtime device"),
+    ],
+    indirect=["table"],
+)
+async def test_a_doubtful_disk_is_not_traced(
+    table: Path, monkeypatch: pytest.MonkeyPatch, replacement: tuple, reason: str
+) -> None:
+    def traces() -> set[Path]:
+        return {path for link in Path("/proc/self/fd").iterdir() if (path := link.resolve()).name == "trace_pipe"}
+
+    before = traces()
+    with monkeypatch.context() as patched:
+        patched.setattr(*replacement)
+        assert changes.follow(table.parent) is None
+    assert reason in changes.why_not_followed(table.parent) and traces() <= before
+
+
+@pytest.mark.parametrize("reason", ["writes faster than its trace is read", "was attached again"])
+async def test_a_trace_that_may_lack_writes_fails(table: Path, monkeypatch: pytest.MonkeyPatch, reason: str) -> None:
+    monkeypatch.setattr(trace, "BUFFER_KIB", 4)
+    traced = trace.Trace(table.stat().st_dev)
+    try:
+        if "attached" in reason:
+            monkeypatch.setattr(traced, "_counted", lambda: 0)
+        with files.opened(str(table), os.O_WRONLY | os.O_DIRECT) as direct, mmap.mmap(-1, PAGE) as page:
+            for _ in range(0 if "attached" in reason else 300 * os.cpu_count()):
+                os.pwrite(direct, page, 0)
+        with pytest.raises(OSError, match=reason):
+            traced.read()
+    finally:
+        traced.close()

@@ -7,22 +7,26 @@ import mmap
 import os
 import random
 import shutil
+import signal
 import stat
 import tempfile
+import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, nullcontext, suppress
 from pathlib import Path
 
 import pytest
 from swarm.clock import SystemClock
-from swarm.errors import DeadlineExceeded
+from swarm.errors import DeadlineExceeded, SwarmError
 from swarm.host.process import run
 from swarm.rpc.cancellation import cancelled
 from swarm.v1.copies_pb2 import CopyTransfer
 
-from agent.volumes import file_lists
+from agent.host import processes
+from agent.volumes import file_lists, listing
 from agent.volumes.replication import capture, rounds, transfer
 from tests.integration.agent.volumes.replication.test_copies import LONG_AGO, Copying, copying
+from tests.support.waiting import TIMEOUT, idle, until
 
 __all__ = ["copying"]
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(os.geteuid() != 0, reason="mounts file systems")]
@@ -356,3 +360,58 @@ async def test_several_processes_share_the_comparison(copying: Copying) -> None:
             for name in names[::7]:
                 copying.write(name, "")
             assert sorted(await changed()) == sorted(map(os.fsencode, names[::7]))
+
+
+def kill_the_comparison(*_: object) -> None:
+    for pid in processes.descendants(os.getpid()):
+        if listing.__name__ in processes.command_line(pid):
+            os.kill(pid, signal.SIGKILL)
+
+
+@pytest.mark.parametrize(
+    ("fault", "max_frozen", "problem"),
+    [
+        (kill_the_comparison, 600, "source cannot be copied: the process that compares its files was killed"),
+        (lambda patch: patch.setattr(os, "pwrite", lambda *_: 1), 600, "the disk of .*/source is full"),
+        (lambda _: None, 0, "its last differences took longer than 0 s"),
+    ],
+)
+async def test_a_capture_that_fails_in_the_freeze_says_why(
+    copying: Copying, large: int, monkeypatch: pytest.MonkeyPatch, *, fault, max_frozen: int, problem: str
+) -> None:
+    def still() -> nullcontext[None]:
+        copying.write("table", os.urandom(large))
+        fault(monkeypatch)
+        return nullcontext()
+
+    monkeypatch.setattr(SystemClock, "monotonic", lambda _: 0.0)  # so the passes before it seem short
+    copying.limit(max_frozen=max_frozen, max_followed=0)
+    copying.write("table", os.urandom(large))
+    with pytest.raises(SwarmError, match=problem):
+        async with copying.scratch() as directory:
+            await capture.capture(copying.source, directory / "content", still, SystemClock(), copying.limits)
+    assert not directory.exists()
+
+
+async def test_a_cancelled_capture_copies_no_further_file(
+    copying: Copying, disk: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in "abc":
+        copying.write(name, name)
+    copied, proceed, sendfile = [], threading.Event(), os.sendfile
+    monkeypatch.setattr(os, "sendfile", lambda *call: (copied.append(call), proceed.wait(TIMEOUT), sendfile(*call))[-1])
+    task = asyncio.create_task(capture.capture(copying.source, disk / "content", nullcontext, SystemClock()))
+    await until(lambda: copied)
+    task.cancel()
+    await idle()
+    proceed.set()
+    await asyncio.wait([task])
+    assert task.cancelled() and len(copied) == 1
+
+
+def test_a_file_that_vanishes_while_it_is_listed_is_left_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "stays").touch()
+    monkeypatch.setattr(os, "listdir", lambda _: [b"gone", b"stays"])
+    with tempfile.TemporaryFile() as listed:
+        listing.main("list", str(tmp_path), str(listed.fileno()), "0")
+        assert [each.split(b" ")[2] for each in listing.records(listed.fileno())] == [b"", b"stays"]

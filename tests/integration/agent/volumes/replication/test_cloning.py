@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import itertools
 from collections.abc import AsyncIterator
 from contextlib import aclosing, asynccontextmanager
@@ -13,8 +14,9 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 from swarm.clock import SystemClock
-from swarm.errors import ResourceExhausted, Unavailable
+from swarm.errors import AlreadyExists, FailedPrecondition, ResourceExhausted, Unavailable
 from swarm.names import superseded_volume
+from swarm.v1.control_pb2 import Backup
 from swarm.v1.node_pb2 import CloneVolumesRequest, CloneVolumesResponse
 
 from agent.host.layout import Directories
@@ -149,3 +151,55 @@ async def test_a_node_keeps_two_snapshots_of_releases_and_a_second_attempt_repla
         "two",
         "three",
     ]
+
+
+@pytest.fixture
+def store(tmp_path: Path) -> VolumeStore:
+    store = VolumeStore(Directories(tmp_path / "state", tmp_path / "run"))
+    store.path("shop_data").mkdir(parents=True)
+    return store
+
+
+async def clone(store: VolumeStore, request: CloneVolumesRequest, keep: cloning.Keep | None = None) -> None:
+    try:
+        async for _ in cloning.clone(store, request, lambda _: AsyncMock(), SystemClock(), keep):
+            pass
+    finally:
+        assert not list(store.path(SCRATCH).iterdir())
+
+
+@pytest.mark.parametrize("is_snapshot", [False, True])
+async def test_the_files_of_a_user_are_not_replaced(store: VolumeStore, is_snapshot: bool) -> None:
+    keep = partial(keep_for_release, store) if is_snapshot else None
+    await clone(store, REQUEST, partial(keep_for_release, store))
+    (store.path("pr_data") / "note").write_text("mine")
+    with pytest.raises(AlreadyExists, match="the volume pr_data exists already"):
+        await clone(store, REQUEST, keep)
+    assert (store.path("pr_data") / "note").read_text() == "mine"
+
+
+async def test_a_disk_that_is_full_at_the_end_gives_no_volume(
+    store: VolumeStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("os.fsync", Mock(side_effect=OSError(errno.ENOSPC, "No space left on device")))
+    with pytest.raises(ResourceExhausted, match=r"the disk of .*/pr_data is full"):
+        await clone(store, REQUEST)
+    assert not store.path("pr_data").exists()
+
+
+@pytest.mark.parametrize(
+    ("ids", "wanted", "problem"),
+    [
+        ([], "", "the volume shop_data has no backup yet"),
+        (["b2"], "b1", "the backup b1 of the volume shop_data no longer exists"),
+        (["b1"], "", "b1 is not a backup of the volume shop_data"),
+    ],
+)
+async def test_a_clone_needs_a_backup_of_its_volume(
+    store: VolumeStore, monkeypatch: pytest.MonkeyPatch, ids: list[str], wanted: str, problem: str
+) -> None:
+    monkeypatch.setattr(cloning, "Restic", lambda _: AsyncMock(**{"backups.return_value": [Backup(id=i) for i in ids]}))
+    volume = {"name": "pr_data", "repository": {"volume": "shop_data"}, "backup_id": wanted}
+    with pytest.raises(FailedPrecondition, match=problem):
+        await clone(store, CloneVolumesRequest(stack="pr", volumes=[volume]))
+    assert not store.path("pr_data").exists()

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 from swarm.clock import SystemClock, timestamp
-from swarm.errors import DeadlineExceeded, InternalError, PermissionDenied, SwarmError, Unavailable
+from swarm.errors import DeadlineExceeded, FailedPrecondition, InternalError, PermissionDenied, SwarmError, Unavailable
 from swarm.rpc.channels import open_channel
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import types_pb2 as types
@@ -22,7 +22,7 @@ from swarm.v1.copies_pb2 import CopyTransfer
 from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server
 
 from agent.host.disk import scratch
-from agent.runtime.interface import ContainerPhase, ContainerState
+from agent.runtime.interface import ContainerPhase, ContainerState, ExecResult
 from agent.volumes.blocks.patches import Baseline
 from agent.volumes.copies import CopyStore
 from agent.volumes.file_lists import write_list
@@ -52,6 +52,7 @@ class Copying:
             home=types.VolumeHome(node_id="n1", generation=1),
             copies=[types.VolumeCopy(node_id="n2")],
         )
+        self.service = NodeCopiesService(self.copies, "n2", lambda: [self.volume])
         self.port = 0
         self.baseline = Baseline()
         self.limits = Limits()
@@ -94,8 +95,7 @@ class Copying:
 async def copying(tmp_path: Path) -> AsyncIterator[Copying]:
     copying = Copying(tmp_path)
     server = RpcServer()
-    service = NodeCopiesService(copying.copies, "n2", lambda: [copying.volume])
-    add_NodeCopiesServicer_to_server(service, server.server)
+    add_NodeCopiesServicer_to_server(copying.service, server.server)
     material = AUTHORITY.node("n2", WORKER)
     copying.port = server.listen_tls("127.0.0.1:0", lambda: material)
     await server.start()
@@ -251,6 +251,31 @@ async def test_a_command_waits_for_the_thaw(tmp_path: Path) -> None:
         assert not command.done()
     await command
     assert not runtime.paused
+
+
+@pytest.mark.parametrize(
+    ("failing", "expected"),
+    [
+        (["b begin"], ["a begin", "b begin", "a end", "b end"]),
+        (["b begin", "b end"], ["a begin", "b begin", "a end", "b end"]),
+        (["a end"], ["a begin", "b begin", "copy", "a end", "b end"]),
+        (["b end"], ["a begin", "b begin", "copy", "a end", "b end"]),
+    ],
+)
+async def test_each_container_gets_its_last_command_and_the_first_failure_counts(
+    tmp_path: Path, failing: list[str], expected: list[str]
+) -> None:
+    runtime, seen = PausableRuntime({"a", "b"}), []
+
+    async def execute(id_: str, words: tuple[str, ...], timeout: float) -> ExecResult:
+        seen.append(f"{id_} {words[-1]}")
+        return ExecResult(int(seen[-1] in failing), seen[-1].encode())
+
+    runtime.exec, commands = execute, types.VolumeCopies(before="begin", after="end")
+    with pytest.raises(FailedPrecondition, match=f"exited with code 1: {failing[0]}"):
+        async with Freezer(runtime, tmp_path).prepared(["a", "exited", "b"], commands):
+            seen.append("copy")
+    assert seen == expected
 
 
 class PausableRuntime:

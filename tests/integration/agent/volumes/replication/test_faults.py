@@ -3,20 +3,26 @@
 from __future__ import annotations
 
 import asyncio
+import errno
+import math
 import os
 import signal
 from collections.abc import AsyncIterator
 from contextlib import nullcontext
 from dataclasses import replace
+from itertools import count
 from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from swarm.clock import SystemClock, timestamp
-from swarm.errors import ResourceExhausted, SwarmError
+from swarm.errors import Conflict, InternalError, ResourceExhausted, SwarmError, Unavailable
 from swarm.host.process import run
 from swarm.v1.copies_pb2 import CopyTransfer
 
 from agent.host import processes
+from agent.volumes import copies, file_lists
+from agent.volumes.replication import rsync, transfer
 from agent.volumes.replication.rounds import Round, copy_round
 from tests.integration.agent.volumes.replication.test_copies import LONG_AGO, NOW, Copying, copying
 
@@ -75,8 +81,8 @@ async def test_a_copy_that_does_not_fit_fails_and_frees_its_room(copying: Copyin
     await copying.send()
     if cause == "a changed file":
         os.utime(table)
-    count, size = {"small files": (40, MB), "one file": (1, 40 * MB), "inodes": (3000, 0)}.get(cause, (0, 0))
-    for number in range(count):
+    number_of_files, size = {"small files": (40, MB), "one file": (1, 40 * MB), "inodes": (3000, 0)}.get(cause, (0, 0))
+    for number in range(number_of_files):
         copying.write(f"new/{number}", os.urandom(size))
     problem = (await one_round(copying)).problems["n2"]
     assert isinstance(problem, ResourceExhausted)
@@ -157,3 +163,123 @@ async def test_every_pass_has_the_whole_description(copying: Copying, monkeypatc
         assert seen == ["v1"] * passes
         assert copying.copies.complete("data").left_at == start.left_at
         seen.clear()
+
+
+def without_rsync(word: str):
+    """On the end whose command has this word."""
+    start = rsync.start_helper
+
+    def started(*words: str, **options):
+        return start(*words, **options, env={"PATH": "/nonexistent"} if word in words else None)
+
+    return started
+
+
+async def ending_early(_, start: CopyTransfer.Start, requests) -> AsyncIterator[CopyTransfer]:
+    yield CopyTransfer(start=start)
+    async for request in requests:
+        if request.data:
+            return
+
+
+BROKEN = Mock(side_effect=OSError(errno.EIO, "Input/output error"))
+FAULTS = {  # a pattern of the error → what is replaced
+    "^node n2: .*/data cannot be written": [("agent.volumes.blocks.spares.Spares.tidy", BROKEN)],
+    "^node n2: .*/data cannot be written: .*Input/output": [(copies, "exchange", BROKEN)],
+    "^node n2: the list of a volume's files is damaged": [(file_lists, "packed", lambda _: [b"noise"])],
+    "^node n2: a chunk of the copy is damaged": [(transfer, "_packed", lambda _: CopyTransfer(packed=b"noise"))],
+    "^node n2: the program `rsync` is not installed": [(rsync, "start_helper", without_rsync("--server"))],
+    "^the program `rsync` is not installed": [(rsync, "start_helper", without_rsync("--blocking-io"))],
+    "^node n2 ended the copy early": [(transfer, "receive", ending_early)],
+    "^node n2 did not begin to take a copy": [
+        (transfer, "START_TIMEOUT", 0.05),
+        (copies.CopyStore, "begin", lambda *_: asyncio.Event().wait()),
+    ],
+}
+
+
+@pytest.mark.parametrize("problem", FAULTS)
+async def test_a_failed_pass_keeps_the_copy_and_the_next_one_works(
+    copying: Copying, monkeypatch: pytest.MonkeyPatch, problem: str
+) -> None:
+    copying.write("note", "old")
+    await copying.send()
+    copying.write("note", "new")
+    with monkeypatch.context() as broken, pytest.raises(SwarmError, match=problem):
+        for replacement in FAULTS[problem]:
+            broken.setattr(*replacement)
+        await copying.send()
+    assert (copying.copied / "note").read_text() == "old"
+    await copying.send()
+    assert (copying.copied / "note").read_text() == "new"
+
+
+async def test_rsync_may_be_the_first_to_find_the_disk_full(
+    copying: Copying, disk: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await run(["mount", "-o", "remount,size=1m", disk])
+    monkeypatch.setattr(copying.copies, "free_space", AsyncMock(return_value=math.inf))
+    copying.write("table", os.urandom(4 * MB))
+    with pytest.raises(ResourceExhausted, match="node n2 has no space for the copy: the disk is full: rsync"):
+        await copying.send()
+    assert not (disk / "data/incoming").exists()
+
+
+async def test_a_damaged_list_of_the_last_pass_fails_only_one_pass(copying: Copying) -> None:
+    copying.write("note", "old")
+    await copying.send()
+    (copying.copied.parents[1] / "versions").write_bytes(b"b\0a\0")
+    copying.write("note", "new")  # with the same size and time
+    with pytest.raises(InternalError, match="not in sorted order"):
+        await copying.send()
+    await copying.send()
+    assert (copying.copied / "note").read_text() == "new"
+
+
+async def test_a_copy_is_complete_even_if_the_earlier_one_cannot_be_kept(
+    copying: Copying, caplog: pytest.LogCaptureFixture
+) -> None:
+    await copying.send()
+    (copying.copied.parents[1] / "earlier").touch()
+    await copying.send(at=NOW + 1)
+    assert copying.copies.complete("data").contents_at == timestamp(NOW + 1)
+    assert "no earlier copy of the volume data was kept" in caplog.text
+    assert not (copying.copied.parents[1] / "incoming").exists()
+
+
+async def test_a_node_that_refuses_a_worse_copy_reports_its_own(copying: Copying) -> None:
+    copying.service.prepare, copying.service.arrived = AsyncMock(side_effect=Conflict("its copy is newer")), Mock()
+    with pytest.raises(Conflict, match="its copy is newer"):
+        await copying.send()
+    assert copying.service.arrived.called and not copying.copies.names()
+
+
+async def test_a_sender_that_stops_before_its_patches_completes_no_copy(copying: Copying) -> None:
+    async def requests() -> AsyncIterator[CopyTransfer]:
+        yield CopyTransfer(versions=b"", partial=True, patches=1)
+
+    start = CopyTransfer.Start(volume="data", contents_at=timestamp(NOW))
+    with pytest.raises(Unavailable, match="the sender stopped; the copy is as it was"):
+        _ = [response async for response in transfer.receive(copying.copies, start, requests())]
+    assert not copying.copies.held()
+    await copying.send()
+
+
+async def test_a_round_without_the_files_says_so(copying: Copying) -> None:
+    copying.source.rmdir()
+    with pytest.raises(InternalError, match=r"the volume data cannot be copied: .*No such file"):
+        await one_round(copying)
+
+
+async def test_containers_do_not_stay_frozen_for_a_slow_node(copying: Copying) -> None:
+    clock = Mock(wall=SystemClock().wall, monotonic=lambda: 0.0)
+
+    def frozen() -> nullcontext[None]:
+        clock.monotonic = count(step=600).__next__  # the list of files takes all the time
+        return nullcontext()
+
+    start, limits = CopyTransfer.Start(volume="data", generation=1), replace(copying.limits, max_frozen=600)
+    made = await copy_round(start, copying.source, {"n2": copying.target()}, frozen, clock, limits=limits)
+    assert str(made.problems["n2"]) == "node n2 did not take the last differences within 600 s"
+    assert not copying.copies.held()
+    await copying.send()

@@ -129,6 +129,9 @@ async def test_one_freeze_gives_one_moment_and_a_failed_volume_keeps_the_previou
             with pytest.raises(grpc.aio.AioRpcError) as refusal:
                 await NodeCopiesStub(channel).Complete(CompleteCopiesRequest(set_round=pair.round, volumes=["rows"]))
         assert refusal.value.code() is grpc.StatusCode.PERMISSION_DENIED and pair.copied() == ["1", "1"]
+        for name, set_round in (("files", pair.round), ("rows", "another")):
+            with pytest.raises(Unavailable, match=f"the new copy of the volume {name} is gone"):
+                await pair.service.copies.complete_together(CompleteCopiesRequest(set_round=set_round, volumes=[name]))
 
         await pair.copy()
         assert pair.copied() == ["3", "3"]
@@ -149,6 +152,9 @@ async def test_a_receiver_that_stops_between_two_copies_completes_the_set_when_i
         await pair.copy()
         monkeypatch.setattr(copies, "exchange", until_the_power_cut)
         await pair.copy()
+        assert pair.copied() == [str(1 + exchanged), "1"]
+        calls = count(exchanged)  # the first start fails in the same way
+        await CopyStore(tmp_path).recover()
         assert pair.copied() == [str(1 + exchanged), "1"]
         await CopyStore(tmp_path).recover()
         assert pair.copied() == ["2", "2"]

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import errno
 import shutil
+from itertools import chain, repeat
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from swarm import volume_versions
 from swarm.clock import duration, timestamp
-from swarm.errors import Conflict, FailedPrecondition, InUse
+from swarm.errors import Conflict, FailedPrecondition, InUse, ResourceExhausted, Unavailable
 from swarm.v1 import types_pb2 as types
 
 from agent.host.layout import Directories, Owner
@@ -84,6 +87,46 @@ async def test_an_interrupted_change_is_completed(node: Node) -> None:
     node.store.replace("data", node.store.copies.content("data"))  # then the agent was killed
     assert await node.activate(volume(2, contents_at=COPIED_AT)) == "copy"
     assert [about.generation for about in node.store.own()] == [2]
+
+
+def disk_fills(monkeypatch: pytest.MonkeyPatch, syncs: int) -> None:
+    """One sync fails, after so many have succeeded."""
+    results = chain([None] * syncs, [OSError(errno.ENOSPC, "No space left on device")], repeat(None))
+    monkeypatch.setattr("os.fsync", Mock(side_effect=results))
+
+
+@pytest.mark.parametrize("syncs", range(8))
+async def test_a_full_disk_loses_neither_the_copy_nor_the_older_contents(
+    node: Node, monkeypatch: pytest.MonkeyPatch, syncs: int
+) -> None:
+    node.write("older")
+    node.receive("copy")
+    disk_fills(monkeypatch, syncs)
+    with pytest.raises(ResourceExhausted, match=r"the disk of .*/data is full"):
+        await node.activate(volume(2, contents_at=COPIED_AT))
+    assert await node.activate(volume(2, contents_at=COPIED_AT)) == "copy"
+    assert [note.read_text() for note in node.place.parent.glob("data.before-*/note")] == ["older"]
+
+
+async def test_a_copy_that_was_set_aside_on_a_full_disk_no_longer_counts(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node.receive("copy")
+    disk_fills(monkeypatch, 2)
+    with pytest.raises(ResourceExhausted, match=r"the disk of .*/data is full"):
+        await protect_copy(node.store, volume(2, contents_at=timestamp(0.0)), About(generation=2), CLOCK)
+    assert [note.read_text() for note in node.place.parent.glob("data.before-*/note")] == ["copy"]
+    with pytest.raises(FailedPrecondition, match="no longer has its copy"):
+        await node.activate(volume(3, contents_at=COPIED_AT))
+
+
+@pytest.mark.virtual_time
+async def test_a_copy_does_not_become_the_volume_during_a_pass(node: Node) -> None:
+    node.receive("copy")
+    async with node.store.copies.hold("data"):
+        with pytest.raises(Unavailable, match="an earlier copy of the volume data is still in progress"):
+            await node.activate(volume(2, contents_at=COPIED_AT))
+    assert await node.activate(volume(2, contents_at=COPIED_AT)) == "copy"
 
 
 async def test_a_node_that_starts_over_gets_an_empty_volume(node: Node) -> None:
@@ -263,6 +306,16 @@ async def test_contents_that_the_volume_has_left_take_no_writes_until_they_are_c
     await node.store.provide(STANDALONE, DATA, None, writes=False)
     await node.activate(volume(3, keeps_own=True, supersedes=[left.successor.term]))
     await node.store.provide(STANDALONE, DATA, None)
+
+
+def test_each_task_may_say_again_which_contents_the_volume_supersedes(node: Node) -> None:
+    node.write("mine")
+    history, theirs = node.store.history, types.Term(series=7, number=1)
+    history.ensure("data")
+    history.supersede("data", [theirs])
+    first = history.read("data")
+    history.supersede("data", [theirs])
+    assert volume_versions.supersedes(first.version, theirs) and history.read("data") == first
 
 
 async def test_new_files_do_not_inherit_the_version_of_deleted_ones(node: Node) -> None:

@@ -10,7 +10,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 from swarm.clock import SystemClock
-from swarm.errors import DeadlineExceeded, Unavailable
+from swarm.errors import DeadlineExceeded, FailedPrecondition, Unavailable
 from swarm.rpc.cancellation import cancelled
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
@@ -20,10 +20,11 @@ from agent.host.layout import Directories
 from agent.services import volumes as service
 from agent.volumes.replication import backups, rounds
 from agent.volumes.replication.freezing import Freezer
-from agent.volumes.replication.primary import PrimaryVolumes
+from agent.volumes.replication.primary import CHECK_INTERVAL, PrimaryVolumes
 from agent.volumes.store import SwarmHooks, VolumeStore
+from tests.support.waiting import until
 from tests.unit.agent.fakes import FakeRuntime
-from tests.unit.agent.volumes.replication.test_generations import volume
+from tests.unit.agent.volumes.replication.test_generations import COPIED_AT, Node, volume
 
 
 async def primary_of(data: types.Volume, tmp_path: Path) -> PrimaryVolumes:
@@ -166,5 +167,44 @@ async def test_a_shutdown_needs_no_copy_after_the_last_round_of_a_move(
         await asyncio.wait_for(began.wait(), 10)
         may_end.set()
         assert await primaries.make_last_copies(10) == []
+    finally:
+        await cancelled(running)
+
+
+@pytest.mark.virtual_time
+async def test_a_failed_activation_is_repeated_only_after_a_pause(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    data = volume(2, contents_at=COPIED_AT)
+    del data.copies[:]
+    primaries = await primary_of(data, tmp_path)
+    primaries.store.size = AsyncMock(return_value=0)
+    primaries.store.history.ensure("data")
+    Node(tmp_path).receive("copy")
+    monkeypatch.setattr("os.fsync", Mock(side_effect=[OSError("the disk is broken")] * 2 + [None] * 100))
+    running = asyncio.create_task(primaries.run())
+    try:
+        await asyncio.sleep(CHECK_INTERVAL / 2)
+        assert caplog.text.count("the volume data cannot be copied yet") == 1
+        await until(primaries.mine)
+    finally:
+        await cancelled(running)
+
+
+@pytest.mark.virtual_time
+async def test_a_move_that_was_given_up_sends_no_more(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    data = volume(1, keeps_own=True, next_node_id="n1")
+    del data.copies[:]
+    monkeypatch.setattr(rounds, "copy_round", copy_round := Mock(side_effect=lambda *_, **__: asyncio.Future()))
+    primaries = await primary_of(data, tmp_path)
+    primaries.store.size, primaries.mirror().find.return_value = AsyncMock(return_value=100), data
+    running = asyncio.create_task(primaries.run())
+    try:
+        pace = (await until(lambda: copy_round.call_args)).args[2]["n1"].pace
+        await pace(10)
+        data.home.next_node_id = ""
+        with pytest.raises(FailedPrecondition, match="the move was given up"):
+            await pace(10)
+        assert primaries.held()[0].moved_bytes == 10
     finally:
         await cancelled(running)
