@@ -76,6 +76,7 @@ def run(stage: Stage, arguments: Sequence[str], results: Results) -> Run:
     print(f"\nStage: {stage.name}", flush=True)
     report = results.directory / f"{stage.name.replace('/', '-')}.xml"
     command = [sys.executable, "-m", "pytest", f"--results={results.directory}", f"--junitxml={report}"]
+    command.append("--max-worker-restart=0")  # a new worker would run the test again that has hung or crashed
     known, began, used = len(results.read()), time.monotonic(), _cpu_seconds()
     code = _run_with_orphans([*command, *stage.options, *arguments])
     own = [result for result in results.read()[known:] if result.part == stage.part]
