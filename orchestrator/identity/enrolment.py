@@ -253,13 +253,17 @@ def _check_request(request: enrolment_pb2.JoinRequest) -> None:
     if not request.request_id:
         raise InvalidArgument("request_id: an id that the host makes up is needed, so that it can repeat the request")
     if not 0 < len(request.hostname) <= MAX_HOSTNAME or not request.hostname.isprintable():
-        raise InvalidArgument("hostname: the host's name is needed")
+        raise InvalidArgument(
+            f"hostname: {request.hostname[:MAX_HOSTNAME]!r} must be 1 to {MAX_HOSTNAME} printable characters; rename the host"
+        )
     host, _ = split_advertised(request.address or request.own_address)
     if not is_node_address(host):
         raise InvalidArgument(
             f"address: {host[:MAX_HOSTNAME]!r} is no IP address that other nodes could reach; correct --advertise-addr"
         )
     if request.data_path_address and not is_node_address(request.data_path_address):
-        raise InvalidArgument(f"--data-path-addr: {request.data_path_address[:MAX_HOSTNAME]!r} is no IP address")
+        raise InvalidArgument(
+            f"--data-path-addr: {request.data_path_address[:MAX_HOSTNAME]!r} is no IP address that other nodes could reach"
+        )
     if request.availability not in types_pb2.Availability.values():
         raise InvalidArgument("availability: say active, pause or drain")

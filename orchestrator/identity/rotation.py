@@ -143,5 +143,5 @@ class RotationKeeper:
             log.info("the rotation of the CA is complete: the former one is not trusted any more")
         except SwarmError as error:
             raise_if_cancelled()
-            log.info("the rotation of the CA is ended a little later: %s", error)
+            log.info("the rotation of the CA cannot end yet; retrying: %s", error)
             await asyncio.sleep(RETRY)

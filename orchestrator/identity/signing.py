@@ -47,7 +47,9 @@ async def new_authority(
     Raises InvalidArgument if the user's own CA is refused.
     """
     if len(certificate_pem) + len(private_key_pem) > MAX_CA_BYTES:
-        raise InvalidArgument(f"the CA certificate and its key are larger than {MAX_CA_BYTES} bytes")
+        raise InvalidArgument(
+            f"the CA certificate and its key are larger than {MAX_CA_BYTES} bytes; give only the CA's own certificate and key"
+        )
     private_key_pem = private_key_pem.decode(errors="replace").encode()  # released versions read it as text
     state = await asyncio.get_running_loop().run_in_executor(
         _SIGNER, lambda: successor(_authority(cluster), certificate_pem, private_key_pem, now).state()

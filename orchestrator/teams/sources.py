@@ -107,7 +107,7 @@ def check_pushed_settings(source: Source, messages: Iterable[Message]) -> None:
     obstacles = [each for message in messages for each in forbidden_settings(as_team, message)]
     for each in obstacles:
         if not each.flags:
-            raise PermissionDenied(f"{each.problem}, and not from a repository")
+            raise PermissionDenied(f"the files have a setting that Git cannot deploy: {each.problem}")
     if flags := " ".join(dict.fromkeys(each.flags.replace("--allow-add", "--allow", 1) for each in obstacles)):
         command = f"swarmctl source update {source.spec.name} {flags}"
         raise PermissionDenied(f"the files use settings that reach the hosts; to permit them: {command}")

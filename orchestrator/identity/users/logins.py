@@ -140,14 +140,18 @@ def _free_name(snapshot: Snapshot, provider: IdentityProvider, claims: Claims) -
 
 def trusting(snapshot: Snapshot, claims: Claims) -> User:
     """The user that a CI job with these claims logs in as. Raises Unauthenticated."""
-    users = [user for user in snapshot.table(kinds.USER) if not user.spec.disabled and _trusts(user.spec.jobs, claims)]
+    users = _all_trusting(snapshot, claims)
     if not users:
         raise Unauthenticated(
             "no user trusts the issuer and the claims of this job's token; the leader's log says what differs"
         )
     if len(users) > 1:
-        raise Unauthenticated("several users trust this job's token; ask an administrator to make their claims differ")
+        raise Unauthenticated("several users trust this job's token; the leader's log names them")
     return users[0]
+
+
+def _all_trusting(snapshot: Snapshot, claims: Claims) -> list[User]:
+    return [user for user in snapshot.table(kinds.USER) if not user.spec.disabled and _trusts(user.spec.jobs, claims)]
 
 
 def _trusts(trust: JobTrust, claims: Claims) -> bool:
@@ -159,9 +163,11 @@ def _differing(trust: JobTrust, claims: Claims) -> list[str]:
 
 
 def why_untrusted(snapshot: Snapshot, claims: Claims) -> str:
-    """Compares a job's claims with those of the closest user. Empty if a user trusts them.
+    """Compares a job's claims with those of the closest user. Empty if exactly one user trusts them.
 
     Only administrators may see the result, because anybody can send a token."""
+    if len(names := sorted(user.spec.name for user in _all_trusting(snapshot, claims))) > 1:
+        return f"several users trust it ({some_of(names)}); change their --job-claim so that each job matches only one"
     issuer = claims.get("iss")
     specs = [user.spec for user in snapshot.table(kinds.USER) if issuer and user.spec.jobs.issuer == issuer]
     if not specs:

@@ -165,7 +165,7 @@ async def start_login(spec: IdentityProviderSpec, redirect_uri: str) -> StartLog
             poll_seconds=max(1, int(device.get("interval", POLL_SECONDS))),
             valid_seconds=int(device.get("expires_in", LOGIN_SECONDS)),
         )
-    except (KeyError, TypeError, ValueError):
+    except (KeyError, TypeError, ValueError, OverflowError):
         raise issuer.failure("sent no code for the device") from None
 
 

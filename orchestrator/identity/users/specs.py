@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from urllib.parse import urlsplit
 
+from swarm.advice import swarmctl
 from swarm.errors import InUse, InvalidArgument, NotFound
 from swarm.identity.keys import ders_of
 from swarm.identity.peers import Role
@@ -27,7 +28,8 @@ _SAME_FOR_ALL_JOBS = ("iss", "aud")
 def check_user_name(name: str) -> None:
     if not re.fullmatch(f"[A-Za-z0-9][{NAME_CHARACTERS}]{{0,63}}", name):
         raise InvalidArgument(
-            f"name: {name[:80]!r} is no name for a user; write up to 64 letters, digits and _.@+-, as in ann@example.com"
+            f"name: {name[:80]!r} is no name for a user; write up to 64 letters, digits and _.@+-, and "
+            "begin with a letter or digit, as in ann@example.com"
         )
     if name in (Role.LOCAL.value, Role.ANONYMOUS.value):
         raise InvalidArgument(f"name: {name!r} is reserved; choose another")
@@ -77,7 +79,9 @@ def is_secure_url(url: str) -> bool:
 
 def _check_issuer(flag: str, issuer: str, ca_pem: str) -> None:
     if not is_secure_url(issuer) or "?" in issuer or "#" in issuer:
-        raise InvalidArgument(f"{flag}: write the issuer's URL, as in https://login.example.com")
+        raise InvalidArgument(
+            f"{flag}: write the issuer's URL with HTTPS and without @, ? or #, as in https://login.example.com"
+        )
     if len(ca_pem) > MAX_CA_BYTES:
         raise InvalidArgument(f"{flag}-ca: the file has more than {MAX_CA_BYTES} bytes; give only the issuer's CA")
     if ca_pem:
@@ -106,10 +110,20 @@ def check_no_members(snapshot: Snapshot, team: Team) -> None:
         )
     for provider in snapshot.table(kinds.PROVIDER):
         if name in _teams(provider.spec):
-            raise InUse(
-                f'a group is mapped to team "{name}"; '
-                f"run `swarmctl provider update --group-rm GROUP {provider.spec.name}` first"
-            )
+            raise InUse(f'a group is mapped to team "{name}"; run `{_to_unmap(provider.spec, name)}` first')
+
+
+def _to_unmap(spec: IdentityProviderSpec, team: str) -> str:
+    """`--group-rm` removes all rights of a group, so the command grants the other ones again."""
+    groups = sorted(group for group, rights in spec.groups.items() if any(each.team == team for each in rights.teams))
+    kept = [
+        f"{group}={each.team}{'' if each.deploy else ':view'}"
+        for group in groups
+        for each in spec.groups[group].teams
+        if each.team != team
+    ]
+    admins = [group for group in groups if spec.groups[group].admin]
+    return swarmctl("provider update --group-rm {} --group {} --admin-group {} {}", groups, kept, admins, spec.name)
 
 
 def _teams(spec: UserSpec | IdentityProviderSpec) -> set[str]:

@@ -309,18 +309,19 @@ def authorize(caller: Peer, action: str, target: ActionTarget | None = None) -> 
         return
     if caller.role is Role.ANONYMOUS:
         raise Unauthenticated(f"{action} needs a certificate of the cluster")
+    is_method = not isinstance(action, Action)
+    doing = f"call {action}" if is_method else action
     if caller.followed_stack:
-        raise PermissionDenied(f"a deployment from Git may only build images and submit a release, not call {action}")
+        raise PermissionDenied(f"a deployment from Git may only build images and submit a release, not {doing}")
     if is_member(caller):
         raise PermissionDenied(_refusal_of_member(caller, action, target))
-    is_method = not isinstance(action, Action)
     if caller.role is Role.VIEWER and Role.ADMIN in _roles(action, target, relayed=caller.relayed):
         refused = "change it or enter its containers" if is_method else action
         raise PermissionDenied(
             f"{caller.name!r} is a viewer, who may look at the swarm and not {refused}; "
             "an administrator's certificate comes from `swarmctl cert issue --role admin`"
         )
-    raise PermissionDenied(f"the role {caller.role.value} of {caller.name!r} may not {'call ' * is_method}{action}")
+    raise PermissionDenied(f"the role {caller.role.value} of {caller.name!r} may not {doing}")
 
 
 def _source_may(action: str, target: ActionTarget | None) -> bool:

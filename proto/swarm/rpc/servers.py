@@ -234,12 +234,10 @@ class RpcServer:
     @staticmethod
     def _bound(address: str, bind: Callable[[], int]) -> int:
         try:
-            port = bind()
-        except RuntimeError as error:
-            raise InternalError(f"cannot listen on {address}: {error}") from error
-        if port == 0:
-            raise InternalError(f"cannot listen on {address}: the address is taken")
-        return port
+            return bind()
+        except RuntimeError as error:  # gRPC does not say why
+            advice = "check that no other process uses it, and that it is valid on this host"
+            raise InternalError(f"cannot listen on {address}; {advice}") from error
 
     async def start(self) -> None:
         await self.server.start()

@@ -6,7 +6,7 @@ import random
 
 import pytest
 from swarm.clock import timestamp
-from swarm.specs.storage.backup_sets import as_tags, choose, is_one_moment, kept_sets, set_of, sets_in
+from swarm.specs.storage.backup_sets import as_tags, choose, is_one_moment, kept_sets, mixed_moments, set_of, sets_in
 from swarm.v1.control_pb2 import Backup
 from swarm.v1.types_pb2 import BackupPlan, BackupSet
 
@@ -58,3 +58,9 @@ def test_the_retention_keeps_the_last_set_of_each_period() -> None:
     sets = [BackupSet(at=timestamp(at)) for at in range(0, 4 * DAY, DAY // 2)]
     kept = kept_sets(BackupPlan(keep_last=2, keep_daily=3), sets)
     assert [each.at.seconds / DAY for each in kept] == [1.5, 2.5, 3, 3.5]
+
+
+def test_the_warning_for_backups_of_different_moments_names_each_time() -> None:
+    chosen = choose({"rows": [backup(20)], "files": [backup(10)]})
+    assert not is_one_moment(chosen)
+    assert mixed_moments(chosen).endswith("files of 1970-01-01T00:00:10Z, rows of 1970-01-01T00:00:20Z")

@@ -143,6 +143,14 @@ def test_a_declared_volume_is_listed_and_named_by_the_services_that_mount_it(swa
     ]  # fmt: skip
 
 
+def test_a_volume_is_not_declared_before_the_secret_of_its_backups_exists(swarm: Swarm) -> None:
+    create = ("volume", "create", "--backup-to", "/backups", "--backup-secret", "vault", "data")
+    assert 'secret "vault" was not found; create it with a line RESTIC_PASSWORD=' in swarm.run(*create).errors
+    assert not swarm.names()
+    swarm.run("secret", "create", "vault", "-", stdin=b"RESTIC_PASSWORD=sesame\n")
+    assert swarm.run(*create).output == b"data\n"
+
+
 def test_scaling_a_service_never_replaces_its_tasks_for_a_volume_declared_later(swarm: Swarm) -> None:
     swarm.api.call("CreateService", control.CreateServiceRequest(spec=mounting("web", "data")))
     refused = swarm.run("volume", "create", "data")

@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 
 from swarm.clock import seconds_of
+from swarm.errors import InvalidArgument
 from swarm.leases import TAKEOVER_DELAY
 from swarm.names import FRESH_LABEL, OWNER_LABEL, SINGLE_WRITER_LABEL, STACK_LABEL, is_volume_name
 from swarm.specs.scheduling.modes import most_replicas, replicas_of
@@ -82,9 +83,12 @@ def check_volume_spec(spec: types.VolumeSpec, prefix: str = "") -> None:
     _check_copies(spec, prefix)
     if spec.HasField("backups"):
         if prefix:
-            raise refuse(f"{prefix}backups", "declare the volume: swarmctl volume create --backup-to TARGET NAME")
-        if not binds(spec):
-            raise refuse("backups", f"a volume with options or the label {FRESH_LABEL}=true has no data of its own")
+            command = "swarmctl volume create --backup-to TARGET --backup-secret SECRET NAME"
+            raise refuse(f"{prefix}backups", f"declare the volume: {command}")
+        if spec.options:
+            raise refuse("backups", "a volume with options stores its data elsewhere; back it up there")
+        if _is_fresh(spec):
+            raise _refusal_for_cache("backups", "--backup-to none")
         if spec.backups.images:
             raise refuse("backups.images", "only the backups of the swarm's state can include images")
         check_plan(spec.backups)
@@ -128,8 +132,8 @@ def _check_copies(spec: types.VolumeSpec, prefix: str) -> None:
     if spec.options:
         raise refuse("copies", "a volume with options stores its data elsewhere; replicate it there")
     if _is_fresh(spec):
-        raise refuse("copies", f"the label {FRESH_LABEL}=true marks a cache, which needs no copies")
-    if not 0 <= copies.count <= MAX_COPIES:
+        raise _refusal_for_cache("copies", "--copies 0")
+    if copies.count > MAX_COPIES:
         raise refuse("copies.count", f"{copies.count} is too many; at most {MAX_COPIES} are allowed")
     if copies.HasField("every") and seconds_of(copies.every) < SHORTEST_PERIOD:
         raise refuse("copies.every", f"the shortest time between two copies is {SHORTEST_PERIOD:g}s")
@@ -139,6 +143,13 @@ def _check_copies(spec: types.VolumeSpec, prefix: str) -> None:
         raise refuse("copies.after", "it needs a command before the copy, too")
     for key in ("before", "after"):
         check_text(f"copies.{key}", getattr(copies, key), maximum=MAX_OPTION)
+
+
+def _refusal_for_cache(key: str, flag: str) -> InvalidArgument:
+    return refuse(
+        key,
+        f"the label {FRESH_LABEL}=true marks a cache, which needs no {key}; remove the label, or the {key} ({flag})",
+    )
 
 
 def failover_warning(copies: types.VolumeCopies) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import random
+import socket
 import tempfile
 import time
 from collections.abc import AsyncIterator
@@ -30,6 +31,7 @@ from swarm.errors import (
     Unauthenticated,
     Unavailable,
 )
+from swarm.identity import tls_chain
 from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import Peer, Role, TlsFiles, TlsMaterial, peer_from_certificate
 from swarm.identity.tls_chain import shown_chain
@@ -344,6 +346,45 @@ async def test_a_malformed_request_leaves_no_half_made_node(tmp_path: Path) -> N
                 request_id="r1",
             )
         assert len(cluster.store.snapshot().nodes) == 1
+
+
+@pytest.mark.parametrize(
+    ("field", "value", "sentence"),
+    [
+        ("request_id", "", "request_id: an id that the host makes up is needed"),
+        ("hostname", "", "hostname: '' must be 1 to 253 printable characters; rename the host"),
+        ("hostname", "a\x1b[2J", r"hostname: 'a\\x1b\[2J' must be 1 to 253"),
+        ("hostname", "h" * 254, "hostname: 'h{253}' must be 1 to 253"),
+        ("address", "host2:2378", "address: 'host2' is no IP address .* correct --advertise-addr"),
+        ("data_path_address", "fe80::1%eth0", "--data-path-addr: 'fe80::1%eth0' is no IP address that other nodes"),
+        ("availability", 99, "availability: say active, pause or drain"),
+    ],
+    ids=lambda value: str(value)[:20],
+)
+async def test_a_wrong_field_is_named_and_makes_no_node(field: str, value: object, sentence: str) -> None:
+    async with running() as (cluster, manager):
+        request, before = join_request(cluster, "r1"), cluster.store.snapshot().index
+        setattr(request, field, value)
+        with pytest.raises(grpc.aio.AioRpcError, match=sentence):
+            await call_join(cluster, manager, request)
+        assert cluster.store.snapshot().index == before
+
+
+async def test_a_host_that_joins_before_the_first_transaction_is_told_to_repeat() -> None:
+    cluster = Cluster("c1")
+    service = EnrolmentService(
+        cluster.store, cluster.transactions, clock=SystemClock(), ids=cluster.ids, is_current=lambda: True
+    )
+    with pytest.raises(FailedPrecondition, match="just being set up; repeat in a moment"):
+        await service.Join(enrolment_pb2.JoinRequest(), None)
+
+
+def test_a_manager_that_stays_silent_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tls_chain, "CONNECT_TIMEOUT", 0.01)
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        host, port = silent.getsockname()
+        with pytest.raises(Unavailable, match=f"manager {host}:{port} did not answer within 0.01 s"):
+            shown_chain(host, port)
 
 
 async def test_a_host_that_others_could_not_reach_makes_no_node(tmp_path: Path) -> None:

@@ -94,6 +94,9 @@ def test_a_host_that_only_itself_can_reach_joins_a_swarm_on_the_same_host_only(s
         check_reachable(snapshot, "h2", "127.0.0.1")
     alone = Snapshot().with_changes(beginning(types_pb2.ClusterSpec(), "127.0.0.1"))
     check_reachable(alone, "h2", "127.0.0.1:2379")
+    named = Snapshot().with_changes(beginning(types_pb2.ClusterSpec(), "host1.test"))
+    with pytest.raises(InvalidArgument, match="at which no other host reaches it"):
+        check_reachable(named, "h2", "127.0.0.1")
 
 
 @pytest.mark.parametrize(

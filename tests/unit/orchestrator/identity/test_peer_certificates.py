@@ -26,10 +26,12 @@ CN, OU, ORG = NameOID.COMMON_NAME, NameOID.ORGANIZATIONAL_UNIT_NAME, NameOID.ORG
 ALICE = [(CN, "alice"), (OU, "swarm-viewer"), (ORG, "cluster")]
 
 
-def certificate(attributes: list[tuple[x509.ObjectIdentifier, str]], serial: int = 1) -> bytes:
+def certificate(attributes: list[tuple[x509.ObjectIdentifier, str]], serial: int = 1, *extensions: Any) -> bytes:
     subject = x509.Name([x509.NameAttribute(*each) for each in attributes])
     begin, end = datetime.datetime(2026, 1, 1), datetime.datetime(2027, 1, 1)
     builder = x509.CertificateBuilder(subject, subject, KEY.public_key(), serial, begin, end)
+    for extension in extensions:
+        builder = builder.add_extension(extension, critical=False)
     return builder.sign(KEY, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
 
 
@@ -66,6 +68,13 @@ def test_serial_numbers_are_written_as_released_versions_stored_them(number: int
 def test_an_incomplete_or_ambiguous_subject_is_refused(attributes: list[tuple[x509.ObjectIdentifier, str]]) -> None:
     with pytest.raises(Unauthenticated):
         peer_from_certificate(certificate(attributes))
+
+
+def test_a_certificate_that_names_its_ca_only_by_serial_number_is_refused() -> None:
+    """The end of a rotation could not tell which CA has signed it."""
+    by_serial = x509.AuthorityKeyIdentifier(None, [x509.DNSName("ca.test")], 7)
+    with pytest.raises(Unauthenticated, match="'alice' does not name the key of its CA; have it issued again"):
+        peer_from_certificate(certificate(ALICE, 1, by_serial))
 
 
 def test_a_damaged_certificate_cannot_be_converted() -> None:

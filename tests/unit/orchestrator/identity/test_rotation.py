@@ -2,31 +2,39 @@
 
 from __future__ import annotations
 
+import asyncio
 import datetime
 import random
 import time
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from itertools import product
+from unittest.mock import DEFAULT, AsyncMock
 
 import grpc
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
-from swarm.errors import FailedPrecondition, InvalidArgument, Unauthenticated
+from swarm.errors import CertificateOutdated, FailedPrecondition, InvalidArgument, Unauthenticated, Unavailable
 from swarm.identity.keys import check_issued, ders_of, new_key_and_request, pem_of
 from swarm.identity.peers import Role, TlsMaterial, check_authority
 from swarm.identity.tokens import new_secret, parse_token
+from swarm.rpc.cancellation import cancelled
 from swarm.rpc.channels import open_channel
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import control_pb2, types_pb2
 from swarm.v1.control_pb2_grpc import ControlServicer, ControlStub, add_ControlServicer_to_server
 
+from orchestrator.identity import rotation
 from orchestrator.identity.authority import RootAuthority, join_token, successor
 from orchestrator.identity.membership import bootstrap_objects, new_node
 from orchestrator.identity.rotation import check_may_rotate, progress, rotating, step
 from orchestrator.store import Create, Snapshot, Update, copy_of
+from tests.support.clock import ManualClock
+from tests.support.waiting import until
+from tests.unit.orchestrator.api.support import Api
 
 NOW = time.time()
 DAY = 86400.0
@@ -34,7 +42,9 @@ MANAGER, WORKER = types_pb2.NODE_ROLE_MANAGER, types_pb2.NODE_ROLE_WORKER
 SECRET = partial(new_secret, random.Random(5))
 
 
-def own_ca(name: str = "Example Inc.", *, ca: bool = True, days: int = 3650) -> tuple[bytes, bytes]:
+def own_ca(
+    name: str = "Example Inc.", *, ca: bool = True, days: int = 3650, has_usage: bool = True
+) -> tuple[bytes, bytes]:
     """Certificate and key of a user's own CA: RSA, and with a subject of another form than ours."""
     key = rsa.generate_private_key(65537, 2048)
     subject = x509.Name(
@@ -45,15 +55,16 @@ def own_ca(name: str = "Example Inc.", *, ca: bool = True, days: int = 3650) -> 
         ("digital_signature", "content_commitment", "key_encipherment", "data_encipherment", "key_agreement",
          "encipher_only", "decipher_only"), False,
     )  # fmt: skip
-    certificate = (
+    builder = (
         x509.CertificateBuilder(
             subject, subject, key.public_key(), x509.random_serial_number(), begin, begin + datetime.timedelta(days)
         )
         .add_extension(x509.BasicConstraints(ca, 0 if ca else None), critical=True)
-        .add_extension(x509.KeyUsage(key_cert_sign=True, crl_sign=True, **usage), critical=True)
         .add_extension(x509.SubjectKeyIdentifier(b"chosen by hand"), critical=False)
-        .sign(key, hashes.SHA256())
     )
+    if has_usage:  # `openssl req -x509` leaves it out
+        builder = builder.add_extension(x509.KeyUsage(key_cert_sign=True, crl_sign=True, **usage), critical=True)
+    certificate = builder.sign(key, hashes.SHA256())
     encoding = serialization.Encoding.PEM
     private = key.private_bytes(encoding, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
     return certificate.public_bytes(encoding), private
@@ -118,6 +129,7 @@ def test_what_is_no_ca_is_refused() -> None:
         ((certificate, b"x"), "certificate and its private key"),
         ((certificate * 2, key), "a single certificate"),
         (own_ca(ca=False), "not that of a CA"),
+        (own_ca(has_usage=False), r"not that of a CA: .*key usage \(certificate signing\)"),
         (own_ca(days=100), "expires within a year"),
     ):
         with pytest.raises(InvalidArgument, match=sentence):
@@ -206,6 +218,25 @@ def test_open_connections_of_the_former_ca_end_with_it(begun: Snapshot, former: 
     ended = both.with_changes(step(both, NOW, SECRET).changes)
     with pytest.raises(Unauthenticated, match="signed by a CA that the swarm has replaced"):
         check_authority(ended.cluster, old, later)
+    with pytest.raises(CertificateOutdated, match="replaced its CA"):  # on this error, the client renews by itself
+        check_authority(ended.cluster, replace(old, role=Role.USER, session="s1"), later)
     assert ended.cluster is not None
     check_authority(ended.cluster, node_of(RootAuthority.from_cluster(ended.cluster)).peer, later)
     assert old.role is Role.MANAGER
+
+
+async def test_the_leader_ends_the_rotation_after_a_failed_write(
+    begun: Snapshot, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    api = await Api().start()
+    cluster = copy_of(api.snapshot.cluster)
+    cluster.ca.CopyFrom(begun.cluster.ca)
+    await api.transactions.commit([Update(cluster)])
+    commit = AsyncMock(wraps=api.transactions.commit, side_effect=[Unavailable("no quorum"), DEFAULT])
+    monkeypatch.setattr(api.transactions, "commit", commit)
+    monkeypatch.setattr(rotation, "RETRY", 0)
+    keeper = rotation.RotationKeeper(api.store, api.transactions, clock=ManualClock(NOW + 91 * DAY), new_secret=SECRET)
+    keeping = asyncio.create_task(keeper.run())
+    await until(lambda: keeping.done() or not rotating(api.snapshot.cluster))
+    assert not keeping.done() and commit.await_count == 2
+    await cancelled(keeping)

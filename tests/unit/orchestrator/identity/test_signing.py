@@ -14,7 +14,7 @@ from swarm.identity.peers import Role, peer_from_certificate
 from swarm.v1 import types_pb2
 
 from orchestrator.identity import signing
-from orchestrator.identity.authority import RootAuthority, Subject
+from orchestrator.identity.authority import MAX_CA_BYTES, RootAuthority, Subject
 
 NOW = time.time()
 AUTHORITY = RootAuthority.create("c1", NOW)
@@ -69,6 +69,11 @@ async def test_only_the_certificate_in_a_users_file_becomes_the_ca() -> None:
     file = b"friendlyName: M\xfcller\n" + own.certificate_pem + own.private_key_pem
     ca = await signing.new_authority(CLUSTER, file, file, now=NOW)
     assert ca.certificate_pem == own.certificate_pem + AUTHORITY.certificate_pem
+
+
+async def test_a_bundle_is_too_large_for_a_ca() -> None:
+    with pytest.raises(InvalidArgument, match="larger than 32768 bytes; give only the CA's own certificate and key"):
+        await signing.new_authority(CLUSTER, bytes(MAX_CA_BYTES), CLUSTER.ca.private_key_pem, now=NOW)
 
 
 async def test_the_next_ca_is_made_by_the_former_one() -> None:

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from swarm.errors import FailedPrecondition, InvalidArgument, PermissionDenied, Unauthenticated
-from swarm.identity.authorization import ALLOWED, ActionTarget, allowed, is_for_viewers
+from swarm.identity.authorization import ALLOWED, Action, ActionTarget, allowed, authorize, is_for_viewers
 from swarm.identity.peers import Peer, Role
 from swarm.v1 import types_pb2 as types
 from swarm.v1.builds_pb2 import BuildInput, BuildOptions
@@ -56,6 +56,26 @@ def test_the_certificate_only_builds_and_releases_its_stack(snapshot: Snapshot) 
     assert request.commit == "abc1234"
 
 
+@pytest.mark.parametrize(
+    ("action", "refused"),
+    [
+        ("/swarm.v1.Control/RemoveNode", "call /swarm.v1.Control/RemoveNode"),
+        (Action.USE_DOCKER_PORT, "use Docker's API"),
+    ],
+)
+def test_a_refusal_says_what_a_deployment_may_do(action: str, refused: str) -> None:
+    with pytest.raises(PermissionDenied, match=f"may only build images and submit a release, not {refused}$"):
+        authorize(with_rights(state(building()), CERTIFIED, 0.0), action)
+
+
+def test_files_that_were_rolled_back_during_their_build_are_not_released() -> None:
+    source = building()
+    source.status.deployments[0].inputs = "files"
+    source.status.rolled_back.append("files")
+    with pytest.raises(FailedPrecondition, match="the same files were rolled back before"):
+        admit_release(state(source), CERTIFIED, DeployStackRequest(name="shop"))
+
+
 def test_the_certificate_ends_with_its_process() -> None:
     ended, paused, replaced = building(), building(), building()
     ended.status.deployments[0].state = SourceDeployment.RELEASING
@@ -101,6 +121,21 @@ def test_a_stack_of_no_team_needs_an_allowance_to_reach_the_hosts() -> None:
         limited_build(state(source), CERTIFIED, BuildInput(options=BuildOptions(network="host")).SerializeToString())
     source.spec.allowed.append("privileged")
     admit_release(state(source), CERTIFIED, request)
+
+
+@pytest.mark.parametrize(
+    ("network", "sentence"),
+    [
+        (types.NetworkSpec(ingress=True), "only administrators may use ingress"),
+        (types.NetworkSpec.FromString(b"\xf8\x7f\x01"), "this manager does not know one of the settings; .* the swarm"),
+    ],
+)
+def test_no_allowance_opens_a_setting_of_administrators_or_an_unknown_one(
+    network: types.NetworkSpec, sentence: str
+) -> None:
+    request = DeployStackRequest(name="shop", contents={"networks": [network]})
+    with pytest.raises(PermissionDenied, match=f"^the files have a setting that Git cannot deploy: {sentence}$"):
+        admit_release(state(building()), CERTIFIED, request)
 
 
 @pytest.mark.parametrize(

@@ -13,13 +13,14 @@ import pytest
 from swarm.identity.peers import Peer, Role
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
+from swarm.v1.users_pb2 import IdentityProvider, Rights
 
 from orchestrator.cli import main
 from orchestrator.client.session import Session
 from orchestrator.client.target import Target
 from orchestrator.console.usage import read_history
 from orchestrator.releases.progression import advance
-from orchestrator.store import Create, Update, copy_of
+from orchestrator.store import Create, Update, copy_of, kinds
 from orchestrator.teams.sight import hides
 from tests.support.members import served_to_members, with_rights
 from tests.unit.orchestrator.api.support import DIGEST, ServedApi
@@ -336,3 +337,19 @@ def test_a_viewer_cannot_begin_to_forward_a_port(swarm: Swarm) -> None:
 def test_a_member_gets_no_history_of_a_node(swarm: Swarm) -> None:
     with closing(Session(Target(host=swarm.host, tls=str(swarm.directory / "ann")).find())) as session:
         assert "ask an administrator" in read_history(session, node="m1").missing[0]
+
+
+def test_the_advice_frees_a_team_of_its_groups_and_keeps_their_other_rights(swarm: Swarm) -> None:
+    shop, blog = {"team": "shop", "deploy": True}, {"team": "blog"}
+    groups = {
+        "cn=web devs": Rights(teams=[blog, shop]),
+        "ops": Rights(admin=True, teams=[shop]),
+        "x": Rights(teams=[shop]),
+    }
+    spec = {"name": "corp", "issuer": "https://login.test", "client_id": "swarm", "groups": groups}
+    swarm.served.commit([Create(IdentityProvider(id="p1", spec=spec))])
+    said = swarm.refused("admin", "team rm shop")
+    swarm.run("admin", said.split("`")[1].removeprefix("swarmctl "))
+    swarm.run("admin", "team rm shop")
+    left = swarm.served.api.snapshot.table(kinds.PROVIDER)["p1"].spec.groups
+    assert dict(left) == {"cn=web devs": Rights(teams=[blog]), "ops": Rights(admin=True)}

@@ -18,7 +18,7 @@ from swarm.v1.teams_pb2 import Quota, Team, TeamSpec
 
 from orchestrator.images import catalog
 from orchestrator.services.gate import check_transaction
-from orchestrator.store import Create, Snapshot, Update, copy_of, features, kinds
+from orchestrator.store import Create, Remove, Snapshot, Update, copy_of, features, kinds
 from orchestrator.teams.admission import check_opening, check_spec
 from orchestrator.teams.builds import admitted_request
 from orchestrator.teams.images import image_rights
@@ -64,6 +64,15 @@ def test_every_field_was_considered() -> None:
         "NetworkSpec.ingress", "BackupPlan.images", "GenericResource.ids", "Opening.debug", "ExecCommand.privileged",
         "BuildOptions.limits", "BuildOptions.cpu_shares", "BuildOptions.memory_nodes", "GenericResource.aliases",
     }  # fmt: skip
+
+
+@pytest.mark.parametrize("changed", [types.Node(id="n1"), types.Cluster(id="c1"), Team(id="t1", spec={"name": "shop"})])
+def test_no_transaction_of_a_member_changes_what_no_team_owns(changed: Any) -> None:
+    """The last check, in case a method lets a member through."""
+    snapshot = state().with_changes([Create(types.Node(id="n1", number=1)), Create(types.Cluster(id="c1"))])
+    for change in (Update(changed), Remove(*kinds.key_of(changed))):
+        with pytest.raises(PermissionDenied, match=r"only administrators may change a (node|cluster|team)$"):
+            check_transaction(snapshot, [change], ["shop"])
 
 
 def test_a_field_of_a_newer_client_is_forbidden() -> None:

@@ -71,3 +71,8 @@ def test_viewers_see_no_option_of_a_plugin() -> None:
     spec = LocalContainerSpec(document=document)
     spec.task.container.mounts.add().volume.spec.CopyFrom(types.VolumeSpec(driver="rclone", options={"url": "geheim"}))
     assert str(for_viewers(spec)) == str(spec).replace("geheim", "********")
+
+
+@pytest.mark.parametrize("document", ["", '{"o": "password=geheim"', "[" * 100_000], ids=["none", "cut", "deep"])
+def test_viewers_see_nothing_of_a_document_that_cannot_be_read(document: str) -> None:
+    assert for_viewers(LocalContainerSpec(document=document)) == LocalContainerSpec()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -13,7 +14,16 @@ from typing import Any
 
 import grpc
 import pytest
-from swarm.errors import Conflict, InternalError, PermissionDenied, SwarmError, Unauthenticated, Unavailable, from_rpc
+from swarm.errors import (
+    Conflict,
+    InternalError,
+    ManagerDemoted,
+    PermissionDenied,
+    SwarmError,
+    Unauthenticated,
+    Unavailable,
+    from_rpc,
+)
 from swarm.identity.peers import Peer, Role, TlsMaterial
 from swarm.rpc import servers
 from swarm.rpc.channels import open_channel, open_enrolment_channel, open_local
@@ -71,6 +81,8 @@ class _Control(ControlServicer):
                 return
             if request.reference == "fails":
                 raise Conflict("it changed")
+            if request.reference == "times out":
+                raise TimeoutError
             await asyncio.Event().wait()
         finally:
             self.stream_ended.set()
@@ -245,9 +257,12 @@ async def test_a_handler_runs_in_one_task_and_its_end_and_failure_reach_the_call
         assert isinstance(from_rpc(caught.value), Conflict)
 
 
-async def _end_of_stream(address: str, tls: TlsMaterial) -> SwarmError:
+async def _end_of_stream(
+    address: str, tls: TlsMaterial, reference: str = "", metadata: tuple[tuple[str, str], ...] = ()
+) -> SwarmError:
     async with open_channel(address, tls, "swarm-manager") as channel:
-        call = ControlStub(channel).WatchService(control_pb2.WatchServiceRequest(), timeout=CALL_TIMEOUT)
+        request = control_pb2.WatchServiceRequest(reference=reference)
+        call = ControlStub(channel).WatchService(request, timeout=CALL_TIMEOUT, metadata=metadata)
         with pytest.raises(grpc.aio.AioRpcError) as caught:
             _ = [answer async for answer in call]
         return from_rpc(caught.value)
@@ -292,6 +307,32 @@ async def test_a_demoted_manager_has_the_rights_of_a_worker(authority: TestAutho
         with pytest.raises(PermissionDenied, match="'m2' is no manager and may not speak for others"):
             await info(address, authority.node("m2"), metadata=for_another)
         assert (await info(address, authority.node("m3"))).node_id == "m3"
+
+
+async def test_a_forwarded_stream_ends_when_its_manager_is_demoted(authority: TestAuthority) -> None:
+    tls, for_ann = authority.node("m1"), forwarded_peer_metadata(Peer("Ann", Role.ADMIN, "c1"))
+    demoted: set[str] = set()
+    async with serving(lambda: tls, is_demoted=lambda peer: peer.name in demoted) as (address, control):
+        ending = asyncio.create_task(_end_of_stream(address, authority.node("m2"), metadata=for_ann))
+        await asyncio.wait_for(control.stream_began.wait(), CALL_TIMEOUT)
+        demoted.add("m2")
+        error = await ending
+        assert isinstance(error, ManagerDemoted) and "'m2' is no manager any more" in str(error)
+        await asyncio.wait_for(control.stream_ended.wait(), CALL_TIMEOUT)
+
+
+async def test_a_timeout_inside_a_handler_ends_its_stream(authority: TestAuthority) -> None:
+    """It must not pass for the timer that checks the caller."""
+    tls = authority.node("m1")
+    async with serving(lambda: tls) as (address, _):
+        assert "failed unexpectedly (TimeoutError)" in str(await _end_of_stream(address, tls, "times out"))
+
+
+async def test_a_port_that_is_taken_is_named(authority: TestAuthority) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        address = f"127.0.0.1:{taken.getsockname()[1]}"
+        with pytest.raises(InternalError, match=f"^cannot listen on {address}; check that no other process uses it"):
+            RpcServer().listen_tls(address, lambda: authority.node("m1"))
 
 
 async def test_a_handler_is_cancelled_when_the_caller_goes(authority: TestAuthority) -> None:
@@ -346,18 +387,18 @@ async def test_the_enrolment_port_takes_callers_without_a_certificate_for_joinin
 async def test_the_local_socket_is_local(tmp_path: Path) -> None:
     server = RpcServer()
     add_ControlServicer_to_server(_Control(), server.server)
-    socket = tmp_path / "control.sock"
-    server.listen_unix(socket)
-    assert socket.stat().st_mode & 0o077 == 0, "before it has its group, nobody else may connect"
+    path = tmp_path / "control.sock"
+    server.listen_unix(path)
+    assert path.stat().st_mode & 0o077 == 0, "before it has its group, nobody else may connect"
     await server.start()
     try:
-        assert socket.stat().st_mode & 0o777 == 0o660
-        async with open_local(socket) as channel:
+        assert path.stat().st_mode & 0o777 == 0o660
+        async with open_local(path) as channel:
             answer = await ControlStub(channel).GetInfo(control_pb2.GetInfoRequest(), timeout=CALL_TIMEOUT)
         assert answer.leader_id == "local"
     finally:
         await server.stop(0)
-    assert not socket.exists()
+    assert not path.exists()
 
 
 def test_a_peer_knows_when_its_certificate_was_issued(authority: TestAuthority) -> None:

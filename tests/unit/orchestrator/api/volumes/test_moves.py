@@ -348,3 +348,35 @@ def test_a_move_takes_the_volumes_of_linked_services_along() -> None:
     front.spec.task.placement.constraints.append("node.id==n1")
     with pytest.raises(FailedPrecondition, match=r"--constraint-rm node\.id==n1 front"):
         move(world(*objects))
+
+
+def apart(*nodes: types.Node) -> tuple[Snapshot, list[types.Volume]]:
+    """The first slot of `db` needs the volume `data` on w1, and its own `logs-1` on w2."""
+    db, logs = service(), volume("n2")
+    db.spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source="logs-{{.Task.Slot}}", target="/logs")
+    logs.id, logs.spec.name = "l", "logs-1"
+    return world(*nodes, db, task(1, ""), volume(), logs), [volume(), logs]
+
+
+def test_the_advice_brings_volumes_on_different_nodes_together() -> None:
+    snapshot, volumes = apart(node(1), node(2))
+    said = why_not_on_primary(snapshot, task(1, ""), volumes).message
+    assert said.endswith("(data on w1, logs-1 on w2); to bring them together: swarmctl service move db.1 NODE")
+    _, answer = move(snapshot, "db.1", "w2")
+    assert [(each.spec.name, each.home.next_node_id) for each in answer.volumes] == [("data", "n2")]
+
+
+def test_a_lost_volume_must_be_replaced_before_it_can_join_the_others() -> None:
+    snapshot, volumes = apart(node(1, down=True), node(2, copy_at=1000.0))
+    said = why_not_on_primary(snapshot, task(1, ""), volumes).message
+    assert "its volume data is on w1, which is not ready; to continue elsewhere: swarmctl volume promote data" in said
+    assert promote(snapshot) == "n2"
+
+
+def test_an_outdated_volume_needs_a_choice_before_it_can_join_the_others() -> None:
+    outdated, newer = node(1), node(3)
+    for each, generation in ((outdated, 1), (newer, 2)):
+        each.description.volumes.add(name="data", volume_id="v", generation=generation)
+    snapshot, volumes = apart(outdated, node(2), newer)
+    said = why_not_on_primary(snapshot, task(1, ""), volumes).message
+    assert "; choose its contents: swarmctl volume promote --node w3 data" in said

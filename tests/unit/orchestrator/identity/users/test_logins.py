@@ -68,6 +68,15 @@ async def test_a_revocation_that_missed_a_new_link_is_decided_again(api: Api) ->
         await api.transactions.commit([credentials.end(session)])
 
 
+async def test_a_session_that_was_revoked_meanwhile_makes_no_link(api: Api) -> None:
+    token = await issue(api, Credential.SESSION, DAY)
+    _, session = credentials.proven_by(api.snapshot, token, 0)
+    await api.transactions.commit([credentials.end(session)])
+    for session_id in (session.id, "removed"):
+        with pytest.raises(Unauthenticated, match="your session has ended; ask an administrator"):
+            credentials.hold(api.snapshot, session_id, 0)
+
+
 async def test_credentials_do_not_pile_up(api: Api) -> None:
     token = await issue(api, Credential.TOKEN, 1)
     sessions = [await issue(api, Credential.SESSION, HOUR + number) for number in range(MAX_PER_TYPE + 1)]
@@ -138,6 +147,20 @@ async def test_the_log_compares_an_untrusted_job_with_the_closest_user(api: Api)
     assert said.startswith("user 'ann' needs id='7', but") and said.isprintable() and len(said) < 200
     for issuer in (None, "", ["https://ci"]):
         assert logins.why_untrusted(api.snapshot, JOB | {"iss": issuer}).startswith("no user has")
+
+
+async def test_a_job_that_two_users_trust_is_neither_and_only_the_log_names_them(api: Api) -> None:
+    wider = User(id="u2", spec=UserSpec(name="ci", jobs=JobTrust(issuer="https://ci", claims={"id": "7"})))
+    before = api.snapshot
+    await api.transactions.commit([Create(wider)])
+    with pytest.raises(Unauthenticated, match=r"^several users trust this job's token; the leader's log names them$"):
+        logins.by_job(api.snapshot, JOB, api.ids() * 2, 0)
+    assert logins.why_untrusted(api.snapshot, JOB).startswith(
+        "several users trust it (ann, ci); change their --job-claim"
+    )
+    wider.spec.disabled = True
+    disabled = before.with_changes([Create(wider)])
+    assert (logins.trusting(disabled, JOB).id, logins.why_untrusted(disabled, JOB)) == (ANN.id, "")
 
 
 async def test_a_job_needs_every_claim_and_its_token_is_remembered_beyond_its_session(api: Api) -> None:

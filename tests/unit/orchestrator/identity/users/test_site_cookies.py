@@ -50,6 +50,12 @@ def test_a_code_works_once_and_soon_for_its_browser_and_host() -> None:
         redeemed(repeated, digest=cookie_digest("second"))
 
 
+@pytest.mark.parametrize("digest", ["", cookie_digest("first").lower(), cookie_digest("first") + "\n"])
+def test_only_a_digest_goes_to_the_proxies(digest: str) -> None:
+    with pytest.raises(InvalidArgument, match="digest: give the SHA-256 of the cookie"):
+        redeemed(with_code(), digest=digest)
+
+
 def test_a_cookie_ends_with_its_session_or_rights_or_after_too_many_others() -> None:
     snapshot = redeemed(with_code())
     login = proxy_login(snapshot, "s")
