@@ -203,11 +203,11 @@ class NodeVolumesService(NodeVolumesServicer):
         `backups`: the restored one and the latest, if the volume continues their history."""
         volumes, kept = self.volumes, ""
         try:
-            volumes.replace(name, content)
-            volumes.history.restored(name, volume_versions.of_latest(backups[:1]), volume_versions.of_latest(backups))
-            if content.exists() and not is_empty(content):
+            if volumes.path(name).exists() and not is_empty(volumes.path(name)):
                 kept = superseded_name(volumes, name, self.clock.wall())
-                volumes.keep(kept, content)
+                volumes.keep(kept, content)  # first, so that the old files are never in a scratch directory
+            volumes.replace(name, volumes.path(kept) if kept else content)
+            volumes.history.restored(name, volume_versions.of_latest(backups[:1]), volume_versions.of_latest(backups))
         except OSError as error:
             raise disk_error(error, volumes.path(name)) from error
         return kept

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import gzip
 import io
 import json
@@ -11,7 +12,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, patch
 
 import grpc
 import pytest
@@ -29,6 +30,7 @@ from agent.host.layout import Directories
 from agent.services.volumes import NodeVolumesService
 from agent.volumes import store
 from agent.volumes.copies import About, write_about
+from agent.volumes.history import History
 from agent.volumes.replication.freezing import Freezer
 from agent.volumes.store import VolumeStore
 from orchestrator.api.listing import MAX_PAGE
@@ -332,6 +334,16 @@ def test_a_down_node_is_not_asked(swarm: Swarm) -> None:
     node.status.state = types.NODE_STATE_DOWN
     swarm.api.run(swarm.api.api.transactions.commit([Update(node)]))
     assert 'node "w1" does not answer: it is down' in swarm.run("volume", "ls").errors
+
+
+@pytest.mark.parametrize("step", [(VolumeStore, "keep"), (VolumeStore, "_touch"), (History, "restored")])
+def test_a_restore_on_a_full_disk_loses_no_files(swarm: Swarm, step: tuple[type, str]) -> None:
+    path = swarm.make("w1", "data")
+    archive = swarm.run("volume", "backup", "data").output
+    (path / "a").write_text("newer")
+    with patch.object(*step, side_effect=OSError(errno.ENOSPC, "No space left on device")):
+        assert "is full" in swarm.run("volume", "restore", "data", stdin=archive).errors
+    assert [each.read_text() for each in path.parent.glob("data*/a")] == ["newer"]
 
 
 def test_a_restore_keeps_the_old_files(swarm: Swarm) -> None:
