@@ -92,5 +92,4 @@ async def _tar(*arguments: str) -> AsyncIterator[_Tar]:
         try:
             yield _Tar(process, errors)
         finally:
-            assert process.stdout is not None
-            await asyncio.gather(kill_group(process), process.stdout.read())  # `wait` needs the pipe to be read
+            await kill_group(process)

@@ -70,13 +70,9 @@ async def comparing(
             process = await start_helper(
                 *words, stdin=pipe, stdout=pipe, stderr=pipe, pass_fds=[listing.fileno()], start_new_session=True
             )
-            stack.push_async_callback(_stop, process)
+            stack.push_async_callback(kill_group, process)
             processes.append(process)
         yield partial(_changed, processes)
-
-
-async def _stop(process: asyncio.subprocess.Process) -> None:
-    await asyncio.gather(kill_group(process), process.communicate(b""))  # `wait` needs the pipes to be read
 
 
 async def _changed(processes: Sequence[asyncio.subprocess.Process]) -> list[bytes]:

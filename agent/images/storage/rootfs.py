@@ -221,8 +221,7 @@ async def archive_of(root: Path, subject: str) -> AsyncGenerator[bytes, None]:
         if await process.wait() > 1:  # 1: a file changed while it was read
             raise InternalError(f"the files of {subject} cannot be read completely")
     finally:
-        # asyncio reports the exit only when the output has been read.
-        await asyncio.shield(asyncio.gather(kill_group(process), process.stdout.read()))
+        await asyncio.shield(kill_group(process))
 
 
 def _copy_error(complaint: str, merged: Path) -> SwarmError:

@@ -131,7 +131,7 @@ async def _output_until(process: asyncio.subprocess.Process, kill_on: re.Pattern
         while chunk := await process.stderr.read(_WATCHED_BYTES):
             stderr += chunk
             if kill_on.search(stderr, 0, _WATCHED_BYTES):
-                tasks.create_task(kill_group(process))  # it waits until both pipes are read to their ends
+                await kill_group(process)
     await process.wait()
     return stdout.result(), bytes(stderr)
 
@@ -144,9 +144,12 @@ def missing_program(program: str) -> SwarmError:
 
 
 async def kill_group(process: asyncio.subprocess.Process) -> None:
-    """Kills a process that runs in its own session, with all its children, and reaps it."""
+    """Kills a process that runs in its own session, with all its children, and reaps it. Unread output may be lost."""
     if process.returncode is not None:
         return
     with contextlib.suppress(ProcessLookupError):
         os.killpg(process.pid, signal.SIGKILL)
+    # `wait` returns only when the pipes are closed, and one that nobody reads never is. asyncio has no public way to close it.
+    for stream in filter(None, (process.stdout, process.stderr)):
+        stream._transport.close()  # type: ignore[attr-defined]
     await process.wait()
