@@ -63,13 +63,14 @@ def test_a_disk_from_an_older_image_waits_for_a_choice_and_the_copy_survives(lab
     lab.start("w1")
     assert rows(lab, "ledger") == ["monday"]
     write(lab, "ledger", "tuesday")
-    keeper = copied(lab, "ledger", "tuesday")
+    keeper, (killed,) = copied(lab, "ledger", "tuesday"), lab.running("ledger")
     lab.kill("w1")
     shutil.rmtree(volumes)
     subprocess.run(["cp", "-a", tmp_path / "image", volumes], check=True)
     lab.start("w1")
 
     assert f"swarmctl volume promote --node {keeper} ledger" in problem(lab, "lacks writes of the copy")
+    eventually(lambda: all(each.id != killed.id for each in lab.running("ledger")))  # w1 reports its volumes first
     assert not lab.running("ledger")
     reachable_or_reported(lab, "ledger", lambda: lab.run("exec", "ledger", "cat", "/data/rows").stdout)
     lab.swarmctl("volume", "promote", "--node", keeper, "ledger")
