@@ -79,7 +79,8 @@ def test_a_task_reaches_only_what_its_team_may(swarm: TestLab, tmp_path: Path) -
     )
     assert "4096" in pids.split()
 
-    eventually(lambda: f"{PRIVATE}:{PORT}" in ann.run("status"))
+    for address in (PRIVATE, hosts[1]):  # the node may have reported between the two attempts
+        eventually(lambda address=address: f"{address}:{PORT}" in ann.run("status"))
     (note,) = (each for each in json.loads(ann.run("status --format json"))["findings"] if each["name"] == "shop-web")
     swarm.shell(note["advice"].partition("allow it: swarmctl ")[2])
     eventually(lambda: reached(swarm, "shop-web", *places) == [PUBLIC, PRIVATE, hosts[1]])
