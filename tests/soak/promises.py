@@ -50,7 +50,8 @@ def tried(trials: Sequence[Trial]) -> list[Promise]:
 
 
 def untried(promises: Iterable[Promise], trials: Sequence[Trial]) -> list[Promise]:
-    return [each for each in promises if each not in tried(trials)]
+    done = tried(trials)
+    return [each for each in promises if each not in done]
 
 
 def table(promises: Iterable[Promise], trials: Sequence[Trial]) -> Iterator[str]:

@@ -75,9 +75,10 @@ class Freezer:
                 await self._execute(user, commands.before)
             yield
         finally:
-            for user in running if commands.after else ():
+            for user in running:
                 try:
-                    await self._execute(user, commands.after)
+                    if commands.after:
+                        await self._execute(user, commands.after)
                 except SwarmError as error:  # the other containers still need the command
                     log.warning("container %s: %s", user, error)
                     failures.append(error)
