@@ -205,8 +205,9 @@ class NodeVolumesService(NodeVolumesServicer):
         try:
             if volumes.path(name).exists() and not is_empty(volumes.path(name)):
                 kept = superseded_name(volumes, name, self.clock.wall())
-                volumes.keep(kept, content)  # first, so that the old files are never in a scratch directory
-            volumes.replace(name, volumes.path(kept) if kept else content)
+                volumes.displace(name, content, kept)
+            else:
+                volumes.replace(name, content)
             volumes.history.restored(name, volume_versions.of_latest(backups[:1]), volume_versions.of_latest(backups))
         except OSError as error:
             raise disk_error(error, volumes.path(name)) from error

@@ -415,6 +415,11 @@ class VolumeStore(VolumeUses):
         durable.rename(content, self.path(name))
         self._write_spec(types.VolumeSpec(name=name, labels=inherited | (labels or {})))
 
+    def displace(self, name: str, content: Path, aside: str, labels: dict[str, str] | None = None) -> None:
+        """Replaces a volume with `content`, and keeps its old files as the volume `aside`. Raises OSError."""
+        self.keep(aside, content, labels)  # first, so that the old files are never in a scratch directory
+        self.replace(name, self.path(aside))
+
     def scratch(self) -> AbstractAsyncContextManager[Path]:
         """A directory for new content, on the disk of the volumes."""
         return scratch(self._directory / SCRATCH)

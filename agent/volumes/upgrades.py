@@ -84,10 +84,9 @@ async def restore(store: VolumeStore, snapshots: Mapping[str, str], is_alone: Ca
 
         def put_back() -> None:
             for name, snapshot in snapshots.items():
-                aside = superseded_name(store, name, clock.wall())
                 store.history.restored(name, None, None)  # so the copies on other nodes follow
-                store.keep(aside, contents[snapshot], {FAILED: touched[name]})
-                store.replace(name, store.path(aside))  # the touched files are never in a scratch directory
+                aside = superseded_name(store, name, clock.wall())
+                store.displace(name, contents[snapshot], aside, {FAILED: touched[name]})
 
         async with store.locked(snapshots):
             if not are_as_kept or not is_alone():

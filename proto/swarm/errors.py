@@ -249,15 +249,20 @@ def from_rpc(error: grpc.RpcError, peer: str = "") -> SwarmError:
     if not isinstance(error, (grpc.aio.AioRpcError, grpc.Call)):
         return InternalError(f"the call failed: {error}")
     details = error.details() or error.code().name.lower()
-    for key, value in error.trailing_metadata() or ():
-        if key == KIND_METADATA_KEY:
-            kind = _KINDS.get(value.decode() if isinstance(value, bytes) else value)
-            if kind is not None:
-                return kind(details)
+    if kind := sent_kind(error):
+        return kind(details)
     code = error.code().name
     if details == _BROKEN_WHILE_SENDING:
         code, details = "UNAVAILABLE", _CLOSED_WHILE_SENDING
     return _BY_STATUS.get(code, InternalError)(_describe(code, details, peer or "the other side"))
+
+
+def sent_kind(error: grpc.aio.AioRpcError | grpc.Call) -> type[SwarmError] | None:
+    """The class of the error that the server raised. None if the error comes from gRPC itself."""
+    for key, value in error.trailing_metadata() or ():
+        if key == KIND_METADATA_KEY:
+            return _KINDS.get(value.decode() if isinstance(value, bytes) else value)
+    return None
 
 
 def _describe(code: str, details: str, peer: str) -> str:

@@ -21,6 +21,7 @@ from swarm.errors import (
     SwarmError,
     Unavailable,
     from_rpc,
+    sent_kind,
 )
 from swarm.rpc.cancellation import cancelled, carried_through, raise_if_cancelled
 from swarm.v1.copies_pb2 import CopyTransfer, FilePatch
@@ -140,7 +141,7 @@ async def _begin(call: Any, start: CopyTransfer.Start, peer: str) -> CopyTransfe
 def _peers_error(error: grpc.aio.AioRpcError, peer: str) -> SwarmError:
     """Names the peer in an error about its programs or files. Users read it in the status of this node."""
     found = from_rpc(error, peer)
-    if isinstance(found, (FailedPrecondition, InternalError, InvalidArgument)) and peer not in str(found):
+    if sent_kind(error) and isinstance(found, (FailedPrecondition, InternalError, InvalidArgument)):
         return type(found)(f"{peer}: {found}")
     return found
 
