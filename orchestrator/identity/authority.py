@@ -273,7 +273,9 @@ def successor(before: RootAuthority, certificate_pem: bytes, private_key_pem: by
             # Keep only the certificate: every node gets it, and the file may hold other text, even the key.
             made = RootAuthority(before.cluster_id, pem_of(certificates[0]), private_key_pem)
         except InternalError as error:
-            raise InvalidArgument("the CA's certificate and its private key (PEM, not encrypted) are needed") from error
+            raise InvalidArgument(
+                "give the CA's certificate and its private key, as PEM; the key must be ECDSA or RSA, and not encrypted"
+            ) from error
     return before.succeeded_by(made, now)
 
 

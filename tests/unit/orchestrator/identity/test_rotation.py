@@ -16,7 +16,7 @@ import grpc
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import rsa
+from cryptography.hazmat.primitives.asymmetric import ed25519, rsa
 from swarm.errors import CertificateOutdated, FailedPrecondition, InvalidArgument, Unauthenticated, Unavailable
 from swarm.identity.keys import check_issued, ders_of, new_key_and_request, pem_of
 from swarm.identity.peers import Role, TlsMaterial, check_authority
@@ -28,7 +28,7 @@ from swarm.v1 import control_pb2, types_pb2
 from swarm.v1.control_pb2_grpc import ControlServicer, ControlStub, add_ControlServicer_to_server
 
 from orchestrator.identity import rotation
-from orchestrator.identity.authority import RootAuthority, join_token, successor
+from orchestrator.identity.authority import RootAuthority, join_token, key_pem, successor
 from orchestrator.identity.membership import bootstrap_objects, new_node
 from orchestrator.identity.rotation import check_may_rotate, progress, rotating, step
 from orchestrator.store import Create, Snapshot, Update, copy_of
@@ -127,6 +127,7 @@ def test_what_is_no_ca_is_refused() -> None:
     for pems, sentence in (
         ((certificate, other), "certificate and its private key"),
         ((certificate, b"x"), "certificate and its private key"),
+        ((certificate, key_pem(ed25519.Ed25519PrivateKey.generate())), "must be ECDSA or RSA"),
         ((certificate * 2, key), "a single certificate"),
         (own_ca(ca=False), "not that of a CA"),
         (own_ca(has_usage=False), r"not that of a CA: .*key usage \(certificate signing\)"),
