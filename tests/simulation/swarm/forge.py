@@ -11,7 +11,8 @@ import json
 import random
 import shlex
 import tempfile
-from dataclasses import dataclass
+from collections.abc import Callable
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from swarm.specs.storage.backup_sets import sets_in
@@ -19,6 +20,7 @@ from swarm.v1.stacks_pb2 import StackRestore
 
 from orchestrator.controllers.volumes.backups import RETRY
 from orchestrator.queries.restores import is_running
+from orchestrator.scheduler.volumes.remedies import volume_named
 from orchestrator.store import kinds
 from tests.simulation.swarm.faults import Faults, NoSuchCommit
 from tests.simulation.swarm.shop import DATABASE_IMAGE, WEB_PORT, Database, Disk, connected, database_of
@@ -26,16 +28,17 @@ from tests.simulation.swarm.world import World
 from tests.soak.promises import Promise
 
 STACK, FILES, ROWS = "forge", "forge_files", "forge_rows"
-ONE_MOMENT, RETURNS, ADVICE = "restored data is a state that once existed", "a restore ends", "the advice helps"
+ONE_MOMENT, RETURNS, ADVICE = "the data is a state that once existed", "the site returns", "the advice helps"
 UPLOAD_PERIOD = 0.4  # seconds
 RECOVERY = 900.0  # seconds
 
 
 @dataclass(frozen=True)
 class Server:
-    """A program."""
+    """A program. `on_upload` gets the files and the rows that it finds, and the upload that it will add to both."""
 
     schema: int
+    on_upload: Callable = field(repr=False)
 
     async def main(self, container):
         world, files, database = container.host.world, Disk(container.path("/data")), await connected(container)
@@ -49,23 +52,32 @@ class Server:
             await asyncio.sleep(UPLOAD_PERIOD)
             if container.is_paused or _is_database_paused(world) or not (database := database_of(container)):
                 continue
-            if lacking := {*database.read().get("uploads", ())} - {*files.read().get("uploads", ())}:
-                world.fail(ONE_MOMENT, f"{len(lacking)} rows have no file")
-            upload = round(world.loop.time(), 1)
-            for disk in (files, database):
-                disk.update(uploads=[*disk.read().get("uploads", ()), upload])
+            found, upload = [disk.read().get("uploads", []) for disk in (files, database)], round(world.loop.time(), 1)
+            self.on_upload(*found, upload)
+            for disk, uploads in zip((files, database), found, strict=True):
+                disk.update(uploads=[*uploads, upload])
 
 
 def _is_database_paused(world):
-    return any(each.is_paused and each.service.endswith("_db") for each in world.containers())
+    return any(each.is_running and each.is_paused and each.service.endswith("_db") for each in world.containers())
 
 
 class Forge:
     """Its operator. The volumes begin on different hosts."""
 
+    loops = ("backups",)  # that it needs of `LEFT_OUT`
+
     def __init__(self, world):
         self.world, self.rng = world, random.Random(world.seed)
-        self.faults = Faults(world, self, self.rng)
+        self.faults, self.upload_count = Faults(world, self, self.rng), 0
+
+    def volume_options(self):
+        return {"x-backups": {"to": "/backups", "secret": "vault"}}
+
+    def on_upload(self, files, rows, upload):
+        self.upload_count += 1
+        if lacking := {*rows} - {*files}:
+            self.world.fail(ONE_MOMENT, f"{len(lacking)} rows have no file")
 
     def hosts_with_data(self):
         """`Faults` would spare these. Here any host may die."""
@@ -84,21 +96,21 @@ class Forge:
         self.world.registry.publish(DATABASE_IMAGE, Database())
         await self.swarmctl("secret", "create", "vault", "-", stdin="RESTIC_PASSWORD=x")
         await self.release(1)
-        await self.until(lambda: len(self.disk(ROWS).get("uploads", ())) > 5, "nobody uploads")
+        await self.until(lambda: self.upload_count > 5, "nobody uploads")
 
     async def release(self, version):
         """Each version has its own password."""
         if version > 1:
             Disk(self.place(ROWS)).update(passwords=[f"password {version}"])
         directory, image = self.world.directory / "project", f"registry.test/forge:{version}"
-        self.world.registry.publish(image, Server(version))
+        self.world.registry.publish(image, Server(version, self.on_upload))
         directory.mkdir(exist_ok=True)
         (directory / "password.txt").write_text(f"password {version}")
         services = {
             "web": {"image": image, "volumes": ["files:/data"], "secrets": ["password"], "depends_on": ["db"]},
             "db": {"image": DATABASE_IMAGE, "volumes": ["rows:/data"], "secrets": ["password"]},
         }
-        volumes = {name: {"x-backups": {"to": "/backups", "secret": "vault"}} for name in ("files", "rows")}
+        volumes = dict.fromkeys(("files", "rows"), self.volume_options())
         project = {"services": services, "volumes": volumes, "secrets": {"password": {"file": "password.txt"}}}
         (directory / "compose.yaml").write_text(json.dumps(project))
         await self.swarmctl("stack", "deploy", "-c", str(directory / "compose.yaml"), STACK)
@@ -122,9 +134,11 @@ class Forge:
     def uploads_in(self, found, volume):
         return Disk(self.world.storage.path(found.backups[volume]) / "content").read().get("uploads", [])
 
+    def volume(self, name):
+        return volume_named(self.world.snapshot, name)
+
     def host_of(self, volume):
-        snapshot = self.world.snapshot
-        return self.world.hosts[snapshot.nodes.name_of(snapshot.table(kinds.VOLUME).by_name(volume).home.node_id)]
+        return self.world.hosts[self.world.snapshot.nodes.name_of(self.volume(volume).home.node_id)]
 
     def place(self, volume):
         return self.host_of(volume).directories.volumes / volume
@@ -178,9 +192,9 @@ class Forge:
         return found, ("stack", "restore", "--yes", "--at", found.label.at.ToJsonString(), STACK)
 
 
-def _simulate(seed, play):
+def simulate(seed, play, kind=Forge):
     with tempfile.TemporaryDirectory(prefix="swarm-simulation-") as directory:
-        forge = Forge(World(seed, Path(directory), makes_backups=True))
+        forge = kind(World(seed, Path(directory), also_runs=kind.loops))
         try:
             forge.world.run(lambda: play(forge))
         except Exception as error:
@@ -218,7 +232,7 @@ def restore_with_faults(seed):
             await forge.swarmctl(*restore)
         await forge.check_restored(found, before)
 
-    return _simulate(seed, play)
+    return simulate(seed, play)
 
 
 def restore_losing_leader(number):
@@ -238,7 +252,7 @@ def restore_losing_leader(number):
         if not fault.done():
             raise NoSuchCommit
 
-    return _simulate(0, play)
+    return simulate(0, play)
 
 
 def failing_restores(seed):
@@ -265,7 +279,7 @@ def failing_restores(seed):
         await forge.follow_advice("restore-unfinished", "--yes")
         await forge.check_restored(found, before)
 
-    return _simulate(seed, play)
+    return simulate(seed, play)
 
 
 def partial_sets(seed):
@@ -307,4 +321,4 @@ def partial_sets(seed):
         await until_complete(forge)
         forge.check_sets()
 
-    return _simulate(seed, play)
+    return simulate(seed, play)

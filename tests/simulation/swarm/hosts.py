@@ -32,6 +32,7 @@ from agent.services.logs import NodeAgentService
 from agent.services.system import SystemService
 from agent.services.traffic import NodeProxyService
 from agent.services.volumes import NodeVolumesService
+from agent.volumes import guard
 from agent.volumes.replication.freezing import Freezer
 from agent.volumes.store import VolumeStore
 from orchestrator.manager import process
@@ -100,7 +101,7 @@ class Host:
         self.paths = ManagerPaths(self.options.state, self.options.run)
         self.directories = Directories(self.options.state, self.options.run)
         self.runtime, self.images = Runtime(self), Images(world.registry)
-        self.data_plane = self.proxy = self.member = self.manager = self.volumes = None
+        self.data_plane = self.proxy = self.member = self.manager = self.volumes = self.guard = None
         self.processes = {}  # by program
         self.is_on, self.failing_captures = False, 0
 
@@ -123,6 +124,8 @@ class Host:
         self.disconnect()
         processes = [self.kill(program) for program in list(self.processes)]
         self.runtime.cut_power()
+        if self.guard:
+            self.guard.cancel()
         for each in processes:
             await self.world.loop.reap(each)
 
@@ -138,6 +141,11 @@ class Host:
         name = self.processes[program] = self.world.loop.new_process(self.name, program)
         main = self._run_manager if program == "manager" else self._run_swarmd
         self.world.loop.start_anew(name, self.world.watched(program, main()))
+
+    def start_guard(self):
+        """It outlives `swarmd`, and exits when no container needs a lease."""
+        watching = self.world.watched("the lease guard", guard.guard(self.options.run))
+        self.guard = self.world.loop.start_anew(f"{self.name}/guard", watching)
 
     def kill(self, program):
         """Returns the name of its process."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from functools import partial
 
-from tests.simulation.swarm import forge, growth, rules
+from tests.simulation.swarm import forge, growth, moves, rules
 from tests.simulation.swarm.faults import NoSuchCommit
 from tests.simulation.swarm.scenario import Scenario, simulate
 from tests.simulation.swarm.shop import Traits
@@ -95,4 +95,6 @@ PLAYS = {
     "restore": forge.restore_losing_leader,
     "failing-restores": forge.failing_restores,
     "partial-sets": forge.partial_sets,
+    "move": moves.move_losing_leader,
+    "failover": moves.failovers,
 }

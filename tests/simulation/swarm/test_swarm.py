@@ -57,6 +57,14 @@ def test_a_complete_set_follows_each_partial_one():
     assert_passes("--play", "partial-sets", 0)
 
 
+def test_a_move_loses_no_upload_wherever_the_leader_is_lost():
+    assert_passes("--play", "move", "--exit-first", 0, MAX_LOSSES)
+
+
+def test_a_copy_set_keeps_rows_and_files_together_through_moves_and_failovers():
+    assert_passes("--play", "failover", 0, 6)
+
+
 def test_nothing_grows_in_a_long_run():
     assert_passes("--play", "long", 0)
 

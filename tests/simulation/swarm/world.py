@@ -59,15 +59,17 @@ class Violation(AssertionError):
 
 
 class World:
-    """The listeners `on_exit` and `on_build` get each container that exits by itself, and each commit that is built."""
+    """`also_runs` names loops of `LEFT_OUT`.
 
-    def __init__(self, seed, directory, *, makes_backups=False):
+    The listeners get each container that starts (`on_start`) or exits by itself (`on_exit`), and each commit that is built."""
+
+    def __init__(self, seed, directory, *, also_runs=()):
         self.seed, self.directory, self.loop = seed, directory, Processes()
         self.rng, self.entropy = random.Random(f"timing {seed}"), random.Random(f"entropy {seed}")
         self.network = Network(self.loop, self.rng, lambda path: self.fail("exceptions", f"no server has {path}"))
         self.log, self.registry, self.repository = Log(self.network, self.rng), Registry(), Repository()
         self.storage = Storage(directory / "backups", self.rng)
-        self.left_out = LEFT_OUT - {"backups"} if makes_backups else LEFT_OUT
+        self.left_out = LEFT_OUT - {*also_runs}
         self.network.addresses = {name: f"192.0.2.{n}" for n, name in enumerate((*MANAGERS, *WORKERS, LAPTOP), 1)}
         self.hosts = {
             name: Host(self, name, self.network.addresses[name], is_manager=name in MANAGERS)
@@ -75,7 +77,7 @@ class World:
         }
         self.pids, self.senders = itertools.count(FIRST_PID), set()
         self.commands = []  # of users, and of the leader for pushes
-        self.on_exit = self.on_build = lambda _: None
+        self.on_start = self.on_exit = self.on_build = lambda _: None
         self.trials = []  # of the manual's promises; one that fails ends the run
         self.story, self._began = [], self.loop.time()
         self._violation = self.loop.create_future()

@@ -86,6 +86,7 @@ class Runtime:
         container = self._get(container_id)
         if container.phase is ContainerPhase.CREATED:
             container.phase = ContainerPhase.RUNNING
+            self._world.on_start(container)
             container.process = self._world.loop.start_anew(f"{self._host.name}/containers", self._run(container))
         return container.state()
 

@@ -12,6 +12,7 @@ import hashlib
 import os
 import random
 import shutil
+import signal
 import socket
 import subprocess
 import sys
@@ -19,6 +20,7 @@ import threading
 import time
 from contextlib import ExitStack, contextmanager
 from functools import partial
+from types import SimpleNamespace
 from unittest import mock
 
 import grpc
@@ -34,14 +36,15 @@ from agent.host import disk
 from agent.logs import last_line
 from agent.node import description
 from agent.tasks import route_checks
-from agent.volumes import upgrades
+from agent.volumes import guard, leases, upgrades
 from agent.volumes.replication import capture
 from agent.volumes.store import VolumeStore
 from orchestrator.cli.commands.stack import submitting
 from orchestrator.client import caller, failover
 from orchestrator.client.session import Session
 from orchestrator.store import collector
-from tests.simulation.swarm.machines import network, storage
+from tests.simulation.swarm.machines import copying, network, storage
+from tests.simulation.swarm.machines.copying import files_in
 from tests.simulation.swarm.machines.processes import BlockingProgram, block
 from tests.support import syncs
 from tests.support.virtual_time import PROCESS
@@ -53,7 +56,8 @@ COPY_TIME = 1.0  # seconds for the files of a volume
 @contextmanager
 def stand_ins(world):
     with ExitStack() as stack:
-        for patches in (_time(world.loop), _entropy(world.entropy), _sockets(world.network), _machine(world.loop)):
+        system = _time(world.loop), _entropy(world.entropy), _sockets(world.network), _machine(world.loop)
+        for patches in (*system, _lease_guard(world)):
             for owner, name, stand_in in patches:
                 stack.enter_context(mock.patch.object(owner, name, stand_in))
         gc.collect(1)
@@ -151,6 +155,36 @@ def _machine(loop):
     yield VolumeStore, "_written_at", VolumeStore._used_at
 
 
+def _lease_guard(world):
+    """The guard's own loop runs, with the containers of its host in the place of cgroups."""
+
+    async def start(*arguments, **options):
+        world.current_host().start_guard()
+        return SimpleNamespace(close=lambda: None)
+
+    def is_running(run):
+        return (task := world.current_host().guard) and not task.done()
+
+    def has_processes(host, parent, container_id):
+        return container_id in host.runtime.held and host.runtime.held[container_id].is_running
+
+    def kill(host, parent, container_id):
+        world.tell(f"  the lease guard of {host.name} kills {host.runtime.held[container_id].service}")
+        host.runtime.held[container_id].exit(128 + signal.SIGKILL)
+
+    async def thaw(*arguments, **options):
+        """A frozen container has exited too."""
+
+    yield leases, "processes", SimpleNamespace(start=start)
+    yield guard, "is_running", is_running
+    yield guard, "time", SimpleNamespace(CLOCK_BOOTTIME=None, clock_gettime=lambda clock: world.loop.time())
+    yield (
+        guard,
+        "cgroups",
+        SimpleNamespace(hierarchies=world.current_host, processes=has_processes, kill=kill, freeze=thaw),
+    )
+
+
 def _containers(world):
     def by_pid(pid):
         return next((each for each in world.containers() if each.pid == pid), None)
@@ -180,9 +214,6 @@ def _containers(world):
 
 
 def _files(world):
-    def files_in(path):
-        return {str(each.relative_to(path)): each.read_bytes() for each in sorted(path.rglob("*")) if each.is_file()}
-
     async def check_source(subject, source, *arguments, **options):
         assert source.exists(), f"{subject} does not exist"
 
@@ -207,3 +238,4 @@ def _files(world):
     yield capture.capture_together, capture_together
     yield restic.Restic, partial(storage.Restic, world.storage)
     yield capture.has_reflinks, lambda *paths: False
+    yield from copying.programs(world.rng)
