@@ -62,7 +62,7 @@ class MovingForge(Forge):
         self.world.tell(f"  {name} continues on {self.host_of(name).name} without {len(lost)} uploads")
         earliest, latest = seconds_of(rewind.to) - EPOCH - 0.1, seconds_of(rewind.at) - EPOCH  # uploads are rounded
         if not (self.has_chosen or all(earliest <= each <= latest for each in lost)):
-            self.world.fail(KEEPS_WRITES, f"{name} lacks those from {lost[0]} on; its copy is of {earliest:.1f}")
+            self.world.fail(KEEPS_WRITES, f"{name} has lost {len(lost)} uploads, which no promoted copy explains")
 
     async def move_to(self, host, **options):
         """As two users would. The services are not linked, so each needs its own command."""
