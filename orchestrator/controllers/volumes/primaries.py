@@ -50,6 +50,7 @@ from orchestrator.scheduler.volumes.placement import (
     Copy,
     copies_of,
     is_lost,
+    note_rewind,
     report_of,
     set_primary,
     users_of,
@@ -263,7 +264,10 @@ def take_promoted(snapshot: Snapshot, volume: Volume, now: float) -> None:
         primary.promoted_node_id = ""
     elif chosen.is_reachable:
         at = None if chosen.is_own else chosen.contents.contents_at
+        is_earlier = 0 < chosen.contents.generation < primary.generation  # a move or a failover left it behind
         set_primary(snapshot, volume, node_id, now, at, keeps_own=chosen.is_own, given_up=found)
+        if is_earlier and chosen.used is not None:
+            note_rewind(snapshot, volume, chosen.used.used_at)
 
 
 def _joined_again(volume: Volume, found: Sequence[Candidate]) -> Candidate | None:

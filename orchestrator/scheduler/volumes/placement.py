@@ -206,5 +206,11 @@ def set_primary(
         supersedes=latest((*volume.home.supersedes, volume.home.removed.contents.version.term, *terms_of(given_up))),
     )
     volume.home.CopyFrom(primary)
-    if contents_at is not None and features.level_of(snapshot.cluster) >= COPY_SETS:
-        volume.rewind.CopyFrom(Rewind(to=primary.contents_at, at=primary.since))
+    if contents_at is not None:
+        note_rewind(snapshot, volume, primary.contents_at)
+
+
+def note_rewind(snapshot: Snapshot, volume: Volume, to: Timestamp) -> None:
+    """Records that the new primary node of the volume has its contents of an earlier time."""
+    if features.level_of(snapshot.cluster) >= COPY_SETS:
+        volume.rewind.CopyFrom(Rewind(to=to, at=volume.home.since))

@@ -176,6 +176,20 @@ def test_status_names_the_volume_that_is_ahead_with_both_times_for_a_day() -> No
     assert not world.ahead(later=MENTIONED_FOR)
 
 
+def test_status_names_the_volume_that_is_ahead_of_what_a_move_left_behind() -> None:
+    world = Shop(files={"copies"})
+    move = MoveServiceRequest(reference="app", node="n4")
+    world.commit("api", moves.move(world.snapshot, move, world.now, ids=world.new_id)[0])
+    world.run(60)
+    world.crash("n4")
+    world.run(20)
+    promote = PromoteVolumeRequest(reference="files", node="n3", own=True)
+    world.commit("operator", moves.promote(world.snapshot, promote, world.now, ids=world.new_id))
+    world.run(20)
+    assert world.rows_without_file()
+    assert "later writes remain in rows" in world.ahead()["files"]
+
+
 def test_the_advice_of_the_forecast_brings_the_volumes_into_one_set() -> None:
     world = Shop(rows_on="n4", rows={"copies"})
 
