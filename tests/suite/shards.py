@@ -36,7 +36,9 @@ SHARDS = (
         f"{_CORE} {_RELEASES} orchestrator/findings/* orchestrator/forecast/* orchestrator/dispatcher/*",
     ),
     Shard(
-        "swarm", "simulation/swarm/*", f"{_CORE} {_RELEASES} orchestrator/manager/* orchestrator/api/* agent/tasks/*"
+        "swarm",
+        "simulation/swarm/*",
+        f"{_CORE} {_RELEASES} orchestrator/manager/* orchestrator/api/* agent/tasks/* agent/volumes/*",
     ),
     Shard("simulation", "simulation/*"),
     Shard(

@@ -21,7 +21,6 @@ ONE_WRITER, KEEPS_WRITES = "a volume has one writer", "only a failover loses upl
 USERS = {FILES: f"{STACK}_web", ROWS: f"{STACK}_db"}
 EVERY, FAILOVER = 15, 30  # seconds
 BY_ITSELF = 120  # seconds after which the operator asks `status` why the site is down
-MAX_ADVICE = 3  # commands in a row
 ROUNDS = 3
 
 
@@ -64,9 +63,9 @@ class MovingForge(Forge):
         if not (self.has_chosen or all(earliest <= each <= latest for each in lost)):
             self.world.fail(KEEPS_WRITES, f"{name} has lost {len(lost)} uploads, which no promoted copy explains")
 
-    async def move_to(self, host, **options):
+    async def move_to(self, host, volumes=tuple(USERS), **options):
         """As two users would. The services are not linked, so each needs its own command."""
-        commands = (("service", "move", "--quiet", service, host.name) for service in USERS.values())
+        commands = (("service", "move", "--quiet", USERS[name], host.name) for name in volumes)
         await asyncio.gather(*(self.swarmctl(*words, **options) for words in commands))
 
     def is_on(self, host):
@@ -132,9 +131,10 @@ class CopiedForge(MovingForge):
         self.may_differ = self.has_chosen = False
 
     async def move_away(self):
-        self.may_differ = True  # each volume has its last round alone
+        """Both volumes, or one of them. Either way they leave their set, because each has its last round alone."""
+        self.may_differ, volumes = True, self.rng.sample(sorted(USERS), self.rng.choice((1, 2, 2)))
         others = [each for each in self.world.hosts.values() if each.is_on and not self.is_on(each)]
-        await self.move_to(self.rng.choice(others), may_fail=True)
+        await self.move_to(self.rng.choice(others), volumes, may_fail=True, patience=60)
 
     async def suffer(self, delay):
         await asyncio.sleep(delay)
@@ -143,30 +143,43 @@ class CopiedForge(MovingForge):
         await self.rng.choice([*kinds, faults.reboot, faults.cut_link])()
 
     async def recover(self):
-        """The site must return by itself, or after the commands that `status` advises."""
-        followed = []
-        while not await self.serves_within(BY_ITSELF):
-            if len(followed) == MAX_ADVICE:
-                self.world.fail(ADVICE, "the site is still down")
-            followed.append(await self._follow_first_advice())
-        if followed:
-            self.world.tried(Promise.ADVICE)
+        """The site must return by itself. After a move, it may need a command that `status` advises for each volume."""
+        if await self.serves_within(BY_ITSELF):
+            return
+        if not self.may_differ:
+            self.world.fail(RETURNS, "the site stays down, although no volume has moved")
+        for _ in USERS:
+            await self._follow_first_advice()
+            if await self.serves_within(BY_ITSELF // 2):
+                self.world.tried(Promise.ADVICE)
+                return
+        self.world.fail(ADVICE, "the site is still down")
 
     async def _follow_first_advice(self):
+        """Not that for a lost manager, because the members of the simulated log never change."""
         spare = next(each for each in self.world.hosts.values() if each.is_on)
         status = json.loads((await self.world.swarmctl("ann", "status", "--format", "json")).output)
         for finding in status["findings"]:
-            self.world.tell(f"status: {finding['name']} {finding['problem']}; {finding['advice']}")
-            if finding["type"] != "node" and (command := command_in(finding["advice"], spare.name)):
+            if finding["type"] in ("service", "volume") and (command := command_in(finding["advice"], spare.name)):
+                self.world.tell(f"status: {finding['name']} {finding['problem']}; {finding['advice']}")
                 self.has_chosen = True
-                return await self.swarmctl(*shlex.split(command))
+                return await self._run_confirmed(*shlex.split(command))
         return self.world.fail(RETURNS, "the site is down, and status advises no command")
+
+    async def _run_confirmed(self, *words):
+        """A promotion may ask whether the lost host is off. Only such a host keeps the site down for so long."""
+        ended = await self.swarmctl(*words, may_fail=True)
+        if "repeat with --force" in ended.output:
+            await self.swarmctl(*words, "--force")
+        elif ended.code != 0:
+            self.world.fail(ADVICE, f"its command has the exit code {ended.code}")
 
 
 def failovers(seed):
     """Faults hit a copy set, also while it moves.
 
-    A failover during a move may leave the volumes at different moments. Then `status` must say so, and the run ends."""
+    If a host is lost during or after a move, the volumes may continue from different moments. Then `status` must say so, and
+    the run ends."""
 
     async def play(forge):
         world, rng = forge.world, forge.rng

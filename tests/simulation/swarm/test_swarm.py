@@ -61,8 +61,9 @@ def test_a_move_loses_no_upload_wherever_the_leader_is_lost():
     assert_passes("--play", "move", "--exit-first", 0, MAX_LOSSES)
 
 
-def test_a_copy_set_keeps_rows_and_files_together_through_moves_and_failovers():
-    assert_passes("--play", "failover", 0, 6)
+@pytest.mark.parametrize("first_seed", [8, 17])  # when this was written, these had failovers, advice and a split set
+def test_a_copy_set_keeps_rows_and_files_together_through_moves_and_failovers(first_seed):
+    assert_passes("--play", "failover", first_seed, 4)
 
 
 def test_nothing_grows_in_a_long_run():
