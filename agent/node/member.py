@@ -352,9 +352,7 @@ class Member:
         self.role.describe(description)
         description.shutting_down, description.restarting = self.is_shutting_down, self._restart is not None
         description.attachments.extend(self.data_plane.attachments.requests())
-        description.volumes.extend(self.primaries.held())
-        description.used_volumes.extend(self.primaries.used)
-        description.missing_volumes.extend(self.primaries.missing)
+        self.primaries.describe(description)
         description.volume_drivers.extend(self.volumes.plugins.drivers.states())
         description.images.extend(self.kept_images.reports)
         description.mesh.SetInParent()  # even an empty one tells the managers that this agent knows encryption
@@ -368,7 +366,6 @@ class Member:
             description.fault.CopyFrom(self._fitness.fault)
         if self._repair is not None:
             description.last_repair.CopyFrom(self._repair)
-        description.contents.extend(self.volumes.contents())
         if self._parts.memory is not None:
             self._parts.memory.describe(description)
         return description

@@ -45,7 +45,8 @@ class History:
     def reported(self, name: str, about: About, *, in_use: bool) -> Contents:
         """The contents for the managers. Reports are rare, so one of a volume in use must stay ahead of all its copies."""
         report = volume_versions.summary(name, about)
-        if in_use and self._is_ours(name, about):
+        branch, _ = self._tips.get(name, (0, 0))  # not its position, which another thread may be raising
+        if in_use and about.version.branches and about.version.branches[-1].id == branch:
             report.version.branches[-1].position = volume_versions.OPEN
         return report
 

@@ -42,6 +42,9 @@ def unplugged(lab: TestLab, host: str) -> Iterator[None]:
     lab.cut(host)
     try:
         yield
+    except AssertionError as error:
+        error.add_note(f"status while {host} was unplugged:\n{lab.run('status').stdout}")
+        raise
     finally:
         lab.heal(host)
 

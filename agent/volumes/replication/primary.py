@@ -117,7 +117,7 @@ class ReplicationState:
 
 @dataclass(eq=False)
 class PrimaryVolumes:
-    """`report` sends the node's description, which contains `held()`, to the managers."""
+    """`report` sends the node's description to the managers, with what `describe` adds."""
 
     store: VolumeStore
     freezer: Freezer
@@ -221,6 +221,17 @@ class PrimaryVolumes:
                     await self._wait(
                         MOVE_CHECK_INTERVAL if any(each.home.next_node_id for each in mine) else CHECK_INTERVAL
                     )
+
+    def describe(self, description: types.NodeDescription) -> None:
+        """Adds the volumes and copies to a description that is about to be sent. Reads files.
+
+        They may have changed since `run` asked for it. So `run` compares them with what was sent, not with what it saw."""
+        self._reported, contents = self.held(), self.store.contents()
+        description.volumes.extend(self._reported)
+        description.contents.extend(contents)
+        description.used_volumes.extend(self.used)
+        description.missing_volumes.extend(self.missing)
+        self._reported_contents = list(map(_without_progress, contents))
 
     def _has_unreported_last_copy(self, held: Sequence[types.HeldVolume]) -> bool:
         return any(

@@ -6,7 +6,7 @@ import asyncio
 from contextlib import nullcontext
 from copy import deepcopy
 from pathlib import Path
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
 from swarm.clock import SystemClock
@@ -15,9 +15,11 @@ from swarm.rpc.cancellation import cancelled
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import Backup, BackupRepository
+from swarm.volume_versions import OPEN, contains
 
 from agent.host.layout import Directories
 from agent.services import volumes as service
+from agent.volumes.history import History
 from agent.volumes.replication import backups, rounds
 from agent.volumes.replication.freezing import Freezer
 from agent.volumes.replication.primary import CHECK_INTERVAL, PrimaryVolumes
@@ -73,6 +75,32 @@ async def test_a_volume_is_not_copied_any_more_once_its_removal_returns(
         assert ended.is_set() and not running.done()
     finally:
         await cancelled(running)
+
+
+async def test_a_description_that_shows_a_passing_state_is_sent_again(tmp_path: Path) -> None:
+    primaries = await primary_of(types.Volume(), tmp_path)
+    store = primaries.store
+    running = asyncio.create_task(primaries.run())
+    try:
+        store.history.before_writes("data")
+        await until(lambda: primaries.report.called)
+        with patch.object(store, "all_users", return_value={"data": ["t1"]}):
+            primaries.describe(description := types.NodeDescription())
+        assert description.contents[0].version.branches[-1].position == OPEN
+        primaries.report.reset_mock()
+        primaries.changed()
+        await until(lambda: primaries.report.called)
+    finally:
+        await cancelled(running)
+
+
+def test_a_volume_in_use_is_reported_ahead_of_its_copies_while_a_round_begins(tmp_path: Path) -> None:
+    """Otherwise the managers take the next copy for a conflict, and no copy takes over if this node dies."""
+    history = History(tmp_path)
+    history.before_writes("data")
+    read = history.read("data")
+    label = history.before_copy("data", in_use=True)
+    assert contains(history.reported("data", read, in_use=True).version, label.version)
 
 
 async def test_a_freeze_counts_even_if_it_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
