@@ -159,7 +159,8 @@ def _lease_guard(world):
     """The guard's own loop runs, with the containers of its host in the place of cgroups."""
 
     async def start(*arguments, **options):
-        world.current_host().start_guard()
+        if not world.loop.is_killed(PROCESS.get()):  # the clean-up of a killed process still runs
+            world.current_host().start_guard()
         return SimpleNamespace(close=lambda: None)
 
     def is_running(run):
