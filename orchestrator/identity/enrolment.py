@@ -194,11 +194,12 @@ class CertificatesService(CertificatesServicer):
 
     async def _note_own_certificate(self, manager: Peer) -> None:
         """Records that the agent of this manager has its own certificate, which must stay a worker's."""
-        if not allowed(manager, Action.ACT_AS_MANAGER):
-            raise PermissionDenied(f"node {manager.name} is no manager; it renews its own certificate")
 
         def decide(snapshot: Snapshot) -> Sequence[Change]:
             node = copy_of(_member(snapshot, manager.name))
+            # It may have been demoted since the call began. On a worker, this record would block every promotion.
+            if node.role != types_pb2.NODE_ROLE_MANAGER or not allowed(manager, Action.ACT_AS_MANAGER):
+                raise PermissionDenied(f"node {manager.name} is no manager; it renews its own certificate")
             if node.manager.has_own_certificate:
                 return ()
             node.manager.has_own_certificate = True

@@ -20,17 +20,19 @@ from swarm.addresses import split_address, with_default_port
 from swarm.clock import SystemClock
 from swarm.enrolment import renewal as renewal_module
 from swarm.enrolment.joining import join
-from swarm.enrolment.renewal import Renewal, renewal_time
+from swarm.enrolment.renewal import Renewal, renew_at, renewal_time
 from swarm.errors import (
     Busy,
     FailedPrecondition,
     InternalError,
     InvalidArgument,
+    PermissionDenied,
     ResourceExhausted,
     SwarmError,
     Unauthenticated,
     Unavailable,
 )
+from swarm.feature_levels import known_to_nodes
 from swarm.identity import tls_chain
 from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import Peer, Role, TlsFiles, TlsMaterial, peer_from_certificate
@@ -210,6 +212,16 @@ def join_request(cluster: Cluster, request_id: str) -> enrolment_pb2.JoinRequest
         address="10.1.0.9",
         request_id=request_id,
     )
+
+
+async def test_a_host_with_a_data_path_address_keeps_its_own_address() -> None:
+    async with running() as (cluster, manager):
+        request = join_request(cluster, "r1")
+        request.address, request.own_address, request.data_path_address = "", "10.1.0.9", "172.16.0.9"
+        request.feature_level = known_to_nodes()
+        joined = await call_join(cluster, manager, request)
+        described = cluster.store.snapshot().nodes[joined.node_id].description
+        assert (described.address, described.data_path_address) == ("10.1.0.9", "172.16.0.9")
 
 
 async def test_the_same_request_again_is_the_same_node() -> None:
@@ -473,6 +485,23 @@ async def test_promotion_and_demotion_travel_in_the_certificate(tmp_path: Path) 
         assert (await renewal(files, cluster.addresses["m1"]).renew()).role is Role.WORKER
         await want_role(cluster, joined.node_id, MANAGER)
         assert (await renewal(files, cluster.addresses["m1"]).renew()).role is Role.MANAGER
+
+
+@pytest.mark.slow
+async def test_a_manager_that_is_demoted_while_it_locks_its_keys_can_be_promoted_again(tmp_path: Path) -> None:
+    """This server does not look up current roles, as if it had admitted the call just before the demotion."""
+    async with running() as (cluster, manager):
+        joined = await joining(manager, cluster.token(), tmp_path)
+        files, address = TlsFiles(tmp_path / "host2"), cluster.addresses["m1"]
+        await want_role(cluster, joined.node_id, MANAGER)
+        await renewal(files, address).renew()
+        await want_role(cluster, joined.node_id, WORKER)
+        await cluster.transactions.commit([Update(with_role(cluster.store.snapshot().nodes[joined.node_id], WORKER))])
+        with pytest.raises(PermissionDenied, match="is no manager"):
+            await renew_at(address, files.read(), new_key_and_request("agent").csr_pem, for_agent=True)
+        assert (await renewal(files, address).renew()).role is Role.WORKER
+        await want_role(cluster, joined.node_id, MANAGER)
+        assert (await renewal(files, address).renew()).role is Role.MANAGER
 
 
 async def test_a_removed_node_gets_no_certificate(tmp_path: Path) -> None:
