@@ -240,9 +240,11 @@ def test_a_restored_swarm_does_not_mount_the_file_server_of_the_original() -> No
     cluster = copy_of(require_cluster(world.snapshot))
     cluster.spec.labels["swarm.restored"] = "true"
     world.commit("api", [Update(cluster)])
-    db = world.create_service("db", spec)
+    db, local = world.create_service("db", spec), service_spec(1)
+    local.task.container.mounts.add(type=MOUNT_TYPE_VOLUME, source="local", target="/data")
+    web = world.create_service("web", local)
     world.run(60)
-    assert "swarmctl swarm resume" in waits(world, db)
+    assert "swarmctl swarm resume" in waits(world, db) and world.serving(web)
     cluster = copy_of(require_cluster(world.snapshot))
     cluster.spec.labels.clear()
     world.commit("api", [Update(cluster)])

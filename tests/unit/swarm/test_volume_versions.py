@@ -9,8 +9,8 @@ import pytest
 from swarm import volume_versions
 from swarm.clock import timestamp
 from swarm.v1.control_pb2 import Backup
-from swarm.v1.types_pb2 import Contents, ContentsVersion, Term
-from swarm.volume_versions import Relation
+from swarm.v1.types_pb2 import Contents, ContentsVersion, Term, Volume
+from swarm.volume_versions import Relation, Source
 
 FIRST = ContentsVersion(term=Term(series=1, number=1))
 
@@ -98,3 +98,17 @@ def test_a_backup_records_its_version_among_other_tags() -> None:
     assert volume_versions.of_latest([Backup(tags=tags[2:], contents_at=timestamp(5))]).version == made.version
     assert "," not in tags[-1]
     assert volume_versions.of_latest([Backup(tags=tags[-1:]), Backup(tags=tags[:1])]) is None
+
+
+@pytest.mark.parametrize(
+    ("own", "keeps_own", "source"),
+    [
+        pytest.param({"volume_id": "v", "generation": 1}, False, Source.COPY, id="outdated"),
+        pytest.param({"volume_id": "v", "generation": 1}, True, Source.OWN, id="chosen by the operator"),
+        pytest.param({"volume_id": "v", "generation": 2}, False, Source.OWN, id="adopted already"),
+        pytest.param({"volume_id": "removed", "generation": 7}, False, Source.COPY, id="of an earlier volume"),
+    ],
+)
+def test_whether_a_new_primary_takes_its_own_volume_or_its_copy(own: dict, keeps_own: bool, source: Source) -> None:
+    volume = Volume(id="v", home={"generation": 2, "keeps_own": keeps_own})
+    assert volume_versions.choose(volume, Contents(**own), Contents(volume_id="v", generation=1)) is source

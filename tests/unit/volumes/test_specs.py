@@ -26,6 +26,7 @@ PLAN, COPY = {"target": "/backups", "secret": "vault"}, {"count": 1}
         ({"driver": "my plugin"}, "driver: 'my plugin' is not a driver; write local, or"),
         ({"driver": ":latest"}, "driver: ':latest' is not a driver"),  # it would pass as local, with unchecked options
         ({"driver": "rclone", "labels": OWNED}, "labels: .* not for volumes of plugins; use the plugin's options"),
+        ({"driver": "rclone", "options": {"a=b": "c"}}, "options: 'a=b' is not a .* must not be empty or contain"),
         ({"copies": COPY, "options": TMPFS}, "copies: a volume with options stores its data elsewhere"),
         ({"copies": COPY, "labels": FRESH}, "copies: .* marks a cache, which needs no copies; remove the label, or"),
         ({"copies": {"count": 8}}, "copies.count: 8 is too many; at most 7"),

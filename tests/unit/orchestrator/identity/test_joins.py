@@ -115,6 +115,7 @@ def test_data_path_addresses_and_older_nodes_exclude_each_other() -> None:
 
 def test_a_data_path_on_ipv6_needs_encryption() -> None:
     check_join(swarm(), request(data_path_address="2001:db8::2"), WORKER)
+    check_join(swarm(encrypted=False), request(data_path_address="172.16.0.3"), WORKER)
     with pytest.raises(FailedPrecondition, match="only encrypted tunnels can use IPv6"):
         check_join(swarm(encrypted=False), request(data_path_address="2001:db8::2"), WORKER)
 

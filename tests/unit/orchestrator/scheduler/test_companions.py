@@ -73,10 +73,15 @@ def test_a_global_service_links_no_others() -> None:
     }
 
 
-def test_replicas_that_ask_to_spread_do_not_wait_for_each_other() -> None:
+@pytest.mark.parametrize("host_port", [0, 80])
+def test_replicas_that_ask_to_spread_do_not_wait_for_each_other(host_port: int) -> None:
     web, front = mounting("web", "media"), mounting("front", "media")
-    front.spec.mode.replicated.replicas, front.spec.task.placement.max_replicas_per_node = 2, 1
-    tasks = has_run(web, "n2"), task(2, front), task(3, front)
+    front.spec.mode.replicated.replicas = 2
+    if host_port:
+        front.spec.ports.add(mode=types.PUBLISH_MODE_HOST, published_port=host_port, target_port=80)
+    else:
+        front.spec.task.placement.max_replicas_per_node = 1
+    tasks = has_run(web, "n2"), task(2, front, host_port=host_port), task(3, front, host_port=host_port)
     assert places(run(snapshot(*NODES, *services(web, front), *tasks))[0]) == {2: "n2", 3: "n1"}
 
 

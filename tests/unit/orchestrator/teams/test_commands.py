@@ -172,10 +172,10 @@ def test_a_registry_cannot_pin_the_image_of_another_team(swarm: Swarm) -> None:
 
 
 def test_the_id_of_another_service_is_hidden_but_a_typo_is_not(swarm: Swarm) -> None:
-    id_ = swarm.run("admin", "service create -d --name billing nginx").split()[0]
+    id_ = swarm.run("admin", "service create -d --name billing --domain pay.test,port=80 nginx").split()[0]
     own = swarm.run("ann", "service create -d --name shop-web nginx").split()[0]
     is_hidden = partial(hides, swarm.served.api.snapshot, with_rights(Peer("ann", Role.USER, "c")))
-    assert all(map(is_hidden, ("billing", "billing.1", id_, id_[:12], "blog_removed")))
+    assert all(map(is_hidden, ("billing", "billing.1", "pay.test", id_, id_[:12], "blog_removed")))
     assert not any(map(is_hidden, ("", "biling", "shop-wbe", own, id_[0])))
 
 

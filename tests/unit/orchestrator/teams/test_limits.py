@@ -105,6 +105,9 @@ def test_builds_get_the_limits_of_their_team() -> None:
     assert build("w1", memory_bytes=1 << 30).memory_bytes == 1 << 30
     assert step_settings(options, None).default_limits[0] == "memory"
     assert not build("w1", memory_bytes=1 << 30).memory_by_default
+    assert build("w1", memory_bytes=1 << 30, memory_by_default=True).memory_by_default, (
+        "the default for builds from Git"
+    )
     for name, more, problem in (
         ("m1", {}, "constraint"),
         ("old", {}, "too old"),

@@ -13,7 +13,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.builds_pb2 import BuildInput, BuildOptions
 from swarm.v1.image_uploads_pb2 import FindLayersRequest, UploadRequest
 from swarm.v1.inside_pb2 import Opening
-from swarm.v1.node_pb2 import InspectImageRequest, TagImageRequest
+from swarm.v1.node_pb2 import InspectImageRequest, RemoveImageRequest, TagImageRequest
 from swarm.v1.teams_pb2 import Quota, Team, TeamSpec
 
 from orchestrator.images import catalog
@@ -214,6 +214,12 @@ def test_the_image_of_another_team_gets_no_new_name(source: str) -> None:
         admitted_request(state(), {"shop"}, NODE, "Tag", request)
 
 
+def test_the_image_of_another_team_is_not_removed_under_an_own_name() -> None:
+    request = RemoveImageRequest(reference=f"shop/web@{OF_BLOG}").SerializeToString()
+    with pytest.raises(PermissionDenied, match="by its digest"):
+        admitted_request(state(), {"shop"}, NODE, "Remove", request)
+
+
 @pytest.mark.parametrize(
     ("method", "sent"),
     [
@@ -249,4 +255,7 @@ async def test_the_gate_keeps_a_quota_but_lets_failed_updates_roll_back() -> Non
     back.spec.mode.replicated.replicas, back.revision_id = 4, "earlier"
     back.update_status.state = types.UPDATE_STATE_ROLLBACK_STARTED
     check_transaction(api.snapshot, [Update(back)], None)
+    removed = copy_of(api.snapshot.services["shop-a"])
+    removed.removing = True
+    check_transaction(api.snapshot.with_changes([Update(removed)]), [Create(second)], None)
     await api.transactions.commit([Create(second)])  # applying an entry knows no quota

@@ -52,6 +52,13 @@ async def test_a_tree_may_be_deeper_than_a_path_can_reach(tmp_path: Path, synced
     assert synced == {EVERYTHING}
 
 
+def test_appending_leaves_no_file_open(tmp_path: Path) -> None:
+    (file := tmp_path / "file").write_bytes(b"a")
+    durable.append(file, b"b")
+    assert file.read_bytes() == b"ab"
+    assert str(file) not in map(os.path.realpath, Path("/proc/self/fd").iterdir())
+
+
 def test_a_daemon_logs_the_first_sync_on_its_loop(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     async def daemon() -> None:
         durable.write_atomically(tmp_path / "file", b"", synced=False)

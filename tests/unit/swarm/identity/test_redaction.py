@@ -44,6 +44,21 @@ def test_viewers_see_mount_options_without_passwords(make) -> None:
     assert stored == make(OPTIONS), "the answer may be an object of the store"
 
 
+@pytest.mark.parametrize(
+    ("teams", "deploys", "shown"),
+    [({"shop"}, {"shop"}, OPTIONS), ({"shop", "blog"}, {"shop"}, SHOWN), ({"shop"}, (), SHOWN), ((), (), SHOWN)],
+)
+def test_members_see_passwords_only_if_they_deploy_in_all_their_teams(teams, deploys, shown: str) -> None:
+    member = Peer("ann", Role.USER, "c", teams=frozenset(teams), deploys=frozenset(deploys))
+    assert redacted(member, "", service(OPTIONS)) == service(shown)
+
+
+def test_viewers_see_nothing_of_an_object_of_a_newer_manager() -> None:
+    answer = control.ListObjectsResponse()
+    answer.objects.add(type_url="type.googleapis.com/swarm.v1.Newer", value=OPTIONS.encode())
+    assert b"geheim" not in for_viewers(answer).SerializeToString()
+
+
 def test_other_answers_are_passed_on_as_they_are() -> None:
     answer: Message = control.GetInfoResponse(node_id="password=x")
     assert for_viewers(answer) is answer

@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 from swarm.clock import timestamp
 from swarm.errors import FailedPrecondition, InUse
-from swarm.feature_levels import known_to_nodes
+from swarm.feature_levels import COPY_SETS, known_to_nodes
+from swarm.names import FRESH_LABEL
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
@@ -177,6 +178,7 @@ def test_a_drain_sends_no_volume_to_a_node_with_the_maximum_of_replicas() -> Non
     spread = (node(1), node(2), db, task(1, "n1"), task(2, "n2"))
     assert not drain(world(*spread))
     assert drain(world(*spread, node(3))) == {"data-1": "n3"}
+    assert drain(world(*spread, node(3), service("web", ""), task(1, "n3", "web"))) == {"data-1": "n3"}
 
     db.spec.mode.replicated.replicas, db.spec.task.placement.max_replicas_per_node = 3, 2
     assert drain(world(*spread, task(3, "n1"), node(3))) == {"data-1": "n2", "data-3": "n3"}
@@ -214,6 +216,13 @@ def test_new_slots_find_the_volumes_that_a_removed_service_left(source: str, nam
         each.description.used_volumes.add(name=name, used_at=timestamp(at))
     primaries = [primary_of(world(*nodes, db), task(slot, ""), db.spec.task) for slot in (1, 2, 3)]
     assert [primary and primary.node_id for primary in primaries] == ["n2", "n1", None]
+
+
+def test_a_new_service_finds_the_volume_of_one_that_is_still_being_removed() -> None:
+    holder, old, db = node(1), service("old"), service()
+    holder.description.used_volumes.add(name="data")
+    old.removing = True
+    assert primary_of(world(holder, old, task(1, "n1", "old"), db), task(1, ""), db.spec.task) == ("n1", "data")
 
 
 def test_a_task_does_not_follow_a_copy_without_its_other_volume() -> None:
@@ -295,6 +304,34 @@ def test_the_volumes_of_a_service_are_promoted_together_or_not_at_all() -> None:
     assert note.advice == "swarmctl volume create --copies 1 log"
 
 
+@pytest.mark.parametrize("log", ["restored", "a cache"])
+def test_a_volume_without_a_copy_prevents_no_promotion_if_it_is(log: str) -> None:
+    db, primary, other = service(), node(1, down=True), node(2, copy_at=1000)
+    mount = db.spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source="log", target="/log")
+    primary.description.used_volumes.add(name="log")
+    if log == "restored":
+        other.description.used_volumes.add(name="log")
+    else:
+        mount.volume.spec.labels[FRESH_LABEL] = "true"
+    assert promote(world(primary, other, db, volume())) == "n2"
+
+
+def test_a_promotion_takes_the_set_along_if_no_volume_has_a_lease() -> None:
+    rows, files, other = volume(), volume(), node(2, copy_at=1000)
+    files.id = files.spec.name = rows.copy_set = files.copy_set = "files"
+    other.description.volumes.add(name="files", generation=1, contents_at=timestamp(1000))
+    cluster = types.Cluster(id="c", feature_level=features.SUPPORTED, spec={"defaults_level": COPY_SETS})
+    snapshot = world(node(1, down=True), other, rows, files).with_changes([Update(cluster)])
+    changes = moves.promote(snapshot, control.PromoteVolumeRequest(reference="data"), 2000.0, ids=str)
+    assert [(each.object.id, each.object.home.promoted_node_id) for each in changes] == [("v", "n2"), ("files", "n2")]
+
+
+def test_no_advice_continues_from_an_empty_volume() -> None:
+    other = node(2)
+    other.description.used_volumes.add(name="data", empty=True)
+    assert "continues from" not in remedy_commands(world(node(1, down=True), other, service(), volume()), volume())
+
+
 def test_a_primary_that_no_longer_has_the_contents_is_lost() -> None:
     primary, data, copy = node(1), volume(), node(2, copy_at=1900)
     decide_primary(world(primary, copy, data), data, 2000.0, 0.0)
@@ -336,6 +373,14 @@ def test_the_volume_of_a_slot_can_be_removed_only_if_the_service_has_given_up_th
     declarations.check_dispensable(snapshot, holder, "data-2")
     with pytest.raises(InUse, match='has the data of service "db"'):
         declarations.check_dispensable(snapshot, holder, "data-1")
+
+
+def test_the_volume_of_a_new_primary_cannot_be_removed_before_its_first_task() -> None:
+    old, new = node(1), node(2)
+    for each in (old, new):
+        each.description.used_volumes.add(name="data")
+    with pytest.raises(InUse, match='has the data of service "db"'):
+        declarations.check_dispensable(world(old, new, service(), task(1, "n1"), volume("n2")), new, "data")
 
 
 def test_a_move_takes_the_volumes_of_linked_services_along() -> None:

@@ -72,3 +72,11 @@ def test_a_node_keeps_its_copy_until_another_one_is_complete() -> None:
     assert chosen(1, [node("n1"), with_copy(node("n2")), gone], "n2", "n3") == ["n2"]
     assert chosen(1, [node("n1"), node("n2"), with_copy(node("n3"))], "n2", "n3") == ["n3"], "fewer copies are wanted"
     assert chosen(0, [node("n1"), with_copy(node("n2"))], "n2") == []
+
+
+def test_the_copies_are_chosen_again_when_the_grace_period_of_a_node_ends() -> None:
+    volume = types.Volume(id="v", spec={"name": "data", "copies": {"count": 2}}, home={"node_id": "n1"})
+    volume.copies.extend(types.VolumeCopy(node_id=node_id) for node_id in ("n2", "n3"))
+    nodes = node("n1"), node("n2", down_for=60), node("n3", down_for=DOWN_GRACE_PERIOD + 1)
+    snapshot = Snapshot().with_changes(map(Create, (volume, *nodes)))
+    assert choose_copies(snapshot, volume, NOW).wake_at == NOW - 60 + DOWN_GRACE_PERIOD

@@ -168,6 +168,8 @@ async def test_a_job_needs_every_claim_and_its_token_is_remembered_beyond_its_se
         with pytest.raises(Unauthenticated):
             logins.by_job(api.snapshot, JOB | wrong, api.ids() * 2, 0)
     await api.transactions.commit(logins.by_job(api.snapshot, JOB, api.ids() * 2, 0).changes)
+    api.clock.advance(1)  # a user's last login stays in the store anyway
+    await api.transactions.commit(logins.by_job(api.snapshot, JOB | {"sub": "next"}, api.ids() * 2, 1).changes)
     await issue(api, Credential.TOKEN, DAY, now=5 * HOUR)
     with pytest.raises(Unauthenticated, match="used already"):
         logins.by_job(api.snapshot, dict(reversed(JOB.items())), api.ids() * 2, 5 * HOUR)

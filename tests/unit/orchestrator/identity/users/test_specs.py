@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from swarm.errors import InvalidArgument
+from swarm.errors import InvalidArgument, NotFound
 from swarm.v1.users_pb2 import IdentityProviderSpec, JobTrust, UserSpec
 
 from orchestrator.identity.authority import MAX_CA_BYTES
@@ -55,3 +55,8 @@ def test_another_issuer_cannot_take_over_the_users_of_a_provider() -> None:
     check_provider_update(Snapshot(), provider(), provider(client_id="other"))
     with pytest.raises(InvalidArgument, match="cannot change; create another provider"):
         check_provider_update(Snapshot(), provider(), provider(issuer="https://other.test"))
+
+
+def test_a_group_gets_no_rights_in_a_team_that_does_not_exist_yet() -> None:
+    with pytest.raises(NotFound, match="shop"):
+        check_provider_update(Snapshot(), provider(), provider(groups={"devs": {"teams": [{"team": "shop"}]}}))

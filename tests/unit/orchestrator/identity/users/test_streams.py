@@ -9,9 +9,9 @@ from typing import Any
 
 import grpc
 import pytest
-from swarm.errors import Unauthenticated
+from swarm.errors import PermissionDenied, Unauthenticated
 from swarm.identity.keys import new_key_and_request
-from swarm.identity.peers import Peer, Role, TlsMaterial
+from swarm.identity.peers import Peer, Role, TlsMaterial, check_rights_kept
 from swarm.names import MANAGER_TLS_NAME
 from swarm.rpc.channels import open_channel
 from swarm.rpc.servers import RpcServer
@@ -47,3 +47,11 @@ async def test_no_input_arrives_after_the_session_has_ended() -> None:
     finally:
         await server.stop(0)
     assert received == [b"first"]
+
+
+def test_a_stream_ends_if_its_user_may_no_longer_view_a_team() -> None:
+    in_one = Peer("ann", Role.USER, "c", teams=frozenset({"shop"}))
+    in_two = replace(in_one, teams=frozenset({"shop", "blog"}))
+    check_rights_kept(in_one, in_two)
+    with pytest.raises(PermissionDenied, match="has lost rights"):
+        check_rights_kept(in_two, in_one)
