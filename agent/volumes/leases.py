@@ -66,8 +66,14 @@ class Leases:
         self._guard_failed = asyncio.Event()
 
     def request(self) -> int:
-        """The number for a heartbeat that is sent now. 0 if this node needs no lease."""
-        if not any(map(needs_lease, self._volumes())):
+        """The number for a heartbeat that is sent now. 0 if this node needs no lease.
+
+        Forgets the leases of volumes whose failover was turned off, because nothing kills their containers any more."""
+        volumes = list(self._volumes())
+        for volume in volumes:
+            if not needs_lease(volume):
+                self._until.pop(volume.id, None)
+        if not any(map(needs_lease, volumes)):
             return 0
         self._number += 1
         self._asked[self._number] = self._now()

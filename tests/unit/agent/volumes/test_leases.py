@@ -77,16 +77,29 @@ async def test_a_container_begins_only_with_a_lease(node: Node) -> None:
         await node.leases.admit("data")
 
 
-async def test_a_container_stays_listed_until_it_is_gone_or_needs_no_lease(node: Node) -> None:
+async def test_a_container_stays_listed_until_it_is_gone(node: Node) -> None:
     await node.answer(node.leases.request(), "v1")
     await node.answer(node.leases.request())  # the volume leaves this node
     assert guard.read(node.run)["c1"].until == 100 + LEASE
-    node.volume.spec.copies.ClearField("failover")
-    assert node.leases.request() == 0
-    node.volume.spec.copies.failover.CopyFrom(duration(60))
     node.users["data"] = []
     await node.leases.tidy()
     assert guard.read(node.run) == {}
+
+
+async def test_a_volume_whose_failover_is_turned_off_loses_its_lease(node: Node) -> None:
+    await node.answer(node.leases.request(), "v1")
+    node.volume.spec.copies.ClearField("failover")
+    await node.leases.tidy()
+    assert guard.read(node.run) == {}
+    assert node.leases.request() == 0
+    assert not node.leases.holds("v1"), "the managers would expect a node that is cut off to stop its containers"
+
+    node.now += 10 * LEASE
+    node.volume.spec.copies.failover.CopyFrom(duration(60))
+    await node.answer(node.leases.request())
+    assert guard.read(node.run) == {}, "the old lease would kill the container"
+    await node.answer(node.leases.request(), "v1")
+    assert node.leases.holds("v1") and guard.read(node.run)["c1"].until == node.now + LEASE
 
 
 async def test_the_guard_ends_a_container_when_its_lease_ends(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -132,6 +145,18 @@ async def test_without_a_guard_the_agent_kills_the_container(
         host.kill.assert_called_with(host.hierarchies(), "/parent", "c1")
     finally:
         await cancelled(running)
+
+
+@pytest.mark.virtual_time
+async def test_the_guard_kills_a_container_that_starts_after_its_lease(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(guard, "cgroups", host := Mock(freeze=AsyncMock()))
+    host.processes.side_effect = [set(), {1}]
+    host.kill.side_effect = lambda *_: guard.write(tmp_path, {})
+    guard.write(tmp_path, {"c1": guard.Entry("/parent", 0.0)})
+    await guard.guard(tmp_path)
+    host.kill.assert_called_once_with(host.hierarchies(), "/parent", "c1")
 
 
 async def test_a_second_guard_exits(tmp_path: Path) -> None:
