@@ -201,3 +201,13 @@ async def test_a_new_version_that_stays_unready_is_reported_and_keeps_running(tm
         assert (await db.status(lambda status: status.error)).state == types.TASK_STATE_STARTING
         db.code = 0
         await db.status(lambda status: status.state == RUNNING)
+
+
+async def test_a_single_file_has_a_fingerprint(tmp_path: Path) -> None:
+    """A container may bind only the file of its database."""
+    (file := tmp_path / "shop.sqlite").write_text("old")
+    before = await upgrades.fingerprint(file)
+    assert await upgrades.fingerprint(file) == before
+    (tmp_path / "new").write_text("new")
+    (tmp_path / "new").rename(file)
+    assert await upgrades.fingerprint(file) != before

@@ -115,6 +115,9 @@ async def test_a_lost_mount_kills_its_holders_and_a_forgotten_volume_is_created_
     assert plugin.killed == ["old"] and store.plugins.loss_of("old") and not store.plugins.loss_of("new")
     await store.release("old")
     assert store.path("data").samefile(plugin.data)
+    unmount(store.path("data"))
+    await store.provide("new", SPEC, None)  # as for the next step of its task
+    assert not store.plugins.loss_of("new")
 
 
 async def test_a_hanging_mount_delays_no_other_volume_and_the_next_agent_undoes_it(plugin: Plugin) -> None:
@@ -299,3 +302,11 @@ async def test_a_plugin_with_tls(plugin: Plugin, monkeypatch: pytest.MonkeyPatch
         with pytest.raises(PluginDown, match=problem) if problem else nullcontext():
             await plugin.store().create(VolumeSpec(name="data", driver="secure"))
     assert bool(plugin.volumes) != bool(problem)
+
+
+async def test_a_unix_socket_needs_no_tls(plugin: Plugin, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(plugin.root)
+    (plugin.root / "near.json").write_text(json.dumps({"Addr": "unix://socket", "TLSConfig": {"CAFile": "missing"}}))
+    async with await asyncio.start_unix_server(plugin.serve, "socket"):
+        await plugin.store().create(VolumeSpec(name="data", driver="near"))
+    assert "data" in plugin.volumes

@@ -280,6 +280,7 @@ def test_a_created_subpath_has_the_mode_of_its_volume_and_follows_no_link(tmp_pa
     for subpath in ("a/b", "link/outside"):
         create_subpath(volume, subpath)
     assert (volume / "a/b").stat().st_mode == volume.stat().st_mode and not (tmp_path / "outside").exists()
+    assert not [link for link in Path("/proc/self/fd").iterdir() if link.resolve().is_relative_to(volume)]
 
 
 def bound(source: str) -> types.ContainerSpec:
@@ -366,6 +367,38 @@ async def test_standalone_use_does_not_count_as_use_by_a_task(host: FakeHost) ->
     assert not left.by_hand and not left.empty
     await asyncio.sleep(0.02)  # the clock of files is coarse
     assert await use("a" * 64) == left
+
+
+async def test_a_removed_volume_leaves_no_file(host: FakeHost) -> None:
+    await host.volumes.create(types.VolumeSpec(name="data"))
+    await host.volumes.remove("data")
+    assert not list(host.volumes.path("data").parent.glob("*data*"))
+
+
+async def test_a_node_knows_a_volume_by_any_trace(host: FakeHost) -> None:
+    host.volumes.copies.content("copied").mkdir(parents=True)
+    host.volumes.expected.add("lost")
+    for name in ("copied", "lost"):
+        assert host.volumes.knows(name)
+        await host.volumes.remove(name)
+        assert not host.volumes.knows(name)
+
+
+@pytest.mark.virtual_time
+async def test_no_container_gets_a_locked_volume(host: FakeHost) -> None:
+    await host.volumes.create(spec := types.VolumeSpec(name="data"))
+    async with host.volumes.locked(["data"]):
+        providing = asyncio.create_task(host.volumes.provide("t1", spec, None))
+        await asyncio.sleep(60)
+        assert not host.volumes.users("data")
+    await providing
+    assert host.volumes.users("data")
+
+
+async def test_only_a_new_volume_gets_its_mode(host: FakeHost) -> None:
+    for container, mode in (("t1", 0o700), ("t2", 0o777)):
+        await host.volumes.provide(container, types.VolumeSpec(name="data"), None, mode=mode)
+        assert host.volumes.path("data").stat().st_mode & 0o777 == 0o700
 
 
 async def test_after_a_power_cut_a_volume_was_last_used_when_it_was_written(tmp_path: Path) -> None:

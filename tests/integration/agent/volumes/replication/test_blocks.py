@@ -212,6 +212,8 @@ async def test_a_capture_keeps_up_while_it_waits_and_is_frozen_only_for_the_rest
         async with asyncio.timeout(30):
             while not written:  # noqa: ASYNC110
                 await asyncio.sleep(TICK)
+        os.truncate(table, SIZE - PAGE)
+        await run(["fallocate", "--punch-hole", "-o", str(9 * PAGE), "-l", str(PAGE), table])
         write_page(table, 5)
         yield
 
@@ -367,9 +369,18 @@ async def test_a_doubtful_disk_is_not_traced(
     assert reason in changes.why_not_followed(table.parent) and traces() <= before
 
 
-@pytest.mark.parametrize("reason", ["writes faster than its trace is read", "was attached again"])
-async def test_a_trace_that_may_lack_writes_fails(table: Path, monkeypatch: pytest.MonkeyPatch, reason: str) -> None:
-    monkeypatch.setattr(trace, "BUFFER_KIB", 4)
+@pytest.mark.parametrize(
+    ("limit", "reason"),
+    [
+        (("BUFFER_KIB", 4), "writes faster than its trace is read"),
+        (("MAX_READS", 1), "writes faster than its trace is read"),
+        (("BUFFER_KIB", 4), "was attached again"),
+    ],
+)
+async def test_a_trace_that_may_lack_writes_fails(
+    table: Path, monkeypatch: pytest.MonkeyPatch, limit: tuple[str, int], reason: str
+) -> None:
+    monkeypatch.setattr(trace, *limit)
     traced = trace.Trace(table.stat().st_dev)
     try:
         if "attached" in reason:

@@ -178,6 +178,13 @@ async def test_the_files_of_a_user_are_not_replaced(store: VolumeStore, is_snaps
     assert (store.path("pr_data") / "note").read_text() == "mine"
 
 
+async def test_a_second_attempt_replaces_the_volumes_of_the_first(store: VolumeStore) -> None:
+    for text in ("first", "second"):
+        (store.path("shop_data") / "note").write_text(text)
+        await clone(store, REQUEST)
+    assert (store.path("pr_data") / "note").read_text() == "second"
+
+
 async def test_a_disk_that_is_full_at_the_end_gives_no_volume(
     store: VolumeStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -189,7 +189,10 @@ async def test_only_the_primary_node_of_a_volume_may_send_a_copy_and_only_where_
     copying.write("a", "x")
     with pytest.raises(PermissionDenied, match="n3 is not where the volume data is used"):
         await copying.send(sender="n3")
-    copying.volume.home.generation = 2
+    copying.volume.spec.name = "other"
+    with pytest.raises(PermissionDenied, match="holds no copy of the volume data"):
+        await copying.send()
+    copying.volume.spec.name, copying.volume.home.generation = "data", 2
     with pytest.raises(PermissionDenied):
         await copying.send()
     copying.volume.ClearField("copies")
@@ -226,7 +229,7 @@ async def test_frozen_containers_are_thawed_also_after_a_failure_and_after_the_a
     runtime.paused.add("paused")
     freezer = Freezer(runtime, tmp_path / "frozen")  # type: ignore[arg-type, return-value]
     with pytest.raises(InternalError):
-        async with freezer.frozen(lambda: ["one", "two", "paused", "ended"]):
+        async with freezer.frozen(lambda: ["one", "two", "paused", "exited", "removed"]):
             assert runtime.paused == {"one", "two", "paused"}
             raise InternalError("disk broken")
     assert runtime.paused == {"paused"}
@@ -283,6 +286,8 @@ class PausableRuntime:
         self.running, self.paused = running, set[str]()
 
     async def state(self, id_: str) -> ContainerState | None:
+        if id_ == "exited":
+            return ContainerState(id_, ContainerPhase.EXITED)
         return ContainerState(id_, ContainerPhase.RUNNING, paused=id_ in self.paused) if id_ in self.running else None
 
     async def pause(self, id_: str) -> None:

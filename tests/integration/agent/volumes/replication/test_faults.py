@@ -103,7 +103,11 @@ async def test_a_disk_that_fills_before_rsync_starts_says_so(copying: Copying, d
     assert not (disk / "data/incoming").exists()
 
 
-async def test_a_copy_leaves_the_reserve_of_the_disk(copying: Copying, disk: Path) -> None:
+@pytest.mark.parametrize("intervals", [transfer.SPACE_CHECK_INTERVALS, (3600, 3600)], ids=["usual", "late timer"])
+async def test_a_copy_leaves_the_reserve_of_the_disk(
+    copying: Copying, disk: Path, monkeypatch: pytest.MonkeyPatch, intervals: tuple[float, float]
+) -> None:
+    monkeypatch.setattr(transfer, "SPACE_CHECK_INTERVALS", intervals)
     copying.write("table", os.urandom(63 * MB))  # it would fit
     with pytest.raises(ResourceExhausted):
         await copying.send()
@@ -283,3 +287,9 @@ async def test_containers_do_not_stay_frozen_for_a_slow_node(copying: Copying) -
     assert str(made.problems["n2"]) == "node n2 did not take the last differences within 600 s"
     assert not copying.copies.held()
     await copying.send()
+
+
+async def test_a_round_that_refuses_to_freeze_does_not_pass_for_a_copy(copying: Copying) -> None:
+    start, limits = CopyTransfer.Start(volume="data", generation=1), replace(copying.limits, max_frozen=0)
+    made = await copy_round(start, copying.source, {"n2": copying.target()}, pytest.fail, SystemClock(), limits=limits)
+    assert "would be frozen for about" in str(made.problems["n2"]) and not copying.copies.held()

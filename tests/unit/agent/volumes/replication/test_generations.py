@@ -72,8 +72,13 @@ async def test_the_first_primary_node_keeps_what_it_has(node: Node) -> None:
     assert await node.activate(volume(1)) == "mine"
 
 
-async def test_a_copy_becomes_the_volume_and_older_contents_are_kept_aside(node: Node) -> None:
+@pytest.mark.parametrize("had_a_primary_node", [False, True])
+async def test_a_copy_becomes_the_volume_and_older_contents_are_kept_aside(
+    node: Node, had_a_primary_node: bool
+) -> None:
     node.write("older")
+    if had_a_primary_node:  # before feature level 5, so nothing has counted their writes
+        write_about(node.place.with_name(".data.about"), About(volume="data", volume_id="v1", generation=1))
     node.receive("copy")
     assert await node.activate(volume(2, contents_at=COPIED_AT)) == "copy"
     (aside,) = node.store.path("data").parent.glob("data.before-*")
@@ -355,6 +360,7 @@ async def test_a_volume_that_returns_keeps_only_contents_with_writes_of_their_ow
     node.store.history.before_writes("data")
     await node.store.release("t1")
     returning = node.store.history.before_copy("data", in_use=wrote_after_the_copy)
+    await node.activate(volume(1))  # this is no write
     for branch in range(1, 1 + moves_and_restarts):  # on other nodes
         returning.version.CopyFrom(volume_versions.advanced(returning.version, branch))
     give_copy(node, returning)

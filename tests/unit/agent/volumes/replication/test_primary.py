@@ -11,6 +11,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from swarm.clock import SystemClock
 from swarm.errors import DeadlineExceeded, FailedPrecondition, Unavailable
+from swarm.names import superseded_volume
 from swarm.rpc.cancellation import cancelled
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
@@ -18,7 +19,7 @@ from swarm.v1.control_pb2 import Backup, BackupRepository
 
 from agent.host.layout import Directories
 from agent.services import volumes as service
-from agent.volumes.replication import backups, rounds
+from agent.volumes.replication import backups, capture, rounds
 from agent.volumes.replication.freezing import Freezer
 from agent.volumes.replication.primary import CHECK_INTERVAL, PrimaryVolumes
 from agent.volumes.store import SwarmHooks, VolumeStore
@@ -127,6 +128,19 @@ async def test_a_backup_is_not_ahead_of_a_copy_that_may_take_over(
         await cancelled(running)
 
 
+async def test_a_missing_volume_does_not_stop_the_backups_of_its_set(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    repository = AsyncMock(**{"backups.return_value": [], "back_up.return_value": Backup(id="b1")})
+    monkeypatch.setattr(backups, "Restic", lambda _: repository)
+    monkeypatch.setattr(capture, "capture_together", AsyncMock())
+    node = await primary_of(volume(1), tmp_path)
+    gone, data = await backups.VolumeBackups(node.store, node.freezer, node.clock).make(
+        [BackupRepository(volume=name) for name in ("gone", "data")], node.freezer.frozen, types.BackupSet()
+    )
+    assert (gone.error, data.error, data.backup.id) == ("there is no volume gone on this node", "", "b1")
+
+
 @pytest.mark.parametrize(("fails", "behind"), [((False, False), []), ((True, False), []), ((False, True), ["data"])])
 async def test_a_shutdown_makes_one_more_copy_whatever_came_of_the_last(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fails: tuple[bool, bool], behind: list[str]
@@ -206,5 +220,19 @@ async def test_a_move_that_was_given_up_sends_no_more(tmp_path: Path, monkeypatc
         with pytest.raises(FailedPrecondition, match="the move was given up"):
             await pace(10)
         assert primaries.held()[0].moved_bytes == 10
+    finally:
+        await cancelled(running)
+
+
+@pytest.mark.virtual_time
+async def test_all_replaced_contents_are_reported_with_their_size(tmp_path: Path) -> None:
+    primaries = await primary_of(types.Volume(), tmp_path)
+    primaries.store.size = AsyncMock(return_value=100)
+    running = asyncio.create_task(primaries.run())
+    try:
+        for count in (1, 2):
+            await primaries.store.create(types.VolumeSpec(name=superseded_volume("data", count)))
+            await asyncio.sleep(CHECK_INTERVAL)
+            assert sum(each.size_bytes for each in primaries.used) == 100 * count
     finally:
         await cancelled(running)

@@ -9,7 +9,7 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
-from swarm.errors import Unavailable
+from swarm.errors import ResourceExhausted, Unavailable
 from swarm.rpc.cancellation import cancelled
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
@@ -62,6 +62,8 @@ class Node:
         for _ in range(2 if trouble == "freezes twice" else 1):
             async with quiesce():
                 pass
+        if trouble == "does not fit":
+            return rounds.Round(0.0, 0.0, 0, {"n1": ResourceExhausted("the disk is full")})
         if not start.set_round:
             self.completed.append([start.volume])
         return rounds.Round(0.0, 0.0, 0)
@@ -100,13 +102,20 @@ async def test_a_backup_of_one_volume_and_a_shutdown_wait_for_the_whole_set(node
     assert node.completed == [BOTH] * 3
 
 
+async def test_a_shutdown_names_the_volumes_whose_last_round_took_too_long(node: Node) -> None:
+    node.trouble = "slow"
+    assert await node.primaries.make_last_copies(20) == BOTH
+
+
 async def test_a_volume_with_a_command_is_read_before_the_others_are_frozen(node: Node) -> None:
     node.volumes["rows"].spec.copies.before = "save"
     assert await node.during(60) == [BOTH]
     assert node.events[1:] == ["before", "freeze"]
 
 
-@pytest.mark.parametrize("trouble", ["fails", "slow", "freezes twice"])
+@pytest.mark.parametrize(
+    "trouble", ["fails", "slow", "freezes twice", pytest.param("does not fit", marks=pytest.mark.slow)]
+)
 async def test_a_volume_holds_its_set_back_only_for_a_while_and_returns_to_it(node: Node, trouble: str) -> None:
     node.trouble = trouble
     assert await node.during(MAX_HOLD_BACK) == []
