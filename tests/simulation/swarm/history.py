@@ -44,7 +44,7 @@ class History:
         self._world = world
         self.changes = []
         self.releases, self.rehearsals = {}, {}  # the last version of each, by number
-        self.last_served = 0  # the position in `changes` when a release last served for the first time
+        self._served_at = {}  # release → the position in `changes` when it served for the first time
         self.ever_served = set()  # numbers of releases
         self.active_at = 0.0  # when one of these last changed
         self.on_change = self.on_release = lambda *_: None
@@ -73,7 +73,7 @@ class History:
             web = snapshot.services.by_name(WEB) or types.Service()
             is_unfinished = web.update_status.state in (types.UPDATE_STATE_UPDATING, types.UPDATE_STATE_PAUSED)
             if not (release.source == stacks.RELEASE_SOURCE_ADOPTED and is_unfinished):  # that leaves the update out
-                self.last_served = max(0, len(self.changes) - 1)
+                self._served_at[release.number] = max(0, len(self.changes) - 1)
         return before
 
     def _change_in(self, snapshot, pairs):
@@ -91,6 +91,11 @@ class History:
 
     def waiting(self):
         return [each for each in self.rehearsals.values() if each.state == stacks.RELEASE_STATE_WAITING]
+
+    @property
+    def last_served(self):
+        """The position in `changes` of the last release that has served, and has not begun to crash later."""
+        return max((at for number, at in self._served_at.items() if not self.releases[number].is_crashing), default=0)
 
     @property
     def newest(self):

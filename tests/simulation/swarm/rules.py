@@ -200,6 +200,8 @@ class Rules:
         request = next((each for each in stack.requests if each.number == change.release.request), None)
         if request is None or before.author not in (Author.COMMAND, Author.ROLLBACK):
             return
+        if before.at >= _created_at(change.release):  # the rule ends when the release begins
+            return
         began, changes = seconds_of(request.created_at), self._history.changes
         base = [each for each in changes if each.at <= began][-1:]
         approvals = [each for each in self._runs if each.words[1] in ("approve", "sync", "resume")]
