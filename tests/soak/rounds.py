@@ -9,6 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import groupby
 
 from swarm.errors import SwarmError
 
@@ -301,6 +302,10 @@ class Soak:
             errors = {each.began: each.error for each in own}
             for outage in rules.outages(own):
                 report.step(f"{client} failed for {outage.seconds:.1f} s, first at {errors[outage.began]}")
+        recent = (each for each in self._clients.readings if each.span.began >= began)
+        for names, same in groupby(recent, lambda each: sorted(f"{one.name} {one.kind}" for one in each.problems)):
+            at = time.strftime("%H:%M:%S", time.localtime(next(same).span.began))
+            report.step(f"from {at}, status had {', '.join(names) or 'no problem'}")
 
     def _check_small_stacks(
         self, before: View, attempts: Sequence[Attempt], outages: Mapping[str, float], report: Report

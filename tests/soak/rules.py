@@ -82,7 +82,9 @@ def noticed(probes: Probes, readings: Sequence[Reading], limit: float = NOTICE) 
     """A problem that only describes the past explains no outage, so it counts as "healthy"."""
     for client, own in probes.items():
         for outage in outages(own):
-            during = [each for each in readings if outage.covers(each.span)]
+            # The site may have returned while the last request waited for its timeout.
+            certain = Span(outage.began, max(each.began for each in own if each.began < outage.ended))
+            during = [each for each in readings if certain.covers(each.span)]
             if not during or during[-1].span.began < outage.began + NOTICE:
                 continue
             healthy = [each for each in during if all(map(_is_past, each.problems))]

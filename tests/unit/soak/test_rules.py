@@ -83,6 +83,12 @@ def test_3_status_is_not_healthy_after_30_s_of_failures(failed, said, words):
     assert_verdict(rules.noticed({"pages": probes(failed)}, readings), words)
 
 
+def test_3_status_may_be_healthy_while_the_last_request_of_an_outage_times_out():
+    own = [*probes(60, then=0), Probe(70, 75, "timed out"), Probe(75, 76, "")]
+    readings = [Reading(Span(50, 51), [DOWN]), Reading(Span(72, 73), [])]
+    assert_verdict(rules.noticed({"pages": own}, readings), HELD)
+
+
 @pytest.mark.parametrize(
     ("problem", "words"),
     [
