@@ -6,19 +6,22 @@ import asyncio
 from contextlib import nullcontext
 from copy import deepcopy
 from pathlib import Path
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
 from swarm.clock import SystemClock
 from swarm.errors import DeadlineExceeded, FailedPrecondition, Unavailable
+from swarm.names import superseded_volume
 from swarm.rpc.cancellation import cancelled
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import Backup, BackupRepository
+from swarm.volume_versions import OPEN, contains
 
 from agent.host.layout import Directories
 from agent.services import volumes as service
-from agent.volumes.replication import backups, rounds
+from agent.volumes.history import History
+from agent.volumes.replication import backups, capture, rounds
 from agent.volumes.replication.freezing import Freezer
 from agent.volumes.replication.primary import CHECK_INTERVAL, PrimaryVolumes
 from agent.volumes.store import SwarmHooks, VolumeStore
@@ -75,6 +78,32 @@ async def test_a_volume_is_not_copied_any_more_once_its_removal_returns(
         await cancelled(running)
 
 
+async def test_a_description_that_shows_a_passing_state_is_sent_again(tmp_path: Path) -> None:
+    primaries = await primary_of(types.Volume(), tmp_path)
+    store = primaries.store
+    running = asyncio.create_task(primaries.run())
+    try:
+        store.history.before_writes("data")
+        await until(lambda: primaries.report.called)
+        with patch.object(store, "all_users", return_value={"data": ["t1"]}):
+            primaries.describe(description := types.NodeDescription())
+        assert description.contents[0].version.branches[-1].position == OPEN
+        primaries.report.reset_mock()
+        primaries.changed()
+        await until(lambda: primaries.report.called)
+    finally:
+        await cancelled(running)
+
+
+def test_a_volume_in_use_is_reported_ahead_of_its_copies_while_a_round_begins(tmp_path: Path) -> None:
+    """Otherwise the managers take the next copy for a conflict, and no copy takes over if this node dies."""
+    history = History(tmp_path)
+    history.before_writes("data")
+    read = history.read("data")
+    label = history.before_copy("data", in_use=True)
+    assert contains(history.reported("data", read, in_use=True).version, label.version)
+
+
 async def test_a_freeze_counts_even_if_it_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def fail_while_frozen(start, source, targets, quiesce, *arguments, **options) -> None:
         async with quiesce():
@@ -125,6 +154,19 @@ async def test_a_backup_is_not_ahead_of_a_copy_that_may_take_over(
         assert events == ["copy"] * expected + ["backup"]
     finally:
         await cancelled(running)
+
+
+async def test_a_missing_volume_does_not_stop_the_backups_of_its_set(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    repository = AsyncMock(**{"backups.return_value": [], "back_up.return_value": Backup(id="b1")})
+    monkeypatch.setattr(backups, "Restic", lambda _: repository)
+    monkeypatch.setattr(capture, "capture_together", AsyncMock())
+    node = await primary_of(volume(1), tmp_path)
+    gone, data = await backups.VolumeBackups(node.store, node.freezer, node.clock).make(
+        [BackupRepository(volume=name) for name in ("gone", "data")], node.freezer.frozen, types.BackupSet()
+    )
+    assert (gone.error, data.error, data.backup.id) == ("there is no volume gone on this node", "", "b1")
 
 
 @pytest.mark.parametrize(("fails", "behind"), [((False, False), []), ((True, False), []), ((False, True), ["data"])])
@@ -206,5 +248,19 @@ async def test_a_move_that_was_given_up_sends_no_more(tmp_path: Path, monkeypatc
         with pytest.raises(FailedPrecondition, match="the move was given up"):
             await pace(10)
         assert primaries.held()[0].moved_bytes == 10
+    finally:
+        await cancelled(running)
+
+
+@pytest.mark.virtual_time
+async def test_all_replaced_contents_are_reported_with_their_size(tmp_path: Path) -> None:
+    primaries = await primary_of(types.Volume(), tmp_path)
+    primaries.store.size = AsyncMock(return_value=100)
+    running = asyncio.create_task(primaries.run())
+    try:
+        for count in (1, 2):
+            await primaries.store.create(types.VolumeSpec(name=superseded_volume("data", count)))
+            await asyncio.sleep(CHECK_INTERVAL)
+            assert sum(each.size_bytes for each in primaries.used) == 100 * count
     finally:
         await cancelled(running)
