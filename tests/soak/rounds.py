@@ -264,7 +264,11 @@ class Soak:
         """Keeps the fault until the sites are back, or until they should long have been."""
         (fault,), limits, probes = damage.faults, self._limits, partial(self._clients.since, began)
         is_album_changed = any(each.stack == ALBUM for each in round_.operations)  # it stops for that, however long
-        stateful = OF_SHOP if is_album_changed else (*OF_SHOP, ALBUM)
+        clients = {SHOP: OF_SHOP, ALBUM: () if is_album_changed else (ALBUM,)}
+        if fault.kind == Kind.FULL_DISK:  # its tasks and volumes stay, so their writes fail until a person frees space
+            for name in damage.forecast:
+                clients.pop(name.partition("_")[0], None)
+        stateful = [client for own in clients.values() for client in own]
 
         def failing() -> list[str]:
             return [client for client, own in probes([BLOG, *stateful]).items() if not rules.is_served(own)]

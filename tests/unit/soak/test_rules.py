@@ -15,6 +15,7 @@ from tests.support.releases import ROOT
 
 HELD, UNTRIED = "", None
 DOWN, UNSTABLE = Problem("node", "w1", "down"), Problem("node", "w1", "unstable")
+NO_RESPONSE = Problem("command", "status", "no-response")
 
 
 def probes(failed=0, then=10):
@@ -74,6 +75,8 @@ def test_2_only_the_newest_good_request_serves(serving, words):
         (60, {20: [], 50: [DOWN], 75: []}, HELD),
         (60, {20: [DOWN], 50: []}, "failed for 40 s"),
         (60, {50: [UNSTABLE]}, "failed for 40 s"),
+        (60, {45: [NO_RESPONSE], 50: [], 55: [DOWN]}, HELD),
+        (60, {45: [NO_RESPONSE], 50: [], 55: []}, "failed for 45 s"),
         (60, {}, UNTRIED),
         (20, {20: [], 50: []}, UNTRIED),
     ],
