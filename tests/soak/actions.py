@@ -79,11 +79,17 @@ class Team:
         began, commit = time.time(), self._push(self._new)
         self.version = self._new
         push = self._outcome(commit)
-        if push.state == "waiting" and self._round.action == Action.UPGRADE:  # it has no way back
+        has_no_way_back = self._round.action == Action.UPGRADE or self._has_crashed(since=began)
+        if push.state == "waiting" and has_no_way_back:
             self._approve()
             push = self._outcome(commit)
         self._report.trials += rules.rehearsed(replace(push, version=self._new, seconds=time.time() - began))
         self._insist(push, commit)
+
+    def _has_crashed(self, since: float) -> bool:
+        """Whether a fault has made the running release crash. A rehearsal tries no rollback to such a release."""
+        problems = (problem for each in self._clients.readings if each.span.began > since for problem in each.problems)
+        return any(each.kind == "crashing" and each.name.startswith(f"{SHOP}_") for each in problems)
 
     def _push_twice(self) -> None:
         self._push(f"{self._new}-overtaken")
