@@ -87,7 +87,7 @@ class Team:
         self._insist(push, commit)
 
     def _has_crashed(self, since: float) -> bool:
-        """Whether a fault has made the running release crash. A rehearsal tries no rollback to such a release."""
+        """Whether `status` has reported that a service of the shop keeps crashing. Then a rehearsal skips the rollback."""
         problems = (problem for each in self._clients.readings if each.span.began > since for problem in each.problems)
         return any(each.kind == "crashing" and each.name.startswith(f"{SHOP}_") for each in problems)
 

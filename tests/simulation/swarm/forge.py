@@ -65,7 +65,7 @@ def _is_database_paused(world):
 class Forge:
     """Its operator. The volumes begin on different hosts."""
 
-    loops = ("backups",)  # that it needs of `LEFT_OUT`
+    loops = ("backups",)  # the loops of `LEFT_OUT` that this application needs
 
     def __init__(self, world):
         self.world, self.rng = world, random.Random(world.seed)

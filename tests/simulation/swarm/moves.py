@@ -167,7 +167,7 @@ class CopiedForge(MovingForge):
         return self.world.fail(RETURNS, "the site is down, and status advises no command")
 
     async def _run_confirmed(self, *words):
-        """A promotion may ask whether the lost host is off. Only such a host keeps the site down for so long."""
+        """If the command asks whether the lost host is off, the operator says yes. All other faults have ended by now."""
         ended = await self.swarmctl(*words, may_fail=True)
         if "repeat with --force" in ended.output:
             await self.swarmctl(*words, "--force")
