@@ -17,7 +17,7 @@ from tests.soak import advice, observing, rules
 from tests.soak.clients import ORDERS, UPLOADS, Clients, stored, version_of, write
 from tests.soak.facts import Push, Report, Span
 from tests.soak.limits import CONVERGENCE, RELEASE, UNTIMED, Stuck
-from tests.soak.plan import SHOP, Action, Round
+from tests.soak.plan import SHOP, Action, Kind, Round
 from tests.soak.promises import Promise, Trial
 from tests.soak.shop import DOMAIN, Shop, set_version
 from tests.support import postgres_ha, production
@@ -79,17 +79,20 @@ class Team:
         began, commit = time.time(), self._push(self._new)
         self.version = self._new
         push = self._outcome(commit)
-        has_no_way_back = self._round.action == Action.UPGRADE or self._has_crashed(since=began)
-        if push.state == "waiting" and has_no_way_back:
+        if push.state == "waiting" and (
+            self._round.action == Action.UPGRADE or self._could_not_try_rollback(push, began)
+        ):
             self._approve()
             push = self._outcome(commit)
         self._report.trials += rules.rehearsed(replace(push, version=self._new, seconds=time.time() - began))
         self._insist(push, commit)
 
-    def _has_crashed(self, since: float) -> bool:
-        """Whether `status` has reported that a service of the shop keeps crashing. Then a rehearsal skips the rollback."""
+    def _could_not_try_rollback(self, push: Push, since: float) -> bool:
+        """Whether a full disk has made production crash, and the push waits only because of that."""
         problems = (problem for each in self._clients.readings if each.span.began > since for problem in each.problems)
-        return any(each.kind == "crashing" and each.name.startswith(f"{SHOP}_") for each in problems)
+        has_crashed = any(each.kind == "crashing" and each.name.startswith(f"{SHOP}_") for each in problems)
+        is_disk_full = any(each.kind == Kind.FULL_DISK for each in self._round.faults)
+        return is_disk_full and has_crashed and push.error.endswith("fails before the update")
 
     def _push_twice(self) -> None:
         self._push(f"{self._new}-overtaken")

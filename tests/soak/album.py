@@ -10,6 +10,7 @@ from tests.support.examples import DEBIAN
 
 DOMAIN = "album.localhost"
 SECRET = "album-backups"
+ROWS = "album_rows"
 
 DOCKERFILE = f"FROM {DEBIAN}\nCOPY root/ /\n"
 # The release guide tells users of SQLite to add the label.

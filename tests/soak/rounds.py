@@ -15,7 +15,7 @@ from swarm.errors import SwarmError
 
 from tests.soak import advice, album, faults, judging, observing, plan, rules, usage
 from tests.soak.actions import Team, volumes_of
-from tests.soak.clients import CROWD, OF_SHOP, PAGES, Clients, stored
+from tests.soak.clients import CROWD, OF_SHOP, ORDERS, PAGES, Clients, stored
 from tests.soak.facts import Ack, Effect, Problem, Report, Span, Usage, View, Write
 from tests.soak.limits import CONVERGENCE, FORGETTING, RELEASE, Limits, Stuck, lasting
 from tests.soak.maintenance import Maintenance
@@ -88,7 +88,7 @@ class Soak:
             attempts = self._change(round_, team, damage, hosts, report)
             self._recover(report)
         finally:
-            self._check_readings(began, report)
+            self._check_readings(round_, began, report)
         report.summary.append(f"took {time.time() - began:.0f} s")
 
         self._version = team.version
@@ -264,11 +264,11 @@ class Soak:
         """Keeps the fault until the sites are back, or until they should long have been."""
         (fault,), limits, probes = damage.faults, self._limits, partial(self._clients.since, began)
         is_album_changed = any(each.stack == ALBUM for each in round_.operations)  # it stops for that, however long
-        clients = {SHOP: OF_SHOP, ALBUM: () if is_album_changed else (ALBUM,)}
+        stateful = [*OF_SHOP, *([] if is_album_changed else [ALBUM])]
         if fault.kind == Kind.FULL_DISK:  # its tasks and volumes stay, so their writes fail until a person frees space
-            for name in damage.forecast:
-                clients.pop(name.partition("_")[0], None)
-        stateful = [client for own in clients.values() for client in own]
+            needs = volumes_of(self._shop) | {ALBUM: album.ROWS}
+            needs[PAGES] = needs.get(ORDERS, "")  # the front page counts the orders
+            stateful = [client for client in stateful if needs.get(client) not in damage.forecast]
 
         def failing() -> list[str]:
             return [client for client, own in probes([BLOG, *stateful]).items() if not rules.is_served(own)]
@@ -299,9 +299,11 @@ class Soak:
         elif action in plan.INTERRUPTING:
             report.trials += rules.survived(Promise.PLANNED, action, probes, self._limits.stateful)
 
-    def _check_readings(self, began: float, report: Report) -> None:
+    def _check_readings(self, round_: Round, began: float, report: Report) -> None:
         probes = self._clients.since(began)
-        report.trials += rules.noticed(probes, self._clients.readings, self._limits.notice)
+        report.trials += rules.noticed(
+            probes, self._clients.readings, self._limits.notice, is_blackout=round_.is_blackout
+        )
         for client, own in probes.items():
             errors = {each.began: each.error for each in own}
             for outage in rules.outages(own):

@@ -78,11 +78,13 @@ def settled(stack: str, newest_good: str, serving: Collection[str]) -> Iterator[
 # ---------------------------------------------------------------------------------------------------------- 3: status
 
 
-def noticed(probes: Probes, readings: Sequence[Reading], limit: float = NOTICE) -> Iterator[Trial]:
+def noticed(
+    probes: Probes, readings: Sequence[Reading], limit: float = NOTICE, *, is_blackout: bool = False
+) -> Iterator[Trial]:
     """A problem that only describes the past explains no outage, so it counts as "healthy".
 
-    Managers that have just started know only the state from before, so their first response does not count."""
-    just_started = [each for before, each in itertools.pairwise(readings) if _has_no_response(before)]
+    After a blackout, all managers know only the state from before, so their first response does not count."""
+    just_started = [each for before, each in itertools.pairwise(readings) if is_blackout and _has_no_response(before)]
     for client, own in probes.items():
         for outage in outages(own):
             # The site may have returned while the last request waited for its timeout.

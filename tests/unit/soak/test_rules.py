@@ -75,8 +75,7 @@ def test_2_only_the_newest_good_request_serves(serving, words):
         (60, {20: [], 50: [DOWN], 75: []}, HELD),
         (60, {20: [DOWN], 50: []}, "failed for 40 s"),
         (60, {50: [UNSTABLE]}, "failed for 40 s"),
-        (60, {45: [NO_RESPONSE], 50: [], 55: [DOWN]}, HELD),
-        (60, {45: [NO_RESPONSE], 50: [], 55: []}, "failed for 45 s"),
+        (60, {45: [NO_RESPONSE], 50: [], 55: [DOWN]}, "failed for 40 s"),
         (60, {}, UNTRIED),
         (20, {20: [], 50: []}, UNTRIED),
     ],
@@ -84,6 +83,12 @@ def test_2_only_the_newest_good_request_serves(serving, words):
 def test_3_status_is_not_healthy_after_30_s_of_failures(failed, said, words):
     readings = [Reading(Span(second, second + 1), problems) for second, problems in said.items()]
     assert_verdict(rules.noticed({"pages": probes(failed)}, readings), words)
+
+
+@pytest.mark.parametrize(("second", "words"), [([DOWN], HELD), ([], "failed for 45 s")])
+def test_3_after_a_blackout_only_the_first_response_may_be_healthy(second, words):
+    readings = [Reading(Span(45, 46), [NO_RESPONSE]), Reading(Span(50, 51), []), Reading(Span(55, 56), second)]
+    assert_verdict(rules.noticed({"pages": probes(60)}, readings, is_blackout=True), words)
 
 
 def test_3_status_may_be_healthy_while_the_last_request_of_an_outage_times_out():
