@@ -137,6 +137,12 @@ def set_up(level: str = "INFO", file: Path | None = None, *, name: str = "") -> 
         )
     logging.basicConfig(level=level, handlers=handlers)
     logging.getLogger("grpc").setLevel(logging.WARNING)  # otherwise it logs a line for each call
+    logging.getLogger("grpc._cython.cygrpc").addFilter(_is_no_late_response)
+
+
+def _is_no_late_response(record: logging.LogRecord) -> bool:
+    """gRPC logs a traceback if a response is sent just as its call ends, for example at the deadline. That is no fault."""
+    return not record.exc_info or type(record.exc_info[1]).__name__ != "ExecuteBatchError"
 
 
 def _is_journal(descriptor: int) -> bool:

@@ -8,6 +8,7 @@ import socket
 import threading
 
 import pytest
+from grpc._cython import cygrpc
 from swarm.host import logs
 
 from tests.support.waiting import eventually
@@ -42,6 +43,12 @@ def test_tracebacks_are_indented(written) -> None:
     assert first.endswith("ERROR   some.module: a call failed")
     assert f"    {FORGED}\\rmore" in others
     assert all(line.startswith("    ") for line in others)
+
+
+@pytest.mark.parametrize(("error", "is_logged"), [(cygrpc.ExecuteBatchError, False), (cygrpc.UsageError, True)])
+def test_a_response_that_comes_too_late_for_its_call_leaves_no_traceback(written, error, is_logged) -> None:
+    cygrpc._LOGGER.error("raised by a servicer method", exc_info=error("failed"))
+    assert bool(written.getvalue()) == is_logged
 
 
 def test_the_journal_gets_identifier_and_priority_and_the_fallback_what_it_does_not_take(tmp_path) -> None:
