@@ -140,6 +140,9 @@ def _previous(history: History) -> Release | None:
         ):
             current = served.pop()
         served = [each for each in served if each.number < (current.restores or current.number)]
+    elif current.restores and current.state == stacks.RELEASE_STATE_SUPERSEDED:
+        # Another command has interrupted a rollback. The release that it was to undo must not return.
+        served = [each for each in served if each.number <= current.restores]
     served = [each for each in served if each.contents.services]
     if not served:
         raise FailedPrecondition(f'stack "{history.name}" has no earlier release that served; deploy files that work')

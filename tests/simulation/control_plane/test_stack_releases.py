@@ -57,6 +57,18 @@ def test_rollbacks_go_further_back_and_run_no_migration(world: StackWorld) -> No
     assert world.versions() == {"C"} and world.completions.total() == 3
 
 
+def test_a_rollback_that_a_command_has_superseded_can_be_repeated(world: StackWorld) -> None:
+    world.release("B")
+    world.roll_back_stack()
+    world.run(1)
+    world.update_service(world.service("web").id, lambda spec: spec.task.container.env.append("FIX=1"))
+    world.finish()
+    assert world.releases[-1].state == stacks.RELEASE_STATE_SUPERSEDED
+    world.roll_back_stack()
+    world.finish()
+    assert world.versions() == {"A"} and "FIX=1" not in world.service("web").spec.task.container.env
+
+
 @pytest.mark.parametrize("safe_updates", [True, False])
 def test_the_same_files_run_a_failed_migration_again(safe_updates: bool) -> None:
     world = StackWorld(1, safe_updates=safe_updates)

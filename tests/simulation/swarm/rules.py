@@ -133,6 +133,8 @@ class Rules:
         while stored[-1].source == stacks.RELEASE_SOURCE_ADOPTED and _tasks(stored[-1]) in map(_tasks, stored[-2:-1]):
             stored.pop()
         current = stored[-1].restores or stored[-1].number
+        if stored[-1].restores and stored[-1].state == stacks.RELEASE_STATE_SUPERSEDED:
+            current += 1  # it has the same target again
         served = [each for each in stored if each.state == stacks.RELEASE_STATE_SERVED and each.number < current]
         one_way = max(self._one_way_releases(), default=0)
         if not served or one_way > (served[-1].restores or served[-1].number):
