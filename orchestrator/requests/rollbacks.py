@@ -88,9 +88,13 @@ def roll_back(
 def _follows_own_failure(ledger: Ledger, history: History, user: str) -> bool:
     """Whether this is the second half of `deploy || rollback`. It is a request too, so the next rollback goes out."""
     own = next((each for each in reversed(ledger.requests) if each.user == user), StackRequest())
-    if own.trigger != StackRequest.TRIGGER_DEPLOY or own.stage not in _FAILURES or own.release == history.last.number:
-        return False  # in the last case, its changes are still to be undone
     record = record_of(ledger.snapshot, ledger.name, own)
+    # A deployment of the same files waits for the release that has them, and fails with it.
+    shares_failure = own.stage == StackRequest.STAGE_UNCHANGED and record is not None and has_failed(record)
+    if own.trigger != StackRequest.TRIGGER_DEPLOY or not (own.stage in _FAILURES or shares_failure):
+        return False
+    if own.release == history.last.number:
+        return False  # its changes are still to be undone
     ended_at = seconds_of(record.meta.updated_at if record else own.created_at)
     later = (each for each in history.releases if seconds_of(each.meta.created_at) > ended_at)
     return not any(each.source in _ASKED and each.state != stacks.RELEASE_STATE_ROLLED_BACK for each in later)

@@ -43,6 +43,10 @@ def fail_to_deploy(world: RequestWorld, how: str) -> None:
     if how == "files":
         wanted = Release(actor={"user": world.user})
         world._api(abandon(world.snapshot, "shop", "a typo", world.now, ids=world.new_id, wanted=wanted))
+    elif how == "shared release":  # the same files, while the release of another user runs
+        for world.user in ("eve", "ann"):
+            world.submit(files("C", worker="bad"))
+            world.run(0.5)
     else:
         world.submit(files("C", worker="bad"), rehearse=RehearsalSpec() if how == "rehearsal" else None)
     world.until_quiet()
@@ -59,7 +63,7 @@ def is_repaired(world: StackWorld, name: str = "web") -> bool:
 # ------------------------------------------------------------------------------------------ 1: a rollback goes out
 
 
-@pytest.mark.parametrize("how", ["files", "rehearsal", "release"])
+@pytest.mark.parametrize("how", ["files", "rehearsal", "release", "shared release"])
 @pytest.mark.parametrize(("caller", "versions"), [("ann", "BA"), ("bob", "A")])
 def test_only_the_callers_own_failure_disarms_a_rollback_and_only_once(world, how, caller, versions) -> None:
     fail_to_deploy(world, how)

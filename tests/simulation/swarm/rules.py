@@ -85,10 +85,10 @@ class Rules:
     def _rollback_begins(self, run):
         releases = self._history.releases.values()
         since = [each for each in releases if _created_at(each) >= run.began]
-        begun = [each for each in since if (each.source, each.actor.user) == (stacks.RELEASE_SOURCE_ROLLBACK, run.user)]
+        has_begun = any((each.source, each.actor.user) == (stacks.RELEASE_SOURCE_ROLLBACK, run.user) for each in since)
         failed = self._own_failed_deployment(run)
-        if begun:
-            if failed and self._has_left_no_trace(failed, run) and not self._repeats_failed_rollback(begun[0]):
+        if has_begun:
+            if failed and self._has_left_no_trace(failed, run):
                 self._fail(GOES_OUT, f"the rollback after {run.user}'s failed deployment has undone another release")
         elif failed or self._was_going_back(run.began):
             return  # the command only reports how that has ended
@@ -96,10 +96,6 @@ class Rules:
             self._fail(GOES_OUT, f"{run.user}'s rollback did nothing: {run.exit.output.strip()}")
         elif run.exit.code not in NO_ANSWER and self._has_way_back():
             self._fail(GOES_OUT, f"{run.user}'s rollback was refused: {run.exit.output.strip()}")
-
-    def _repeats_failed_rollback(self, release):
-        before = self._history.releases.get(release.number - 1, stacks.Release())
-        return before.state == stacks.RELEASE_STATE_FAILED and before.restores == release.restores != 0
 
     def _was_going_back(self, since):
         return self._rollbacks_ran_until >= since or any(each.restores for each in self._history.unfinished())

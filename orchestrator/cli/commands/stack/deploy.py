@@ -22,7 +22,7 @@ from orchestrator.cli.commands.stack.files import FileFlags, ProjectName, read_s
 from orchestrator.cli.commands.stack.following import Deadline, Follower
 from orchestrator.cli.commands.stack.images import Built, build_images, check_images, check_pinning, note_build
 from orchestrator.cli.commands.stack.manual_changes import undone_changes
-from orchestrator.cli.commands.stack.submitting import Attempt, recording_failure, submit, takes_release
+from orchestrator.cli.commands.stack.submitting import Attempt, failure_of, recording_failure, submit, takes_release
 from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.forecasts import note_forecast
 from orchestrator.cli.formatting.routes import note_routes
@@ -131,7 +131,7 @@ def deploy_stack(context: typer.Context, stack: Stack, options: DeployFlags, att
     show_notes = partial(_show_notes, stack, [*first.notes, *kept], current, quiet=options.quiet)
     if is_release:
         begun = submit(managers, stack, resolving, logins, _pruning(options), options=asked)
-        attempt.failure = ""
+        attempt.failure = failure_of(begun)
         released = follow_rehearsal(managers, begun, options)
         if released is None:
             return

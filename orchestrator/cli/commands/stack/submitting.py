@@ -18,6 +18,7 @@ from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import Managers, session
 from orchestrator.stacks.messages import as_contents, size_problem
 from orchestrator.stacks.model import CurrentObjects, Stack
+from orchestrator.stacks.states import has_served
 
 INLINE_BYTES = 2 << 20  # of secrets and configs in the request; each further one takes a call
 SUBMIT_TIMEOUT = 120.0  # seconds; the managers ask registries and nodes
@@ -46,6 +47,12 @@ def recording_failure(context: typer.Context, attempt: Attempt, *, is_request: b
             with suppress(SwarmError), closing(session(context).without_retries()) as client:
                 record_failure(client.control(), attempt.stack, attempt.failure)
         raise
+
+
+def failure_of(begun: control.ReleaseProgress) -> str:
+    """What to record if the deployment fails after the managers have accepted it. Usually its release does that."""
+    has_no_effect = not begun.is_new and has_served(begun.release)
+    return "it changed nothing, and a service did not converge" if has_no_effect else ""
 
 
 def record_failure(managers: Managers, stack: str, reason: str) -> None:

@@ -14,6 +14,7 @@ from orchestrator.cli.formatting import output
 from orchestrator.queries.clones import stack_named
 from orchestrator.store import Update, copy_of
 from orchestrator.wording.spec_diff import HIDDEN, difference_lines, differences
+from tests.support.waiting import eventually
 from tests.unit.orchestrator.cli.commands.stack import test_releases
 from tests.unit.orchestrator.cli.commands.stack.test_releases import COMPOSE, SECOND, Swarm
 
@@ -79,6 +80,16 @@ def test_a_rollback_undoes_nothing_after_a_deployment_that_was_not_accepted(
     swarm.deploy(SECOND)
     swarm.deploy("services: [", "--rehearse-only", 2)
     assert "to release 1" in swarm.run("stack rollback s")
+
+
+@pytest.mark.slow
+def test_a_rollback_undoes_nothing_after_the_same_files_failed_for_lack_of_a_node(swarm: Swarm) -> None:
+    swarm.deploy(COMPOSE)
+    swarm.deploy(SECOND)
+    swarm.run("node update --availability drain m1")
+    eventually(lambda: not swarm.images())
+    swarm.deploy(SECOND, "-q --wait-timeout 1s", 7)
+    assert "stays on release 2" in swarm.run("stack rollback --detach s")
 
 
 def test_a_diff_shows_the_policy_and_a_rollback_keeps_it(swarm: Swarm) -> None:
