@@ -218,6 +218,9 @@ class Rules:
         commands = [each for each in self._world.commands if each.began > before.at and "deploy" in each.arguments]
         if not commands or [each.author for each in recent[:-1]] != [Author.DEPLOYMENT, Author.COMMAND]:
             return
+        rollbacks = (each for each in self._history.releases.values() if each.source == stacks.RELEASE_SOURCE_ROLLBACK)
+        if any(_created_at(each) > before.at for each in rollbacks):
+            return  # its target has the same settings, so these are no longer a manual change
         first, second, third = map(_settings, recent)
         for name, word in NAMED.items():
             if first[name] == third[name] != second[name] and not any(word in each.output for each in commands):
