@@ -23,7 +23,7 @@ from swarm.names import STACK_LABEL
 from swarm.specs.scheduling.modes import canary_percent
 from swarm.traffic import MAX_WINDOW, count, errors
 from swarm.v1.traffic_pb2 import Responses, ServiceTraffic
-from swarm.v1.types_pb2 import UPDATE_STATE_UPDATING, Service, Task
+from swarm.v1.types_pb2 import NODE_STATE_DOWN, UPDATE_STATE_UPDATING, Node, Service, Task
 
 from orchestrator.controllers.canaries import canary_state
 from orchestrator.controllers.pace import VERDICT_TIMEOUT, awaits_verdict, gets_verdict
@@ -113,6 +113,7 @@ class Trial:
     new_pods: frozenset[str] = (
         frozenset()
     )  # if only sidecars changed: ids of the revision's tasks that have the new ones
+    is_disturbed: bool = False  # one of its `neighbours` does not respond, which may be the cause of the errors
 
     @property
     def windows(self) -> Windows[float]:
@@ -168,8 +169,31 @@ def trial_of(snapshot: Snapshot, service: Service, now: float) -> Trial | None:
     )
 
 
+def neighbours(snapshot: Snapshot, trial: Trial, now: float) -> list[Node]:
+    """The nodes whose death would look like a bad release: those with the stack's other services, such as its database.
+
+    There are none if old tasks serve beside the new ones, because then an outage hits both."""
+    stack = (snapshot.services.get(trial.service_id) or Service()).spec.labels.get(STACK_LABEL)
+    if not stack or (trial.old_serve and not trial.front_id):
+        return []
+    others = (each for each in snapshot.services if each.spec.labels.get(STACK_LABEL) == stack)
+    tasks = (task for each in others if each.id != trial.service_id for task in snapshot.tasks.of_service(each.id))
+    found = {}
+    for task in tasks:
+        node = snapshot.nodes.get(task.node_id) or Node()
+        if node.status.state == NODE_STATE_DOWN:
+            counts = seconds_of(node.status.since) > now - trial.windows.lately
+        else:
+            counts = bool(node.id) and is_serving(task)
+        if counts:
+            found[node.id] = node
+    return list(found.values())
+
+
 def failures(trial: Trial, traffic: Windows[ServiceTraffic]) -> dict[str, str]:
     """Why tasks fail, by id. A task fails by its own responses, or if it has its part in those of the whole revision."""
+    if trial.is_disturbed:
+        return {}
     if trial.front_id:
         return _failures_behind_front(trial, traffic)
     usual = _usual(trial, traffic)

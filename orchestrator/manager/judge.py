@@ -11,16 +11,27 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from dataclasses import astuple, dataclass, field
+from dataclasses import astuple, dataclass, field, replace
 from functools import partial
 
 from swarm.clock import Clock
-from swarm.errors import SwarmError
+from swarm.errors import DeadlineExceeded, SwarmError
+from swarm.v1.traffic_pb2 import TrafficRequest
+from swarm.v1.traffic_pb2_grpc import NodeProxyStub
 from swarm.v1.types_pb2 import Service
 
-from orchestrator.api.nodes.agents import AgentChannel
-from orchestrator.api.traffic import read_traffic
-from orchestrator.controllers.judging import INTERVAL, Trial, Windows, is_judged, trial_of, verdicts
+from orchestrator.api.nodes.agents import MAX_CONCURRENT, AgentChannel, call_agents
+from orchestrator.api.traffic import TIMEOUT, read_traffic
+from orchestrator.controllers.judging import (
+    INTERVAL,
+    Trial,
+    Windows,
+    failures,
+    is_judged,
+    neighbours,
+    trial_of,
+    verdicts,
+)
 from orchestrator.store import Store, Transactions, kinds
 
 log = logging.getLogger(__name__)
@@ -76,8 +87,19 @@ class Judge:
         read = partial(read_traffic, self.store.snapshot(), self.agent_channel, service_ids=[routed_id])
         reads = map(read, astuple(trial.windows))
         traffic = Windows(*(each.services[routed_id] for each in await asyncio.gather(*reads)))
+        if failures(trial, traffic):
+            trial = replace(trial, is_disturbed=await self._is_disturbed(trial))
         if changes := verdicts(self.store.snapshot(), trial, traffic):
             try:
                 await self.transactions.commit(changes)
             except SwarmError as error:  # for example, a task has changed meanwhile; the next look repeats it
                 log.info("a verdict on new tasks was not stored: %s", error)
+
+    async def _is_disturbed(self, trial: Trial) -> bool:
+        """Asks the nodes, because the managers detect a dead one only after a monitor period may have ended."""
+        nodes = neighbours(self.store.snapshot(), trial, self.clock.wall())[:MAX_CONCURRENT]
+        request = TrafficRequest(seconds=1, service_ids=[trial.service_id])
+        responses, missing = await call_agents(
+            nodes, lambda node: NodeProxyStub(self.agent_channel(node)).GetTraffic(request, timeout=TIMEOUT)
+        )
+        return bool(missing) or any(isinstance(each, DeadlineExceeded) for _, each in responses)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 
 import pytest
+from swarm.names import STACK_LABEL
 from swarm.v1.types_pb2 import (
     FAILURE_ACTION_CONTINUE,
     FAILURE_ACTION_ROLLBACK,
@@ -22,6 +23,7 @@ from orchestrator.controllers.pace import VERDICT_TIMEOUT
 from orchestrator.services.update_defaults import DEFAULT_MONITOR
 from tests.simulation.control_plane.releases import ReleaseWorld, routed_spec
 from tests.simulation.control_plane.test_scenarios import current_images, image, status
+from tests.simulation.control_plane.world import service_spec
 
 ORDERS = pytest.mark.parametrize("order", [UPDATE_ORDER_STOP_FIRST, UPDATE_ORDER_START_FIRST])
 
@@ -123,6 +125,33 @@ def test_an_outage_that_hits_both_revisions_fails_no_update(begins: float) -> No
     world.is_broken = lambda task: True
     world.run(30)
     assert status(world, web).state == UPDATE_STATE_COMPLETED
+
+
+@pytest.mark.parametrize(
+    ("stack", "dead_for", "end"),
+    [("shop", 0, UPDATE_STATE_COMPLETED), ("blog", 0, UPDATE_STATE_PAUSED), ("shop", 60, UPDATE_STATE_PAUSED)],
+)
+def test_the_death_of_the_databases_host_fails_no_update_of_its_stack(stack: str, dead_for: int, end: int) -> None:
+    """A host that died long before the update excuses nothing."""
+    world, spec, database = ReleaseWorld(1), routed_spec(1), service_spec(1)
+    spec.labels[STACK_LABEL], database.labels[STACK_LABEL] = "shop", stack
+    spec.update.order, spec.update.monitor.seconds = UPDATE_ORDER_STOP_FIRST, 10
+    db = world.create_service("db", database)
+    world.run(10)
+    (task,) = world.serving(db)
+    spec.task.placement.constraints.append(f"node.id!={task.node_id}")
+    web = world.create_service("web", spec)
+    world.run(10)
+    if dead_for:
+        world.crash(task.node_id)
+        world.run(dead_for)
+    world.update_service(web, image("better"))
+    world.run(4)
+    if not dead_for:
+        world.crash(task.node_id)
+    world.is_broken = lambda task: True
+    world.run(30)
+    assert status(world, web).state == end
 
 
 def quiet_site(name: str) -> tuple[ReleaseWorld, str]:
