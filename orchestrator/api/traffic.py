@@ -11,8 +11,9 @@ from swarm.errors import SwarmError
 from swarm.traffic import PLACEHOLDER, WINDOW, add_service
 from swarm.v1.traffic_pb2 import Traffic, TrafficRequest
 from swarm.v1.traffic_pb2_grpc import NodeProxyStub
+from swarm.v1.types_pb2 import Node
 
-from orchestrator.api.nodes.agents import AgentChannel, call_agents
+from orchestrator.api.nodes.agents import AgentChannel, Answer, call_agents
 from orchestrator.findings.proxies import proxy_nodes
 from orchestrator.store import Snapshot
 from orchestrator.store.tables import node_name
@@ -20,14 +21,21 @@ from orchestrator.store.tables import node_name
 TIMEOUT = 2.0  # seconds for one proxy
 
 
+async def call_proxies(
+    nodes: Iterable[Node], agent_channel: AgentChannel, request: TrafficRequest
+) -> tuple[list[Answer[Traffic]], list[str]]:
+    """Returns what `call_agents` returns."""
+    return await call_agents(
+        nodes, lambda node: NodeProxyStub(agent_channel(node)).GetTraffic(request, timeout=TIMEOUT)
+    )
+
+
 async def read_traffic(
     snapshot: Snapshot, agent_channel: AgentChannel, seconds: float = WINDOW, service_ids: Iterable[str] = ()
 ) -> Traffic:
     """The responses of the last `seconds`, summed over the proxies that answer. The others are in `missing`."""
     request = TrafficRequest(seconds=seconds, service_ids=service_ids)
-    responses, missing = await call_agents(
-        proxy_nodes(snapshot), lambda node: NodeProxyStub(agent_channel(node)).GetTraffic(request, timeout=TIMEOUT)
-    )
+    responses, missing = await call_proxies(proxy_nodes(snapshot), agent_channel, request)
     found = Traffic(missing=missing)
     for node, response in responses:
         if isinstance(response, SwarmError):

@@ -20,7 +20,8 @@ from orchestrator.clones import stages
 from orchestrator.controllers.expectations import route_check
 from orchestrator.controllers.modes import mode_of
 from orchestrator.controllers.progress import measure
-from orchestrator.releases.contents import service_named, services_of
+from orchestrator.queries.stacks import services_of
+from orchestrator.releases.contents import service_named
 from orchestrator.services.update_defaults import monitor_period
 from orchestrator.stacks.isolation import own_name
 from orchestrator.stacks.states import has_served, is_finished

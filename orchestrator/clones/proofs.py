@@ -15,7 +15,8 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import StackCopy
 
 from orchestrator.objects.volumes import tasks_using
-from orchestrator.releases.contents import service_named, services_of
+from orchestrator.queries.stacks import services_of
+from orchestrator.releases.contents import service_named
 from orchestrator.releases.left_data import data_mounts
 from orchestrator.services.databases import is_database
 from orchestrator.store import Snapshot

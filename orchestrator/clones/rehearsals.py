@@ -24,9 +24,10 @@ from orchestrator.clones.volumes import check_unused_name, plan_volumes
 from orchestrator.controllers.stall_reason import stall_reason
 from orchestrator.queries.clones import is_filled, stack_named
 from orchestrator.queries.requests import keeps_requests
+from orchestrator.queries.stacks import services_of
 from orchestrator.queries.standby import is_on_standby
 from orchestrator.releases import candidates, submission
-from orchestrator.releases.contents import service_named, services_of
+from orchestrator.releases.contents import service_named
 from orchestrator.releases.history import Commits, History, end, preceded_by
 from orchestrator.releases.left_data import left_data
 from orchestrator.releases.submission import Submitted

@@ -17,7 +17,8 @@ from swarm.v1.types_pb2 import NODE_STATE_DOWN, NODE_STATE_READY, Node, VolumeSp
 
 from orchestrator.clones.images import unpublished
 from orchestrator.queries.clones import is_filled
-from orchestrator.releases.contents import current_objects, services_of
+from orchestrator.queries.stacks import services_of
+from orchestrator.releases.contents import current_objects
 from orchestrator.releases.draft import Draft
 from orchestrator.releases.history import forget_releases
 from orchestrator.stacks.model import Stack

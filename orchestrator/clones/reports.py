@@ -9,7 +9,7 @@ from swarm.v1.stacks_pb2 import Rehearsal, Release
 
 from orchestrator.clones import answers, proofs, stages
 from orchestrator.queries.clones import stack_named
-from orchestrator.releases.contents import services_of
+from orchestrator.queries.stacks import services_of
 from orchestrator.stacks.isolation import own_name
 from orchestrator.store import Snapshot
 

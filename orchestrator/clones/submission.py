@@ -22,9 +22,10 @@ from swarm.v1.types_pb2 import MOUNT_TYPE_BIND, ServiceSpec, VolumeSpec
 from orchestrator.clones import images
 from orchestrator.clones.volumes import check_unused_name, plan_volumes
 from orchestrator.queries.clones import stack_named
+from orchestrator.queries.stacks import services_of
 from orchestrator.queries.team_rules import team_limits_for
 from orchestrator.releases import recipes
-from orchestrator.releases.contents import current_objects, services_of
+from orchestrator.releases.contents import current_objects
 from orchestrator.releases.history import History, stack_changes
 from orchestrator.releases.policy import rehearsal_spec, set_schedule
 from orchestrator.stacks.isolation import isolated, own_name, project_path

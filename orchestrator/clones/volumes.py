@@ -20,8 +20,9 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import StackCopy
 
 from orchestrator.objects.volumes import holders_of, services_using
+from orchestrator.queries.stacks import services_of
 from orchestrator.queries.team_rules import constraints_of
-from orchestrator.releases.contents import current_objects, services_of
+from orchestrator.releases.contents import current_objects
 from orchestrator.services.databases import is_database
 from orchestrator.stacks.isolation import own_name, project_path
 from orchestrator.stacks.model import KINDS

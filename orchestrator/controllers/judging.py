@@ -28,6 +28,7 @@ from swarm.v1.types_pb2 import NODE_STATE_DOWN, UPDATE_STATE_UPDATING, Node, Ser
 from orchestrator.controllers.canaries import canary_state
 from orchestrator.controllers.pace import VERDICT_TIMEOUT, awaits_verdict, gets_verdict
 from orchestrator.controllers.service_view import ServiceState
+from orchestrator.queries.stacks import services_of
 from orchestrator.services.update_defaults import monitor_period
 from orchestrator.store import Change, Snapshot, Update, copy_of
 from orchestrator.store.states import is_serving
@@ -176,8 +177,8 @@ def neighbours(snapshot: Snapshot, trial: Trial, now: float) -> list[Node]:
     stack = (snapshot.services.get(trial.service_id) or Service()).spec.labels.get(STACK_LABEL)
     if not stack or (trial.old_serve and not trial.front_id):
         return []
-    others = (each for each in snapshot.services if each.spec.labels.get(STACK_LABEL) == stack)
-    tasks = (task for each in others if each.id != trial.service_id for task in snapshot.tasks.of_service(each.id))
+    others = (each for each in services_of(snapshot, stack) if each.id != trial.service_id)
+    tasks = (task for each in others for task in snapshot.tasks.of_service(each.id))
     found = {}
     for task in tasks:
         node = snapshot.nodes.get(task.node_id) or Node()

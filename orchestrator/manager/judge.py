@@ -17,11 +17,10 @@ from functools import partial
 from swarm.clock import Clock
 from swarm.errors import DeadlineExceeded, SwarmError
 from swarm.v1.traffic_pb2 import TrafficRequest
-from swarm.v1.traffic_pb2_grpc import NodeProxyStub
 from swarm.v1.types_pb2 import Service
 
-from orchestrator.api.nodes.agents import MAX_CONCURRENT, AgentChannel, call_agents
-from orchestrator.api.traffic import TIMEOUT, read_traffic
+from orchestrator.api.nodes.agents import MAX_CONCURRENT, AgentChannel
+from orchestrator.api.traffic import call_proxies, read_traffic
 from orchestrator.controllers.judging import (
     INTERVAL,
     Trial,
@@ -99,7 +98,5 @@ class Judge:
         """Asks the nodes, because the managers detect a dead one only after a monitor period may have ended."""
         nodes = neighbours(self.store.snapshot(), trial, self.clock.wall())[:MAX_CONCURRENT]
         request = TrafficRequest(seconds=1, service_ids=[trial.service_id])
-        responses, missing = await call_agents(
-            nodes, lambda node: NodeProxyStub(self.agent_channel(node)).GetTraffic(request, timeout=TIMEOUT)
-        )
+        responses, missing = await call_proxies(nodes, self.agent_channel, request)
         return bool(missing) or any(isinstance(each, DeadlineExceeded) for _, each in responses)

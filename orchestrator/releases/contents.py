@@ -7,7 +7,6 @@ from copy import deepcopy
 from typing import Any
 
 from swarm.errors import NotFound
-from swarm.names import STACK_LABEL
 from swarm.v1.sources_pb2 import Source
 from swarm.v1.stacks_pb2 import Release, StackContents
 from swarm.v1.types_pb2 import Service
@@ -39,12 +38,6 @@ def current_objects(snapshot: Snapshot) -> CurrentObjects:
 def service_named(snapshot: Snapshot, name: str) -> Service | None:
     """A service that is being removed has given up its name."""
     return next((service for service in snapshot.services.named(name) if not service.removing), None)
-
-
-def services_of(snapshot: Snapshot, stack: str) -> list[Service]:
-    """Without those that are being removed."""
-    found = (each for each in snapshot.services if each.spec.labels.get(STACK_LABEL) == stack and not each.removing)
-    return sorted(found, key=lambda service: service.spec.name)
 
 
 def captured(snapshot: Snapshot, name: str, *, without: Collection[str] = ()) -> Stack:

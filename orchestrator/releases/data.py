@@ -12,8 +12,8 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import Release, ReleasedService
 
 from orchestrator.controllers.runs import running_task
+from orchestrator.queries.stacks import services_of
 from orchestrator.queries.update_status import is_paused
-from orchestrator.releases.contents import services_of
 from orchestrator.releases.scope import keep_objects
 from orchestrator.services.databases import (
     downgrade_warning,

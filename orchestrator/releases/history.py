@@ -17,7 +17,8 @@ from swarm.v1.stacks_pb2 import Release, ReleaseFile
 from swarm.v1.types_pb2 import Service
 
 from orchestrator.queries.clones import stack_named
-from orchestrator.releases.contents import captured, differences, services_of, stack_of
+from orchestrator.queries.stacks import services_of
+from orchestrator.releases.contents import captured, differences, stack_of
 from orchestrator.releases.outcomes import serves
 from orchestrator.releases.scope import changed_by, keep_objects, named_by, taken_from
 from orchestrator.services.rollbacks import restored_spec

@@ -13,7 +13,8 @@ from swarm.specs.storage.volumes import binds, is_directory
 from swarm.specs.storage.writers import data_paths, source_of, written_volumes
 from swarm.v1.types_pb2 import ServiceSpec
 
-from orchestrator.releases.contents import by_name, services_of
+from orchestrator.queries.stacks import services_of
+from orchestrator.releases.contents import by_name
 from orchestrator.services.databases import is_database
 from orchestrator.stacks.model import Stack
 from orchestrator.store import Snapshot

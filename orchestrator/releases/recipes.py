@@ -11,7 +11,7 @@ from swarm.specs.containers.task_parts import image_users
 from swarm.v1.stacks_pb2 import Stack
 from swarm.v1.types_pb2 import ServiceSpec
 
-from orchestrator.releases.contents import services_of
+from orchestrator.queries.stacks import services_of
 from orchestrator.services.databases import may_be_database
 from orchestrator.store import Snapshot
 

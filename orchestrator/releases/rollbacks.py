@@ -12,7 +12,8 @@ from swarm.specs.storage.writers import common_data
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.stacks_pb2 import Release
 
-from orchestrator.releases.contents import by_name, captured, current_objects, differences, services_of, stack_of
+from orchestrator.queries.stacks import services_of
+from orchestrator.releases.contents import by_name, captured, current_objects, differences, stack_of
 from orchestrator.releases.data import downgrade_warnings, fallback_of, with_version
 from orchestrator.releases.history import History, end
 from orchestrator.releases.left_data import left_data

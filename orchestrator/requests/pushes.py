@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
-from copy import deepcopy
 
 from swarm.advice import swarmctl
 from swarm.v1 import stacks_pb2 as stacks
@@ -11,7 +10,7 @@ from swarm.v1.sources_pb2 import Source
 from swarm.v1.sources_pb2 import SourceDeployment as Deployment
 from swarm.v1.stacks_pb2 import StackRequest as Request
 
-from orchestrator.requests.states import UNSUBMITTED, follow, move
+from orchestrator.requests.states import UNSUBMITTED, move, with_shared_outcome
 from orchestrator.stacks.states import has_outcome, has_served
 from orchestrator.store import Snapshot
 from orchestrator.teams.sources import IMAGES_PREFIX, user_of
@@ -49,15 +48,12 @@ def derive(
         deployment.ClearField("retry_at")
         is_final = index or deployment.state == Deployment.ROLLED_BACK or deployment.release not in (0, *releases)
         if request.number and (is_open(deployment) or not is_final):
-            _copy(snapshot, source, deployment, deepcopy(request))
+            _copy(snapshot, source, deployment, with_shared_outcome(snapshot, source.spec.name, request))
     if source.status.deployments:
         _compare_with_current(source, releases)
 
 
 def _copy(snapshot: Snapshot, source: Source, deployment: Deployment, request: Request) -> None:
-    if request.stage == Request.STAGE_UNCHANGED:  # it shares the fate of the release that has its files
-        request.stage = Request.STAGE_RELEASING
-        follow(snapshot, source.spec.name, request)
     rehearsal = snapshot.releases.get(request.rehearsal_id)
     is_reported = deployment.rehearsal_id == request.rehearsal_id and deployment.state != Deployment.REHEARSING
     if rehearsal and has_outcome(rehearsal) and not is_reported and deployment.id == source.status.deployments[0].id:

@@ -22,7 +22,7 @@ from orchestrator.releases.history import History
 from orchestrator.releases.submission import Submitted
 from orchestrator.requests.ledger import Ledger
 from orchestrator.requests.pushes import note_rollback
-from orchestrator.requests.states import is_unsubmitted, record_of
+from orchestrator.requests.states import is_unsubmitted, record_of, with_shared_outcome
 from orchestrator.requests.submission import submitted
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import OPEN_STAGES, has_failed, has_outcome, has_run, has_served
@@ -88,10 +88,9 @@ def roll_back(
 def _follows_own_failure(ledger: Ledger, history: History, user: str) -> bool:
     """Whether this is the second half of `deploy || rollback`. It is a request too, so the next rollback goes out."""
     own = next((each for each in reversed(ledger.requests) if each.user == user), StackRequest())
-    record = record_of(ledger.snapshot, ledger.name, own)
-    # A deployment of the same files waits for the release that has them, and fails with it.
-    shares_failure = own.stage == StackRequest.STAGE_UNCHANGED and record is not None and has_failed(record)
-    if own.trigger != StackRequest.TRIGGER_DEPLOY or not (own.stage in _FAILURES or shares_failure):
+    if record := record_of(ledger.snapshot, ledger.name, own):
+        own = with_shared_outcome(ledger.snapshot, ledger.name, own)
+    if own.trigger != StackRequest.TRIGGER_DEPLOY or own.stage not in _FAILURES:
         return False
     if own.release == history.last.number:
         return False  # its changes are still to be undone

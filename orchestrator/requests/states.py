@@ -6,6 +6,7 @@ QUEUED → BUILDING → REHEARSING → RELEASING → SERVED        it may skip s
 from __future__ import annotations
 
 from collections.abc import Collection
+from copy import deepcopy
 from typing import NamedTuple, TypeAlias
 
 from swarm.clock import seconds_of, timestamp
@@ -95,6 +96,15 @@ def follow(snapshot: Snapshot, name: str, request: Request) -> None:
         move(request, _cause_in(snapshot, record), record.error, seconds_of(record.meta.updated_at))
     elif request.stage in OPEN_STAGES and request.stage not in UNSUBMITTED:
         move(request, Request.CAUSE_OVERTAKEN, "the stack's history no longer has it")
+
+
+def with_shared_outcome(snapshot: Snapshot, name: str, request: Request) -> Request:
+    """A copy. A request that changed nothing waits for the release that has its files, so it gets that release's stage."""
+    found = deepcopy(request)
+    if found.stage == Request.STAGE_UNCHANGED:
+        found.stage = Request.STAGE_RELEASING
+        follow(snapshot, name, found)
+    return found
 
 
 def _cause_in(snapshot: Snapshot, record: Release) -> Cause:

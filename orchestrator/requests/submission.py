@@ -16,8 +16,8 @@ from orchestrator.clones import rehearsals
 from orchestrator.clones.submission import is_in_use, lasting_settings, with_policy
 from orchestrator.queries.clones import stack_named
 from orchestrator.queries.requests import keeps_requests
+from orchestrator.queries.stacks import services_of
 from orchestrator.releases import candidates
-from orchestrator.releases.contents import services_of
 from orchestrator.releases.history import History, preceded_by
 from orchestrator.releases.left_data import left_data
 from orchestrator.releases.policy import deploy_with_policy

@@ -20,7 +20,7 @@ from orchestrator.api.volumes.moves import promote
 from orchestrator.controllers.modes.stopped import starts_at, with_stopped
 from orchestrator.objects.backups import rewound
 from orchestrator.objects.volumes import services_using
-from orchestrator.releases.contents import services_of
+from orchestrator.queries.stacks import services_of
 from orchestrator.releases.history import MAX_ERROR, Commits
 from orchestrator.requests.rollbacks import roll_back
 from orchestrator.scheduler.volumes.placement import copies_of

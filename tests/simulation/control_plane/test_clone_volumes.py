@@ -20,7 +20,7 @@ from orchestrator.clones.keeping import OnProgress
 from orchestrator.clones.removal import next_changes, owns_volume
 from orchestrator.objects.volumes import tasks_using
 from orchestrator.queries.clones import stack_named
-from orchestrator.releases.contents import services_of
+from orchestrator.queries.stacks import services_of
 from orchestrator.releases.history import forget_stack
 from orchestrator.stacks.compose.converting import converted
 from orchestrator.stacks.compose.loading import Workspace, load

@@ -36,7 +36,9 @@ def test_a_random_history_keeps_the_rules(seed):
 
 
 def test_a_good_release_stays_if_the_databases_host_dies_just_before_the_verdict():
-    story = simulation(620230).stdout  # when this was written, the seed had that history
+    story = simulation(620230).stdout
+    died_during_release = r"\): updating\n(?:(?!.*release \d+ \().*\n)*.*loses power\n.*the site is DOWN\n.*\): served"
+    assert re.search(died_during_release, story), f"the seed no longer has this history; find another\n{story}"
     assert "1 passed" in story and "from the old one before" not in story, story
 
 
