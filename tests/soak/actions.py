@@ -123,9 +123,12 @@ class Team:
         if (state := self._outcome(commit).state) != "waiting":
             raise Stuck(f"the push that ends the rehearsals is {state}, and does not wait")
         roles = ("postgres", "replicator") if self._shop.has_standbys else ("postgres",)
-        self._shop.sql(self._shop.primary(), "".join(f"ALTER ROLE {role} PASSWORD '{password}';" for role in roles))
-        self._approve()
-        self._insist(self._outcome(commit), commit)
+        statements = "".join(f"ALTER ROLE {role} PASSWORD '{password}';" for role in roles)
+        # The tasks stay healthy and uploads succeed. With the crowd most requests fail, so `status` must report it.
+        with self._clients.crowd():
+            self._shop.sql(self._shop.primary(), statements)
+            self._approve()
+            self._insist(self._outcome(commit), commit)
         edit(compose, "rehearse: false", "rehearse: true")
         self._new += "-rehearsed"
         self._release()

@@ -301,11 +301,8 @@ class Soak:
 
     def _check_readings(self, round_: Round, began: float, report: Report) -> None:
         probes = self._clients.since(began)
-        # With a wrong password, all tasks are healthy and uploads succeed. So fewer than half of the requests may fail.
-        excused = (PAGES, ORDERS) if round_.action == Action.PASSWORD else ()
-        judged = {client: own for client, own in probes.items() if client not in excused}
         readings = self._clients.readings
-        report.trials += rules.noticed(judged, readings, self._limits.notice, is_blackout=round_.is_blackout)
+        report.trials += rules.noticed(probes, readings, self._limits.notice, is_blackout=round_.is_blackout)
         for client, own in probes.items():
             errors = {each.began: each.error for each in own}
             for outage in rules.outages(own):
