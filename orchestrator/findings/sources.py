@@ -72,9 +72,7 @@ def _image_findings(snapshot: Snapshot, source: Source) -> Iterator[Finding]:
     name = source.spec.name
     held = next(filter(is_waiting, snapshot.releases.rehearsals_of(name)), None)
     for state, (kind, problem, usual) in _OF_IMAGES.items():
-        images = [each for each in source.status.images if each.state == state]
-        if state == FollowedImage.AVAILABLE:  # a user may have updated the services since the last poll
-            images = [each for each in images if _behind(snapshot, source, each)]
+        images = [each for each in source.status.images if each.state == state and _still_holds(snapshot, source, each)]
         text, advice = problem.format(images=some_of([each.name for each in images])), usual
         if not images or (state == FollowedImage.AVAILABLE and source.spec.images.release and held is None):
             continue
@@ -84,6 +82,16 @@ def _image_findings(snapshot: Snapshot, source: Source) -> Iterator[Finding]:
             advice = _to_update(snapshot, source, images)
         reason = " ".join(images[0].error.split())
         yield finding("source", name, kind, f"{text}: {reason}" if reason else text, advice or _to_retry(name))
+
+
+def _still_holds(snapshot: Snapshot, source: Source, image: FollowedImage) -> bool:
+    """The last poll may be old, because none runs during a release. Users may have changed services, or asked for a retry."""
+    if image.state == FollowedImage.UNREACHABLE:
+        return image.name in followed(snapshot, source.spec)
+    is_retried = (
+        image.state == FollowedImage.REFUSED and source.status.images_generation != source.spec.images.generation
+    )
+    return not is_retried and bool(_behind(snapshot, source, image))
 
 
 def _behind(snapshot: Snapshot, source: Source, image: FollowedImage) -> list[str]:

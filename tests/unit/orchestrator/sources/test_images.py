@@ -213,6 +213,21 @@ def test_a_new_image_follows_the_policy_of_its_stack(swarm: Swarm) -> None:
     assert "web:1: up to date" in swarm.run("source sync s") and not findings(swarm)
 
 
+@pytest.mark.parametrize("command", ["source sync --detach s", "service update --detach --image app:2 s_web"])
+def test_status_drops_an_outdated_refusal_while_another_request_holds_up_the_poll(swarm: Swarm, command: str) -> None:
+    swarm.deploy(COMPOSE + "x-release: {rehearse: true}")
+    swarm.api.images["web:1"] = NEW
+    swarm.run("stack follow-images --release s")
+    (rehearsal,) = map(copy_of, swarm.api.snapshot.releases.running_rehearsals())
+    candidates.fail(rehearsal, DeadlineExceeded("the check fails"))
+    swarm.served.commit([Update(rehearsal)])
+    eventually(lambda: findings(swarm) == ["image-refused"])
+    swarm.deploy(COMPOSE.replace("app:1", "app:2"), "--rehearse --detach")  # it never ends here
+    assert findings(swarm) == ["image-refused"]
+    swarm.run(command)
+    assert findings(swarm) == []
+
+
 @pytest.mark.parametrize("defaults", [7, 8])
 def test_the_flag_of_a_source_rehearses_images_only_with_the_new_defaults(swarm: Swarm, defaults: int) -> None:
     swarm.run(f"swarm update --defaults-level {defaults}")
