@@ -4,11 +4,24 @@ from __future__ import annotations
 
 import argparse
 import os
+import shutil
 import sys
+import textwrap
 import time
 from contextlib import nullcontext
 
 MODULE = "tests.simulation.swarm"
+
+
+def tell(*lines):
+    """Wraps the lines only for a terminal, so that grep finds whole events."""
+    width = shutil.get_terminal_size().columns
+    for line in lines:
+        print(
+            textwrap.fill(line, width, subsequent_indent=" " * 13, break_on_hyphens=False)
+            if sys.stdout.isatty()
+            else line
+        )
 
 
 def main():
@@ -21,8 +34,8 @@ def main():
     parser = argparse.ArgumentParser(prog=f"python -m {MODULE}", description=__doc__)
     parser.add_argument("seed", type=int, help="the first seed")
     parser.add_argument("count", type=int, nargs="?", default=1, help="how many seeds (default: 1)")
-    parser.add_argument("--play", choices=PLAYS, default="random", help="what happens (default: random)")
-    parser.add_argument("--defect", choices=DEFECTS, help="put this fault back into the product")
+    parser.add_argument("--play", choices=PLAYS, default="random", metavar="NAME", help="%(choices)s (default: random)")
+    parser.add_argument("--defect", choices=DEFECTS, metavar="NAME", help="put a fault back: %(choices)s")
     parser.add_argument("--exit-first", "-x", action="store_true", help="stop at the first seed that fails")
     options, passed, failed, trials = parser.parse_args(), 0, 0, []
     flags = f"--play {options.play}" + (f" --defect {options.defect}" if options.defect else "")
@@ -35,7 +48,7 @@ def main():
             break
         except Violation as violation:
             failed += 1
-            print(*violation.__notes__, f"seed {seed} failed: {violation}", sep="\n")
+            tell(*"\n".join(violation.__notes__).splitlines(), f"seed {seed} failed: {violation}")
             print(f"To replay it: .venv/bin/python -m {MODULE} {flags} {seed}", flush=True)
             if options.exit_first:
                 break
@@ -43,9 +56,11 @@ def main():
             passed += 1
             trials += world.trials
             if options.count == 1:
-                print(*world.story, sep="\n")
+                tell(*world.story)
             print(f"seed {seed} passed ({time.process_time() - began:.1f} s of CPU time)", flush=True)
     print(*promises.table(promises.tried(trials), trials), f"{passed} passed, {failed} failed", sep="\n")
+    if options.defect and not failed:
+        print(f"These seeds missed the fault. Try more seeds, from {DEFECTS[options.defect].first_seed} on.")
     return int(failed > 0 or not passed)
 
 

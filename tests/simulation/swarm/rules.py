@@ -286,6 +286,9 @@ class Rules:
         moved = [each for each in requests if seconds_of(each.meta.updated_at) >= began]
         if any(each.state != stacks.RELEASE_STATE_SERVED for each in moved):
             return
+        source = self._world.snapshot.table(kinds.SOURCE).by_name(STACK)
+        if finding["kind"] == "image-refused" and source.status.images_generation == source.spec.images.generation:
+            return  # the leader has tried again; a refusal leaves no record
         self._world.tried(Promise.ADVICE)
         if ended.code == InvalidArgument.exit_code:
             self._fail(ADVICE, f"its command is invalid: {ended.last_line}")
