@@ -14,7 +14,7 @@ class Promise(Enum):
     STANDBYS = 1, "Standbys lose no confirmed row", "lost"
     RESTORE = 1, "A backup restores its moment"
     TOGETHER = 1, "Rows and their files stay together"
-    NEWEST = 2, "The newest good request serves"
+    NEWEST = 2, "The newest good version serves"
     NOTICES = 3, "status reports an outage within 30 s", "s"
     FORGETS = 3, "status drops a problem that has ended"
     STOPS_BAD = 4, "A rehearsal stops a bad release"

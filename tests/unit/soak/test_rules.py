@@ -217,7 +217,7 @@ def test_the_table_has_the_worst_figure_and_passes_nothing_untried():
     trials = [Trial(Promise.NEWEST), Trial(Promise.STATEFUL, "too long", 71.2), Trial(Promise.STATEFUL, "", 40)]
     assert list(promises.table(promised, trials)) == [
         "RULE  PROMISE                                 TRIED  WORST       RESULT",
-        "2     The newest good request serves          1      -           held",
+        "2     The newest good version serves          1      -           held",
         "6     A site with data survives a host        2      71 s        1 FAILED",
         "7     The advice of status helps              0      -           not tried",
     ]
