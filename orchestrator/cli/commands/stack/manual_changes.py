@@ -87,8 +87,8 @@ def _deployments(history: control.GetStackResponse, service: str = "") -> Iterat
             newest = release.restores
             continue
         yield release
-        if has_served(release):
-            return
+        if has_served(release) or release.state == stacks.RELEASE_STATE_SUPERSEDED:
+            return  # after a failed release, the service may have rolled itself back to an earlier spec
 
 
 def _changed_files(history: control.GetStackResponse) -> set[str]:

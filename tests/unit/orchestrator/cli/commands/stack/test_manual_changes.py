@@ -81,6 +81,15 @@ def test_a_change_is_still_named_after_other_releases_have_recorded_it(swarm: Sw
 
 
 @pytest.mark.slow
+def test_a_rollback_that_interrupted_a_release_is_named(swarm: Swarm) -> None:
+    swarm.deploy(files())
+    swarm.deploy(files(image="slow"), "--detach")
+    eventually(lambda: swarm.api.snapshot.services.by_name("s_web").spec.task.container.image == "slow")
+    swarm.run("service rollback -q s_web")
+    eventually(lambda: all(map(is_finished, swarm.api.snapshot.releases)))
+    assert undone(swarm.deploy(files(image="slow"), "-q --detach")) == ["web: image web:1 → slow"]
+
+
 def test_a_rollback_a_removal_and_new_content_are_named(swarm: Swarm) -> None:
     def both(image: str) -> str:
         other = files(keys="secrets: [key],", name="other").removeprefix("services:")
