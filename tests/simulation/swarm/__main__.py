@@ -15,13 +15,10 @@ MODULE = "tests.simulation.swarm"
 
 def tell(*lines):
     """Wraps the lines only for a terminal, so that grep finds whole events."""
-    width = shutil.get_terminal_size().columns
-    for line in lines:
-        print(
-            textwrap.fill(line, width, subsequent_indent=" " * 13, break_on_hyphens=False)
-            if sys.stdout.isatty()
-            else line
-        )
+    wrapper = textwrap.TextWrapper(
+        shutil.get_terminal_size().columns, subsequent_indent=" " * 13, break_on_hyphens=False
+    )
+    print(*(map(wrapper.fill, lines) if sys.stdout.isatty() else lines), sep="\n")
 
 
 def main():

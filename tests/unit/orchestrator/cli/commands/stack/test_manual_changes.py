@@ -90,6 +90,7 @@ def test_a_rollback_that_interrupted_a_release_is_named(swarm: Swarm) -> None:
     assert undone(swarm.deploy(files(image="slow"), "-q --detach")) == ["web: image web:1 → slow"]
 
 
+@pytest.mark.slow
 def test_a_rollback_a_removal_and_new_content_are_named(swarm: Swarm) -> None:
     def both(image: str) -> str:
         other = files(keys="secrets: [key],", name="other").removeprefix("services:")
