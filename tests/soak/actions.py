@@ -124,6 +124,7 @@ class Team:
             raise Stuck(f"the push that ends the rehearsals is {state}, and does not wait")
         roles = ("postgres", "replicator") if self._shop.has_standbys else ("postgres",)
         statements = "".join(f"ALTER ROLE {role} PASSWORD '{password}';" for role in roles)
+        self._await(self.healed.is_set)  # or the approval would wait for that, while the site is down
         # The tasks stay healthy and uploads succeed. With the crowd most requests fail, so `status` must report it.
         with self._clients.crowd():
             self._shop.sql(self._shop.primary(), statements)
