@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import fcntl
 import hashlib
+import logging
 import os
 import shutil
 import subprocess
@@ -67,7 +68,8 @@ def directory(group: str) -> Path:
         with (CACHE / f"{group}.lock").open("w") as lock, ThreadPoolExecutor(1) as thread:
             fcntl.flock(lock, fcntl.LOCK_EX)
             if not _is_fetched(group):
-                print(f'Fetching the programs "{group}" into {CACHE}', file=sys.stderr)
+                # Not printed, because the test may be capturing the output of a command.
+                logging.getLogger(__name__).warning('Fetching the programs "%s" into %s', group, CACHE)
                 thread.submit(_fetch, group).result()
     return _place(group)
 
