@@ -87,10 +87,11 @@ SHARDS = (
     ),
     Shard("guides-data", "cluster/test_data_guides.py", f"{_RELEASES} docs/guides/*"),
     Shard("guides", "cluster/test_*_guide.py", f"{_RELEASES} orchestrator/findings/* docs/guides/*"),
+    Shard("rehearsals", "cluster/test_clone* cluster/test_rehearsal*", _RELEASES),
     Shard(
         "stacks",
-        "cluster/test_stack* cluster/test_clone* cluster/test_following* cluster/test_previews.py cluster/test_rehearsal* "
-        "cluster/test_release* cluster/test_one_way.py cluster/test_sops.py",
+        "cluster/test_stack* cluster/test_following* cluster/test_previews.py cluster/test_release* "
+        "cluster/test_one_way.py cluster/test_sops.py",
         _RELEASES,
     ),
     Shard(
