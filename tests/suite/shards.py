@@ -24,6 +24,10 @@ _RELEASES = (
     "orchestrator/stacks/* orchestrator/releases/* orchestrator/requests/* orchestrator/clones/* orchestrator/sources/*"
 )
 _CORE = "orchestrator/controllers/* orchestrator/scheduler/* orchestrator/allocator/* orchestrator/services/*"
+_NODES = (
+    "orchestrator/raft/* orchestrator/manager/* orchestrator/dispatcher/* orchestrator/identity/* agent/node/* "
+    "agent/session/*"
+)
 _SERVERS = "orchestrator/servers/* tests/support/servers/*"
 
 SHARDS = (
@@ -112,13 +116,12 @@ SHARDS = (
         "cluster/test_runtime.py cluster/differential/engine/test_*",
         "agent/containers/* agent/runtime/* agent/standalone/* agent/exec/* agent/logs/* orchestrator/docker*",
     ),
+    Shard("node-faults", "cluster/test_failures.py cluster/test_*_hosts.py cluster/test_own_faults.py", _NODES),
     Shard(
         "nodes",
         "cluster/test_managers.py cluster/test_consensus.py cluster/test_autolock.py cluster/test_certificates.py "
-        "cluster/test_failures.py cluster/test_leaving.py cluster/test_*join* cluster/test_large_swarm.py "
-        "cluster/test_*_hosts.py cluster/test_session* cluster/test_own_faults.py",
-        "orchestrator/raft/* orchestrator/manager/* orchestrator/dispatcher/* orchestrator/identity/* agent/node/* "
-        "agent/session/*",
+        "cluster/test_leaving.py cluster/test_*join* cluster/test_large_swarm.py cluster/test_session*",
+        _NODES,
     ),
     Shard(
         "operations",
