@@ -5,6 +5,7 @@ STATE/volumes/.copies/NAME has these directories, each with the files in `conten
 * `complete` is the newest complete copy.
 * `incoming` is the next one. Files that did not change are hard links to those in `complete`. When it is complete, the two
   exchange their names in one step. An interruption leaves one complete copy, and the next pass uses what has arrived.
+  A new process starts it again: after a power cut, a file can have its size and time but only zeros, and rsync would skip it.
 * `earlier/*` are some copies that were replaced (`retention` decides which). They share unchanged files in the same way.
 
 Beside them, `versions` is the list of files that came with the last pass, and `spares` has older versions of large files.
@@ -57,6 +58,7 @@ class CopyStore:
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         # Volume → `About.moment` of its last pass. The entry is removed when anything else touches `incoming`.
         self._moments: dict[str, str] = {}
+        self._trusted: set[str] = set()  # the volumes whose `incoming` this process began, if no sync has failed
         self._spares: dict[str, Spares] = {}
         self._waiting: dict[str, About] = {}  # the same for a last pass that waits for the rest of its set
         self._completing, self._completing_lock = volumes / ".copies-completing", asyncio.Lock()
@@ -128,8 +130,10 @@ class CopyStore:
             )
         incoming = self._directory / start.volume / "incoming"
         before = read_about(incoming / _ABOUT)
-        if before is None or before.HasField("contents_at"):
-            await remove_tree(incoming)  # a pass stopped while it linked the files or removed an older copy
+        # Also if a pass stopped while it linked the files or removed an older copy.
+        if start.volume not in self._trusted or before is None or before.HasField("contents_at"):
+            await _remove_copy(incoming)
+            self._trusted.add(start.volume)
             if (self.complete(start.volume) or About()).moment != self.spares(start.volume).moment:
                 self.spares(start.volume).moment = ""
         if not self.content(start.volume).exists():
@@ -199,7 +203,7 @@ class CopyStore:
             if partial:
                 await file_lists.match_list(place / "versions", place / "incoming" / _CONTENT)
             if start.set_round:
-                await durable.sync_file_system(place)  # now, because the sender does not wait long for the completion
+                await self._sync(start.volume)  # now, because the sender does not wait long for the completion
                 self._waiting[start.volume] = start
                 return
             size = await self._seal(start)
@@ -254,8 +258,14 @@ class CopyStore:
         incoming = self._directory / start.volume / "incoming"
         await carried_through(asyncio.to_thread(write_about, incoming / _ABOUT, start))
         size = await _size(incoming)
-        await durable.sync_file_system(incoming)
+        await self._sync(start.volume)
         return size
+
+    async def _sync(self, volume: str) -> None:
+        """Puts the files of `incoming` on the disk. Linux reports a lost write only once, so a failure discards them."""
+        self._trusted.discard(volume)
+        await durable.sync_file_system(self._directory / volume / "incoming")
+        self._trusted.add(volume)
 
     def _exchange(self, volumes: Sequence[str]) -> None:
         """Makes `incoming` the complete copy of each volume. Raises OSError."""

@@ -121,6 +121,24 @@ async def test_a_copy_has_everything_and_the_next_one_takes_only_the_difference(
     assert not (copying.copied.parent.parent / "incoming").exists()
 
 
+@pytest.mark.parametrize("has_copy", [False, True])
+async def test_files_that_a_power_cut_has_emptied_are_sent_again(copying: Copying, has_copy: bool) -> None:
+    """ext4 stores the size and time of a sparse file before its contents."""
+    if has_copy:
+        copying.write("old", "old")
+        await copying.send()
+    upload = copying.write("upload.zip", os.urandom(100_000) + bytes(2))
+    await copying.send(complete=False)
+    arrived = copying.copied.parent.with_name("incoming") / "content/upload.zip"
+    arrived.write_bytes(bytes(100_002))
+    os.utime(arrived, (LONG_AGO, LONG_AGO))
+
+    copying.copies.__init__(copying.source.parent)  # the receiver starts again
+    await copying.copies.recover()
+    await copying.send()
+    assert (copying.copied / "upload.zip").read_bytes() == upload.read_bytes()
+
+
 async def test_a_file_that_changed_without_a_new_time_is_copied(copying: Copying) -> None:
     """Programs that map files into memory change them like this. So do two writes within one tick of the clock."""
     with copying.write("mapped", "new").open("r+b") as file, mmap.mmap(file.fileno(), 0) as mapped:
