@@ -12,6 +12,7 @@ import hashlib
 from pathlib import Path
 
 from swarm.mesh import WIREGUARD_OVERHEAD
+from swarm.names import MARK_PREFIX, NFT_TABLE
 
 from agent.host.layout import Owner
 
@@ -22,7 +23,7 @@ STANDALONE_BRIDGE_PREFIX = "swl"
 BUILD_BRIDGE_PREFIX = "swbuild"
 MESH_LINK = "swmesh"  # leads from the host to the namespace of the mesh
 MESH_ALIAS = f"{ALIAS}mesh"
-TABLE = "swarm"  # nftables, in the host's and in the containers' namespaces
+TABLE = NFT_TABLE  # nftables, in the host's and in the containers' namespaces
 STANDALONE_TABLE = "swarm_local"  # in the host's namespace
 FORWARDING_TABLE = "swarm_forwarding"  # the same
 FIREWALL_TABLE = "swarm_firewall"  # the same
@@ -35,8 +36,6 @@ VXLAN_OVERHEAD = 50  # bytes: IPv4 20, UDP 8, VXLAN 8, inner Ethernet 14 (the ou
 MINIMUM_MTU = 576
 DEFAULT_MTU = 1500
 
-MARK_PREFIX = 0x53000000  # marks connections to published ports; the low 24 bits are the node's number
-MARK_MASK = 0xFF000000
 INGRESS_ROUTES = 5353  # routing table inside a container, for replies from published ports
 INGRESS_RULE_PRIORITY = 100
 REMOVAL_GROUP = 0x53574D00  # interface group that the kernel deletes in one step

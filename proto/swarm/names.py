@@ -25,6 +25,9 @@ MONITORING_SERVER_NAME = "swarm-metrics"  # in the certificate of that port
 MONITORING_STACK = "swarm-monitoring"
 PROMETHEUS_SERVICE, PROMETHEUS_PORT = f"{MONITORING_STACK}_prometheus", 9090
 
+MARK_PREFIX = 0x53000000  # marks connections to published ports; the low 24 bits are the node's number
+MARK_MASK = 0xFF000000
+NFT_TABLE = "swarm"  # our other tables of nftables are named swarm_*
 BRIDGE_MAC_PREFIX = "02:53:57:"
 OLDEST_KERNEL = (5, 16)  # of Linux; published ports need it
 NEXT_ADDRESS_DELAY = 0.25  # seconds after which a host's next address is tried too, as IPv6 may be broken (RFC 8305)

@@ -9,6 +9,7 @@ from itertools import accumulate
 
 DEFAULT_POOL = "10.0.0.0/8"
 SPARE_POOL = "172.16.0.0/16"  # for hosts that route all of the default pool elsewhere; bridge networks begin after it
+POOL_PREFIX_LENGTHS = (10, 12, 16)  # room for 1,024, 256 or 16 networks
 PRIVATE_RANGES = tuple(map(IPv4Network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16")))  # RFC 1918
 SHARED_RANGE = IPv4Network("100.64.0.0/10")  # RFC 6598: of carriers' NAT, and of VPNs such as Tailscale
 SHORTEST_ROUTE = 8  # a shorter prefix is the default route, or one of the parts into which a VPN splits it
@@ -33,6 +34,13 @@ def is_summary(network: IPv4Network) -> bool:
 def site_of(network: IPv4Network) -> IPv4Network:
     """The address range of the site to which the network probably belongs."""
     return network.supernet(new_prefix=min(network.prefixlen, SITE_PREFIX_LENGTH))
+
+
+def free_pool(avoided: Iterable[IPv4Network]) -> IPv4Network | None:
+    """The first of the largest address pools that overlap none of these networks. None if there is no room."""
+    taken, default = Ranges(avoided), IPv4Network(DEFAULT_POOL)
+    parts = (part for length in POOL_PREFIX_LENGTHS for part in default.subnets(new_prefix=length))
+    return next((part for part in (*parts, IPv4Network(SPARE_POOL)) if not taken.overlap(part)), None)
 
 
 class Ranges:

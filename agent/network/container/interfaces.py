@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from swarm.errors import InvalidArgument
+from swarm.names import MARK_MASK, MARK_PREFIX
 from swarm.specs.networking.options import INTERFACE
 
 from agent.network.host.devices import enable_ipv6, remove_links, set_where_present
@@ -23,7 +24,7 @@ from agent.network.kernel import iproute, namespaces, rtnetlink
 from agent.network.kernel.namespaces import NamespaceThreads, write_sysctl
 from agent.network.kernel.netlink import NETLINK_NETFILTER, NetlinkSocket, Request, transact
 from agent.network.kernel.nft import NftContexts
-from agent.network.layout import INGRESS_ROUTES, INGRESS_RULE_PRIORITY, MARK_MASK, MARK_PREFIX, port_alias
+from agent.network.layout import INGRESS_ROUTES, INGRESS_RULE_PRIORITY, port_alias
 from agent.network.wiring import Interface, Wiring
 
 log = logging.getLogger(__name__)

@@ -28,6 +28,7 @@ from dataclasses import dataclass, replace
 from functools import lru_cache
 
 from swarm import names
+from swarm.names import MARK_MASK, MARK_PREFIX
 from swarm.specs.networking.ports import PortKey, mapping_key
 from swarm.v1.dispatcher_pb2 import NodePeer
 
@@ -35,7 +36,7 @@ from agent.network.dns.protocol import RESOLVER_ADDRESS, RESOLVER_PORT
 from agent.network.incremental import Incremental
 from agent.network.kernel import nft_messages
 from agent.network.kernel.ruleset import MISSED, Chain, Dnat, ElementSet, Table, balanced
-from agent.network.layout import MARK_MASK, MARK_PREFIX, TABLE, node_mark, node_zone, rotation
+from agent.network.layout import TABLE, node_mark, node_zone, rotation
 from agent.network.view import NetworkView
 from agent.network.wiring import Interface, Wiring
 

@@ -4,7 +4,7 @@ A packet must pass every table of the host, so an accept in our table cannot ove
 therefore decides and marks the packets that may pass (`table`). Each foreign chain that would refuse them gets one rule
 that accepts this mark (`openings`). If our table is gone, nothing is marked and the foreign firewall stays closed.
 
-* `chains`: reads foreign rules, and says what they do with a packet (pure)
+* `swarm.host.firewalls`: reads foreign rules, and says what they do with a packet (pure; labs use it too)
 * `table`, `openings`, `problems`: our table, the rules for foreign chains, and what is still blocked (pure)
 * `host`, `firewalld`: run nft, iptables and firewall-cmd
 * `keeper`: follows the swarm's setting, its members and other programs' changes

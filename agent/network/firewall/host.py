@@ -6,11 +6,10 @@ import asyncio
 from collections.abc import Sequence
 from contextlib import closing
 
+from swarm.host.firewalls import FORWARD, INPUT, LIST_RULESET, BaseChain, Packet, base_chains
 from swarm.host.process import run
 
 from agent.network.firewall import firewalld, openings
-from agent.network.firewall.chains import FORWARD, INPUT, BaseChain, Packet, base_chains
-from agent.network.firewall.problems import firewall_name
 from agent.network.firewall.table import EMPTY, Access
 from agent.network.host import verification
 from agent.network.kernel.nft import Nft
@@ -19,7 +18,7 @@ from agent.network.kernel.ruleset import Table, removal
 
 async def foreign_chains(hooks: Sequence[str] = (INPUT, FORWARD)) -> list[BaseChain]:
     """Runs the program, because the library would load the extensions of iptables into this process."""
-    listing = await run(["nft", "--handle", "--terse", "list", "ruleset"])
+    listing = await run(LIST_RULESET)
     return await asyncio.to_thread(base_chains, listing.text, hooks)
 
 
@@ -31,7 +30,7 @@ async def open_chains(chains: Sequence[BaseChain], packets: Sequence[Packet], ac
         if commands and not chain.owned:
             for command in commands:
                 await run(command)
-            changed.append(firewall_name(chain))
+            changed.append(chain.firewall)
         elif commands and chain.table == "firewalld" and await firewalld.open_to(access):
             changed.append("firewalld")
     return list(dict.fromkeys(changed))

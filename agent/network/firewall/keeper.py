@@ -17,13 +17,13 @@ from pathlib import Path
 from google.protobuf.message import DecodeError
 from swarm.errors import SwarmError
 from swarm.host.durable import write_atomically
+from swarm.host.firewalls import PREROUTING, BaseChain
 from swarm.names import MONITORING_PORT, VXLAN_PORT
 from swarm.v1.types_pb2 import FirewallSettings, HostProblem
 
 from agent.network.container.sandboxes import as_swarm_error
 from agent.network.firewall import firewalld, host, openings, problems
 from agent.network.firewall.addresses import Addresses
-from agent.network.firewall.chains import PREROUTING, BaseChain
 from agent.network.firewall.table import Access, firewall_table
 from agent.network.firewall.vrrp import VrrpFilter
 from agent.network.host import devices

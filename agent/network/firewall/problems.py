@@ -9,10 +9,10 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from swarm import names
+from swarm.host.firewalls import FORWARD, INPUT, PREROUTING, BaseChain, Packet
 from swarm.v1.types_pb2 import HostProblem
 
 from agent.network.firewall import openings
-from agent.network.firewall.chains import FORWARD, INPUT, PREROUTING, BaseChain, Packet
 from agent.network.firewall.table import Access
 from agent.network.layout import BRIDGE_PREFIX, MESH_LINK
 
@@ -28,7 +28,7 @@ def blocked(chains: Sequence[BaseChain], access: Access, uplinks: Sequence[str],
     for what, packets in _paths(access, uplinks):
         for chain in chains:
             if any(chain.refusal(replace(packet, marked=managed), certain=True) is not None for packet in packets):
-                closed[what] = firewalls[firewall_name(chain)] = commands[_command(chain, packets[0])] = None
+                closed[what] = firewalls[chain.firewall] = commands[_command(chain, packets[0])] = None
     if not closed:
         return []
     by_hand = f"run on that host: {'; '.join(commands)}"
@@ -98,20 +98,9 @@ def _paths(access: Access, uplinks: Sequence[str]) -> Iterator[tuple[str, list[P
         yield f"port {port}/{protocol}", packets
 
 
-def firewall_name(chain: BaseChain) -> str:
-    """The program that the chain belongs to."""
-    if chain.table == "firewalld":
-        return "firewalld"
-    if any(rule.target.startswith(("ufw-", "ufw6-")) for rule in chain.rules):
-        return "ufw"
-    if any(rule.target == "DOCKER-USER" for rule in chain.rules):
-        return "Docker"
-    return "iptables" if chain.of_iptables else "nftables"
-
-
 def _command(chain: BaseChain, packet: Packet, ports: Sequence[int] = ()) -> str:
     """The command that lets such packets pass the chain. `ports` may have the ends of a range instead of their port."""
-    name, protocol, bridges = firewall_name(chain), packet.protocol, f"{BRIDGE_PREFIX}+"
+    name, protocol, bridges = chain.firewall, packet.protocol, f"{BRIDGE_PREFIX}+"
     port = (":" if chain.of_iptables else "-").join(map(str, ports)) or packet.port
     forward, side = packet.hook == FORWARD, "out" if packet.translated else "in"
     if name == "ufw":

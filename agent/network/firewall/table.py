@@ -17,12 +17,13 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from swarm import names
+from swarm.host.firewalls import FORWARD, INPUT, IS_MARKED
+from swarm.names import MARK_MASK, MARK_PREFIX
 
 from agent.network.firewall.addresses import Addresses
-from agent.network.firewall.chains import FORWARD, INPUT, IS_MARKED
 from agent.network.ipv6.listeners import ANY, Listener
 from agent.network.kernel.ruleset import Chain, ElementSet, Table
-from agent.network.layout import BRIDGE_PREFIX, FIREWALL_TABLE, MARK_MASK, MARK_PREFIX, MESH_LINK, VRRP
+from agent.network.layout import BRIDGE_PREFIX, FIREWALL_TABLE, MESH_LINK, VRRP
 
 MANAGER_PORTS = (names.ENROLMENT_PORT, names.CLUSTER_PORT)
 CLUSTER_PORTS = (*MANAGER_PORTS, names.AGENT_PORT)

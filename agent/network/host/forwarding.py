@@ -17,12 +17,14 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
+from swarm.names import MARK_PREFIX
+
 from agent.network.host import verification
 from agent.network.kernel import rtnetlink
 from agent.network.kernel.netlink import NetlinkSocket
 from agent.network.kernel.nft import Nft, NftContexts
 from agent.network.kernel.ruleset import Chain, Table, removal, replacement
-from agent.network.layout import BRIDGE_PREFIX, FORWARDING_TABLE, MARK_PREFIX
+from agent.network.layout import BRIDGE_PREFIX, FORWARDING_TABLE
 
 IPV4, IPV6 = "ip", "ip6"  # families of nftables
 _SETTINGS = {IPV4: Path("/proc/sys/net/ipv4/conf"), IPV6: Path("/proc/sys/net/ipv6/conf")}

@@ -7,13 +7,13 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from ipaddress import IPv4Network
 
-from swarm.subnets import DEFAULT_POOL, SHARED_RANGE, SPARE_POOL, Ranges, is_public, site_of
+from swarm.subnets import DEFAULT_POOL, SHARED_RANGE, free_pool, is_public, site_of
 
 from orchestrator.servers.hosts import Address, IpAddress
 from orchestrator.servers.setup.wishes import MANAGER, WORKER
 
 MOST_MANAGERS = 3  # unless the user asks for more
-POOL_PREFIX_LENGTHS = (10, 12, 16)  # room for 1,024, 256 or 16 networks
+
 # The bridges and tunnels of containers and virtual machines, ours included. They lead to no other host.
 _LOCAL = re.compile(r"(docker|br-[0-9a-f]{12}$|sw[0-9a-fl]|virbr|lx[cd]br|incusbr|podman|cni|flannel|cali|kube-|lo$)")
 
@@ -83,12 +83,7 @@ def choose_pool(first: Sequence[IPv4Network], others: Sequence[IPv4Network]) -> 
 
     A new swarm chooses two subnets while it knows only the networks of its `first` host."""
     known, sites = set(map(site_of, first)), set(map(site_of, others))
-    default = IPv4Network(DEFAULT_POOL)
-    if not any(map(default.overlaps, sites - known)):
-        return None
-    taken = Ranges(known | sites)
-    parts = (part for length in POOL_PREFIX_LENGTHS for part in default.subnets(new_prefix=length))
-    return next((part for part in (*parts, IPv4Network(SPARE_POOL)) if not taken.overlap(part)), None)
+    return free_pool(known | sites) if any(map(IPv4Network(DEFAULT_POOL).overlaps, sites - known)) else None
 
 
 def choose_roles(wanted: Mapping[str, str], managers: int) -> dict[str, str]:

@@ -10,12 +10,12 @@ from pathlib import Path
 
 import pytest
 from swarm.errors import FailedPrecondition
+from swarm.host.firewalls import BaseChain, base_chains
 from swarm.rpc.cancellation import cancelled
 from swarm.v1.types_pb2 import FirewallSettings
 
 from agent.network.firewall import firewalld, host, keeper
 from agent.network.firewall.addresses import Addresses
-from agent.network.firewall.chains import BaseChain, base_chains
 from agent.network.firewall.keeper import Firewall, Members
 from tests.support.waiting import until
 from tests.unit.agent.network.firewall.rulesets import docker

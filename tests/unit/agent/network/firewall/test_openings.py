@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import pytest
+from swarm.host.firewalls import base_chains
 
 from agent.network.firewall import openings
 from agent.network.firewall.addresses import Addresses
-from agent.network.firewall.chains import base_chains
 from agent.network.firewall.table import Access
 from agent.network.ipv6.listeners import Listener
 from tests.unit.agent.network.firewall.rulesets import DROPS_INPUT, KNOWN, OURS, firewalld, table, ufw

@@ -6,9 +6,9 @@ import random
 from dataclasses import replace
 
 import pytest
+from swarm.host.firewalls import base_chains
 
 from agent.network.firewall.addresses import Addresses
-from agent.network.firewall.chains import base_chains
 from agent.network.firewall.problems import blocked, dropped_early
 from agent.network.firewall.table import Access
 from tests.unit.agent.network.firewall.rulesets import DROPS_FORWARD, OURS, docker, firewalld, plain, table, ufw

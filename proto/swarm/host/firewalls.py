@@ -1,4 +1,4 @@
-"""Reads the filter chains of other programs from `nft --handle list ruleset`, and follows a packet through them.
+"""Reads the filter chains of other programs, follows a packet through them, and writes the commands that open them.
 
 Pure. It knows only the common conditions: interfaces, protocols, ports, addresses, connection states and our mark. nft
 lists the rules of iptables in the same words. Any other condition is unknown, and the caller says how to count it.
@@ -8,13 +8,15 @@ from __future__ import annotations
 
 import ipaddress
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from functools import partial
 
-from agent.network.layout import MARK_MASK, MARK_PREFIX, TABLE
+from swarm.names import MARK_MASK, MARK_PREFIX, NFT_TABLE
 
+LIST_RULESET = ("nft", "--handle", "--terse", "list", "ruleset")  # prints what `base_chains` reads
+COMMENT = "swarmctl"  # of the rules that we add
 PREROUTING, INPUT, FORWARD = "prerouting", "input", "forward"
 IS_MARKED = f"meta mark & {MARK_MASK:#x} == {MARK_PREFIX:#x}"
 _IS_MARKED_AS_PREFIX = f"meta mark {MARK_PREFIX:#x}/{MARK_MASK.bit_count()}"  # as nftables 1.0 lists it
@@ -97,6 +99,42 @@ class BaseChain:
     def of_iptables(self) -> bool:
         return self.family != "inet" and self.table in ("filter", "mangle", "raw", "security") and self.name.isupper()
 
+    @property
+    def firewall(self) -> str:
+        """The program that the chain belongs to."""
+        if self.table == "firewalld":
+            return "firewalld"
+        if any(rule.target.startswith(("ufw-", "ufw6-")) for rule in self.rules):
+            return "ufw"
+        if any(rule.target == "DOCKER-USER" for rule in self.rules):
+            return "Docker"
+        return "iptables" if self.of_iptables else "nftables"
+
+    def opening_position(self, packets: Iterable[Packet]) -> int | None:
+        """The position for a rule that accepts the packets. None if the chain lets them all pass without it.
+
+        The rule goes as late as it can, so the operator's own rules for single addresses or ports still come first."""
+        refusals = [found for packet in packets if (found := self.refusal(packet, certain=False)) is not None]
+        if not refusals:
+            return None
+        # Stay before the rules that only log, or ufw would log our packets as blocked.
+        before = [rule for rule in self.rules if rule.position < min(refusals) and not rule.is_ours]
+        return max((rule.position + 1 for rule in before if self.decides(rule)), default=0)
+
+    def insertion(self, position: int, *, nft: str, iptables: str) -> list[str]:
+        """The command that inserts an accepting rule. `nft` and `iptables` are its conditions in both languages."""
+        if self.of_iptables:  # iptables refuses a table with rules that it cannot read
+            rule = f"{iptables} -m comment --comment {COMMENT} -j ACCEPT"
+            return [f"{self.iptables}-nft", "-t", self.table, "-I", self.name, str(position + 1), *rule.split()]
+        rule = f'{nft} accept comment "{COMMENT}"'
+        if position == len(self.handles):
+            return ["nft", f"add rule {self.identity} {rule}"]
+        return ["nft", f"insert rule {self.identity} handle {self.handles[position]} {rule}"]
+
+    def deletion(self, rule: Rule) -> list[str]:
+        """The command that removes the rule."""
+        return ["nft", f"delete rule {self.identity} handle {rule.handle}"]
+
     def refusal(self, packet: Packet, *, certain: bool) -> int | None:
         """The position of the rule that refuses the packet, after the last rule if the policy does; None if it passes.
 
@@ -137,7 +175,7 @@ def base_chains(ruleset: str, hooks: Sequence[str] = (INPUT, FORWARD)) -> list[B
     found = []
     for family, table, text in _TABLE.findall(ruleset):
         flags = "".join(re.findall(r"^\tflags .*", text, re.MULTILINE))
-        if table.partition("_")[0] == TABLE or table == _FIREWALLD_PANIC or "dormant" in flags:
+        if table.partition("_")[0] == NFT_TABLE or table == _FIREWALLD_PANIC or "dormant" in flags:
             continue
         bodies = dict(_CHAIN.findall(text))
         chains = {name: tuple(_rules(body)) for name, body in bodies.items()}
