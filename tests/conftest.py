@@ -11,7 +11,7 @@ from collections.abc import Iterator
 import pytest
 from _pytest.terminal import TerminalReporter
 
-from tests.support import syncs
+from tests.support import rights, syncs
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -23,12 +23,15 @@ def pytest_configure() -> None:
     signal.signal(signal.SIGINT, signal.default_int_handler)
     os.environ["SWARM_CONTEXT"] = "default"  # no test may reach the swarm that the developer uses
     os.environ["SWARM_IN_LAB"] = "1"  # nor a public ACME authority
+    for name in ("SUDO_USER", "SUDO_UID"):  # or the product would add `sudo` to its advice
+        os.environ.pop(name, None)
+    rights.missing()  # before a test replaces programs
     os.fsync, os.fdatasync = syncs.watched(os.fsync), syncs.watched(os.fdatasync)
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    if item.get_closest_marker("root") and os.geteuid() != 0:
-        pytest.skip("needs root")
+    if item.get_closest_marker("root") and rights.missing():
+        pytest.skip(f"needs {rights.missing()}")
 
 
 @pytest.fixture(autouse=True)

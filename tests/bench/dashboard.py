@@ -18,6 +18,7 @@ from playwright.sync_api import Page, sync_playwright
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.store import Create, SetTaskStatus
+from tests.support.chromium import CHROMIUM
 from tests.support.lab import SWARMCTL
 from tests.unit.orchestrator.api.support import ServedApi, web
 
@@ -121,7 +122,7 @@ def _opened(host: str) -> Iterator[tuple[Page, float, int]]:
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process, sync_playwright() as playwright:
         assert process.stdout is not None
         link = process.stdout.readline().strip()
-        browser = playwright.chromium.launch(executable_path="/usr/bin/chromium", args=["--no-sandbox"])
+        browser = playwright.chromium.launch(executable_path=CHROMIUM, args=["--no-sandbox"])
         page = browser.new_page()
         began = time.monotonic()
         page.goto(link)

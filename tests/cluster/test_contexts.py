@@ -10,6 +10,7 @@ import pytest
 
 from tests.support.lab import SWARMCTL, TestLab
 from tests.support.openssh import Login, openssh
+from tests.support.programs import DOCKER
 
 
 @pytest.fixture
@@ -33,8 +34,8 @@ def test_contexts_lead_through_ssh(lab: TestLab, login: Login) -> None:
 
     names = [host.name for host in lab.layout.hosts]
     run(SWARMCTL, f"context create shop --host ssh://root@shop{lab.host('m1').run_directory}")
-    run("/usr/bin/docker", "context create shop --docker host=ssh://root@shop")
-    for command in (SWARMCTL, "/usr/bin/docker"):
+    run(DOCKER, "context create shop --docker host=ssh://root@shop")
+    for command in (SWARMCTL, DOCKER):
         assert run(command, "context use shop") == "shop\n"
         assert run(command, "run --rm -i web tr a-z A-Z", typed="far\n") == "FAR\n"
         assert sorted(run(command, "node ls --format {{.Hostname}}").split()) == names

@@ -16,6 +16,7 @@ import pytest
 from orchestrator.lab.layout import LabHost
 from tests.cluster.registry import free_port
 from tests.support.lab import SWARMCTL, TestLab
+from tests.support.programs import DOCKER
 from tests.support.waiting import eventually
 
 STACK = """
@@ -48,7 +49,7 @@ def docker(lab: TestLab, tmp_path: Path) -> Iterator[Docker]:
     environment = {**os.environ, "SWARM_LAB": lab.name, "DOCKER_HOST": f"unix://{socket}"}
 
     def run(*arguments: str, exit_code: int = 0, typed: str = "", terminal: bool = False) -> str:
-        command = ["/usr/bin/docker", *arguments]
+        command = [DOCKER, *arguments]
         if terminal:
             command = ["script", "--quiet", "--return", "--command", shlex.join(command), "/dev/null"]
         done = subprocess.run(
@@ -114,7 +115,7 @@ def test_each_node_has_a_socket_of_its_own(lab: TestLab) -> None:
 
     def docker(host: LabHost, *arguments: str) -> str:
         environment = {**os.environ, "DOCKER_HOST": f"unix://{host.docker_socket}"}
-        command = ["/usr/bin/docker", *arguments]
+        command = [DOCKER, *arguments]
         done = subprocess.run(command, capture_output=True, text=True, timeout=90, env=environment, check=False)
         return done.stdout + done.stderr
 

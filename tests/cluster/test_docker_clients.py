@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.lab import TestLab
-from tests.support.programs import directory, program
+from tests.support.programs import DOCKER, directory, program
 
 COMPOSE = """
 services:
@@ -131,7 +131,7 @@ def test_testcontainers_for_python(run: Run) -> None:
 
 
 def test_dockerode(run: Run, node_modules: Path) -> None:
-    run("/usr/bin/docker", "pull", "web")
+    run(DOCKER, "pull", "web")
     assert run(program("node", "node"), "-e", DOCKERODE, NODE_PATH=str(node_modules)).split() == [
         "attached",
         "executed",
@@ -152,18 +152,18 @@ def test_dev_containers(run: Run, node_modules: Path, tmp_path: Path) -> None:
     )
     offline = ("unshare", "--net")  # it would check for updates
     command = (*offline, program("node", "node"), node_modules / ".bin/devcontainer")
-    run("/usr/bin/docker", "pull", "web")
+    run(DOCKER, "pull", "web")
     made = json.loads(run(*command, "up", "--workspace-folder", "."))
     try:
         assert run(*command, "exec", "--workspace-folder", ".", "cat", "note") == "made\n"
         assert (tmp_path / "note").exists()
     finally:
-        run("/usr/bin/docker", "rm", "--force", made["containerId"])
+        run(DOCKER, "rm", "--force", made["containerId"])
 
 
 @pytest.mark.parametrize("version", ["Debian's", "newest"])
 def test_the_docker_command(run: Run, tmp_path: Path, version: str) -> None:
-    docker = program("docker") if version == "newest" else "/usr/bin/docker"
+    docker = program("docker") if version == "newest" else DOCKER
     (tmp_path / "sent").write_bytes(os.urandom(3 << 20))
     run(docker, "run", "--detach", "--rm", "--name", "box", "web")
     try:

@@ -18,6 +18,7 @@ import pytest
 from docker.errors import APIError, ContainerError, ImageNotFound, NotFound  # type: ignore[import-untyped]
 
 from tests.support.lab import TestLab
+from tests.support.programs import DOCKER
 from tests.support.waiting import eventually
 
 IMAGE = "web"
@@ -175,7 +176,7 @@ def test_the_docker_command_has_a_terminal(lab: TestLab, client: Any, tmp_path: 
     environment = {**os.environ, "DOCKER_HOST": f"unix://{lab.host('w1').docker_socket}"}
 
     def run(*words: str, typed: str) -> subprocess.CompletedProcess[str]:
-        line = shlex.join(["/usr/bin/docker", *words])
+        line = shlex.join([DOCKER, *words])
         command = ["script", "--quiet", "--return", "--command", f"stty rows 33 cols 99; {line}", "/dev/null"]
         return subprocess.run(
             command, capture_output=True, text=True, timeout=60, env=environment, input=typed, check=False, cwd=tmp_path

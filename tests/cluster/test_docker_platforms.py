@@ -18,7 +18,7 @@ import docker  # type: ignore[import-untyped]
 import pytest
 
 from tests.support.lab import TestLab
-from tests.support.programs import program
+from tests.support.programs import DOCKER, program
 from tests.support.waiting import eventually
 
 QUICKLY = {"Parallelism": 0, "Monitor": 100_000_000}
@@ -49,9 +49,7 @@ class Socket:
         return [json.loads(line) for line in answer.text.splitlines()]
 
     def command(self, *words: str) -> str:
-        return subprocess.check_output(
-            ["/usr/bin/docker", "-H", f"unix://{self.path}", *words], text=True, timeout=90
-        ).strip()
+        return subprocess.check_output([DOCKER, "-H", f"unix://{self.path}", *words], text=True, timeout=90).strip()
 
     def serve(self, name: str, node: str = "m1", *, network: str = "", **spec: Any) -> Any:
         """Creates a service. Returns its task when that runs."""

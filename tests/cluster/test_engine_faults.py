@@ -16,6 +16,7 @@ import pytest
 
 from tests.support import inventory
 from tests.support.lab import TestLab, fill, temporary_lab
+from tests.support.programs import DOCKER
 from tests.support.waiting import eventually
 
 ENDS_WITH_7 = ("web", "sh", "-c", "while [ ! -e /dev/shm/end ]; do sleep 0.2; done; exit 7")
@@ -34,7 +35,7 @@ def lone(provide_web_image: Callable[[TestLab], None]) -> Iterator[TestLab]:
 
 
 def docker(lab: TestLab, *words: str, fails: bool = False) -> str:
-    command = ["/usr/bin/docker", "--host", f"unix://{lab.host('m1').docker_socket}", *words]
+    command = [DOCKER, "--host", f"unix://{lab.host('m1').docker_socket}", *words]
     done = subprocess.run(command, capture_output=True, text=True, timeout=90, check=False)
     assert (done.returncode != 0) == fails, done
     return (done.stderr if fails else done.stdout).strip()

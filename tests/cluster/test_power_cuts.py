@@ -25,6 +25,7 @@ from orchestrator.servers.installation import installing, layout
 from tests.cluster.test_own_images import isolate
 from tests.support import daemon_logs
 from tests.support.lab import LOGS, TestLab, temporary_lab
+from tests.support.programs import DOCKER
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.exclusive
@@ -200,7 +201,7 @@ def container(write: Write) -> Check:
     fetch(write)
 
     def docker(*words: str) -> str:
-        command = ["/usr/bin/docker", f"--host=unix://{write.lab.host('w1').docker_socket}", *words]
+        command = [DOCKER, f"--host=unix://{write.lab.host('w1').docker_socket}", *words]
         return subprocess.run(command, stdout=subprocess.PIPE, text=True, timeout=90, check=True).stdout
 
     docker("create", "--name=first", "--network=none", f"-v{write.name}:/data", write.name, "cat", "/data/rows")

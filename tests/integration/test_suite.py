@@ -9,7 +9,7 @@ from collections import Counter
 
 import pytest
 
-from tests import ROOT
+from tests import GIT, ROOT
 from tests.suite import stages
 from tests.suite.plugin import GATE
 from tests.suite.shards import SHARDS, shard_of, touched_by
@@ -33,7 +33,7 @@ def test_flaky(): assert "BREAK" not in os.environ
 
 
 def test_every_test_file_has_a_shard_and_every_pattern_a_file():
-    tracked = subprocess.check_output(["git", "ls-files", "-co", "--exclude-standard"], cwd=ROOT, text=True).split("\n")
+    tracked = subprocess.check_output([*GIT, "ls-files", "-co", "--exclude-standard"], cwd=ROOT, text=True).split("\n")
     files = [path for path in tracked if re.fullmatch(r"tests/(?!machines/)(.*/)?test_\w+\.py", path)]
     assert [path for path in files if not shard_of(path)] == []
     assert {shard_of(path) for path in files} == set(SHARDS) and len({shard.name for shard in SHARDS}) == len(SHARDS)
@@ -84,9 +84,9 @@ def dev_test(tmp_path):
     script = "git init -qb main && git add . && git -c user.name=a -c user.email=a@example.com commit -qm first"
     subprocess.run(script, shell=True, cwd=tmp_path, check=True)
 
-    def run(*arguments, **variables):
+    def run(*arguments, prefix=(), **variables):
         variables |= {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "SWARM_TEST_WORKERS": "0"}
-        command = [sys.executable, "-m", "tests.suite", *arguments]
+        command = [*prefix, sys.executable, "-m", "tests.suite", *arguments]
         done = subprocess.run(
             command, cwd=tmp_path, env=os.environ | variables, capture_output=True, text=True, check=False
         )
@@ -95,6 +95,7 @@ def dev_test(tmp_path):
     return run
 
 
+@pytest.mark.root
 @pytest.mark.slow
 def test_a_run_resumes_on_the_same_files_and_lists_flaky_tests(dev_test, tmp_path):
     code, said = dev_test("--shard=unit", BREAK="1")
@@ -113,12 +114,14 @@ def test_a_run_resumes_on_the_same_files_and_lists_flaky_tests(dev_test, tmp_pat
     assert "passed" not in said and "FLAKY" not in said and "servers" in said
 
 
+@pytest.mark.root
 @pytest.mark.slow
 def test_later_stages_run_after_a_crash(dev_test):
     code, said = dev_test("--shard=simulation", "--shard=unit")
     assert code == 1 and re.search(r"\nsimulation .* pytest exited with 9\nunit .*  3 passed\n", said)
 
 
+@pytest.mark.root
 @pytest.mark.slow
 def test_a_selection_of_tests_does_not_count_for_the_whole_part(dev_test):
     assert dev_test("--quick", "-k", "nothing")[0] == 1
@@ -133,3 +136,17 @@ def test_the_gate_has_the_first_cases_and_quick_no_slow_test(dev_test):
 
     assert ran() == ["fast", "seeded[0]", "essential[a]"]
     assert ran("--quick") == ["fast", "seeded[0]"]
+
+
+@pytest.mark.root
+@pytest.mark.slow
+def test_without_the_rights_for_a_lab_the_rest_runs_and_the_last_line_says_so(dev_test):
+    limited = "setpriv", "--bounding-set=-net_admin"
+    code, said = dev_test("tests/unit", prefix=limited)
+    assert code == 0 and "3 passed" in said
+    assert said.endswith("and the stage gate/cluster; they need CAP_NET_ADMIN, which root lacks here\n")
+    assert re.search("gate +to run", dev_test("--list")[1])
+    assert dev_test("--shard=gate", prefix=limited)[0] == 2
+    assert (
+        subprocess.run([*limited, sys.executable, "-m", "tests.support.rights"], cwd=ROOT, check=False).returncode == 1
+    )

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from orchestrator.servers.installation import layout
+from tests import GIT
 from tests.machines import disks
 from tests.support.servers.host import execute
 from tests.support.servers.images import PROJECT
@@ -97,7 +98,7 @@ class Machine:
 
     def copy_project(self, part: str = ".") -> None:
         """The files that git knows, as they are in this checkout, to /root/project."""
-        pack = f"git ls-files -z {shlex.quote(part)} | tar -c --null --files-from -"
+        pack = f"{shlex.join(GIT)} ls-files -z {shlex.quote(part)} | tar -c --null --files-from -"
         archive = subprocess.check_output(pack, shell=True, cwd=PROJECT)
         self.run("mkdir -p project && tar -x --no-same-owner -C project", stdin=archive)
 

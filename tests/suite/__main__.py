@@ -14,6 +14,7 @@ from tests.suite import stages, summary
 from tests.suite.plugin import GATE, QUICK
 from tests.suite.results import Results, changed_files
 from tests.suite.shards import SHARDS, touched_by
+from tests.support import rights
 
 PARTS = [GATE, *(shard.name for shard in SHARDS)]
 
@@ -43,6 +44,8 @@ def main() -> int:
             print(f"{part:18}{'passed' if results.has_passed(part) else 'to run'}")
         print(*summary.flaky_lines(results), f"Results: {results.directory}", sep="\n")
         return 0
+    if parts and rights.missing():
+        parser.error(f"the shards need {rights.missing()}; `./dev test` runs what it can without that")
     resume = bool(parts) and not options.again
     return run(parts or [QUICK if options.quick else GATE], arguments, results, resume=resume)
 
@@ -50,19 +53,24 @@ def main() -> int:
 def run(parts: Sequence[str], arguments: Sequence[str], results: Results, *, resume: bool) -> int:
     """Runs every stage, also after a failure. Returns the exit code."""
     runs: list[stages.Run] = []
+    left_out: list[stages.Stage] = []
     options = ["--resume", *arguments] if resume else arguments
     for part in parts:
         if resume and results.has_passed(part):
             print(f"{part} has passed on this commit; --again repeats it")
             continue
-        own = [stages.run(stage, options, results) for stage in stages.stages_of(part)]
+        planned = stages.stages_of(part)
+        left_out += (stage for stage in planned if stage.needs_lab and rights.missing())
+        own = [stages.run(stage, options, results) for stage in planned if stage not in left_out]
         passed = all(each.passed for each in own)
-        if not passed or not arguments:  # arguments may leave tests out
+        if not passed or not (arguments or rights.missing()):  # both may leave tests out
             results.set_passed(part, passed)
         runs += own
     passed = all(each.passed for each in runs) and (resume or any(each.results for each in runs))
     print("", *summary.lines(runs, results), sep="\n")
     print(f"{'Passed' if passed else 'Failed'}. Results and JUnit reports: {results.directory}")
+    if rights.missing():
+        print(summary.not_run(runs, left_out, rights.missing()))
     return 0 if passed else 1
 
 

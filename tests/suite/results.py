@@ -13,6 +13,8 @@ from collections.abc import Iterable
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
+from tests import GIT
+
 FAILED = "failed"
 
 
@@ -80,4 +82,4 @@ def changed_files(base: str) -> list[str]:
 
 
 def _git(*arguments: str) -> str:
-    return subprocess.run(["git", *arguments], capture_output=True, text=True, timeout=60, check=True).stdout
+    return subprocess.run([*GIT, *arguments], capture_output=True, text=True, timeout=60, check=True).stdout

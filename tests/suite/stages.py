@@ -29,6 +29,10 @@ class Stage:
     arguments: Sequence[str]  # of pytest
 
     @property
+    def needs_lab(self) -> bool:
+        return any(path.startswith("tests/cluster") for path in self.paths)
+
+    @property
     def options(self) -> list[str]:
         """All that pytest needs to select and run the stage's tests."""
         paths = f"testpaths={' '.join(self.paths)}"

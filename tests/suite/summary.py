@@ -6,7 +6,8 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 
 from tests.suite.results import Results, flaky
-from tests.suite.stages import Run
+from tests.suite.stages import Run, Stage
+from tests.support import rights
 
 SLOWEST = 10
 
@@ -24,8 +25,16 @@ def lines(runs: Sequence[Run], results: Results) -> Iterator[str]:
             counts.append(f"pytest exited with {run.code}")
         yield f"{_times(run.stage.name, [run])}  {', '.join(counts) or 'no tests'}"
     yield _times("total", runs)
-    yield from sorted({f"{result.outcome.upper()} {result.test}" for result in ran if result.outcome != "passed"})
+    listed = ("failed",) if rights.missing() else ("failed", "skipped")  # `not_run` counts the others
+    yield from sorted({f"{result.outcome.upper()} {result.test}" for result in ran if result.outcome in listed})
     yield from flaky_lines(results)
+
+
+def not_run(runs: Sequence[Run], left_out: Sequence[Stage], missing_rights: str) -> str:
+    """The last line of a run that lacks the rights for a lab."""
+    skipped = sum(result.outcome == "skipped" for run in runs for result in run.results)
+    stages = "".join(f" and the stage {stage.name}" for stage in left_out)
+    return f"Not run: {skipped} skipped tests{stages}; they need {missing_rights}"
 
 
 def flaky_lines(results: Results) -> list[str]:

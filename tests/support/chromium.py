@@ -1,5 +1,5 @@
-#!/usr/bin/python3 -I
-"""Runs Debian's Chromium without netlink. Give `CHROMIUM` to Playwright as the executable.
+#!/usr/bin/env -S python3 -I
+"""Runs the Chromium in PATH without netlink. Give `CHROMIUM` to Playwright as the executable.
 
 Chromium aborts its requests when netlink reports a new address, as it does for each lab that another test starts.
 """
@@ -7,10 +7,12 @@ Chromium aborts its requests when netlink reports a new address, as it does for 
 import ctypes
 import errno
 import os
+import shutil
 import socket
 import sys
 
 CHROMIUM = __file__
+NAMES = ("chromium", "google-chrome", "chromium-browser")  # the last one is Ubuntu's snap
 ALLOW, FAIL, EQUAL = 0x7FFF0000, 0x00050000, 4  # from seccomp.h
 
 
@@ -29,4 +31,5 @@ def forbid_netlink() -> None:
 
 if __name__ == "__main__":
     forbid_netlink()
-    os.execv("/usr/bin/chromium", ["chromium", *sys.argv[1:]])
+    program = next(filter(None, map(shutil.which, NAMES)), None) or sys.exit(f"none of {', '.join(NAMES)} is in PATH")
+    os.execv(program, [program, *sys.argv[1:]])

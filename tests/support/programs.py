@@ -19,6 +19,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "swarmctl-tests" / "programs"
+# The system's own client if there is one, because some tests depend on its version.
+DOCKER = shutil.which("docker", path=f"/usr/bin:{os.environ.get('PATH', '')}") or "docker"
 TIMEOUT = 900.0  # seconds for each download
 
 # Each group has a source and a directory of its own. Debian drops old revisions, so only its upstream versions are pinned.

@@ -12,7 +12,8 @@ import pytest
 from google.protobuf.descriptor_pb2 import FileDescriptorSet
 from grpc_tools import protoc
 
-ROOT = Path(__file__).parents[2]
+from tests import GIT, ROOT
+
 # The commit of each release, by its feature level. Adding one freezes the stored formats of its level.
 RELEASES = {1: "0cde787", 3: "310f940", 4: "1df8cc12", 5: "6b4fd465", 6: "52154b50", 7: "155fef5d", 8: "8dc9aaf7"}
 # What the released managers log when they refuse a newer feature level, and after they have lost their leader.
@@ -33,7 +34,7 @@ def unpack(commit: str, target: Path, *paths: str) -> Path:
         pytest.skip("this is no git checkout, so there are no earlier releases to compare with")
     if (ROOT / ".git/shallow").exists():
         pytest.skip("this clone has no history; `git fetch --unshallow` brings the earlier releases")
-    done = subprocess.run(["git", "-C", str(ROOT), "archive", commit, *paths], capture_output=True, check=False)
+    done = subprocess.run([*GIT, "-C", str(ROOT), "archive", commit, *paths], capture_output=True, check=False)
     if done.returncode != 0:
         pytest.fail(
             f"the release {commit} cannot be taken from git ({done.stderr.decode().strip()}); "

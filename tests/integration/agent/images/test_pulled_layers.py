@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
-import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -20,7 +18,7 @@ from tests.unit.agent.images.registry.test_lookups import Reply, site
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(os.geteuid() != 0 or shutil.which("buildah") is None, reason="needs root and buildah"),
+    pytest.mark.root,
 ]
 BASE, EMPTY, OTHER = tar_of({"a": b"1"}), bytes(1024), tar_of({"a": b"2"})
 IMAGE = SmallImage([BASE, EMPTY, EMPTY, BASE])

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gzip
-import os
 import tarfile
 from collections.abc import Callable
 from pathlib import Path
@@ -14,7 +13,7 @@ from swarm.errors import InvalidArgument, SwarmError
 from agent.images import confined
 from tests.support.hostile_archives import OUTSIDE, Member, tar
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="chroot needs root")
+pytestmark = pytest.mark.root
 
 
 @pytest.mark.parametrize("members", OUTSIDE)

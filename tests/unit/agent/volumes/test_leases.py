@@ -167,7 +167,7 @@ async def test_a_second_guard_exits(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(os.geteuid() != 0, reason="creates a cgroup")
+@pytest.mark.root
 async def test_after_signals_the_guard_stays_until_it_has_killed_the_container(tmp_path: Path) -> None:
     host, parent = cgroups.hierarchies(), f"/test-guard-{os.getpid()}"
     (group, *_) = cgroups.group_paths(cgroups.Hierarchies(unified=host.controller("freezer")), parent, "c1")

@@ -27,7 +27,7 @@ from agent.network.overlay_plan import HostState, Overlay, changes
 from agent.network.wiring import Interface, Wiring
 from agent.removal import network as removal
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="namespaces need root")
+pytestmark = pytest.mark.root
 
 MAC = "02:00:00:00:00:01"
 OVERLAY = Overlay("id", "shop", 4097, "10.0.16.0/20", "10.0.16.1/20", MAC, 1450, "192.0.2.1", False, False)

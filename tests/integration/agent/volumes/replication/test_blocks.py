@@ -24,7 +24,7 @@ from tests.integration.agent.volumes.replication.test_capture import TICK, descr
 from tests.integration.agent.volumes.replication.test_copies import Copying, copying
 
 __all__ = ["copying"]
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(os.geteuid() != 0, reason="mounts file systems")]
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 PAGE, SIZE = 8192, 1 << 20
 WAYS = "write", "write", "mapped", "direct", "append", "cut", "range", "range", "sync", "replace", "attributes"
 DISKS = {  # how to make the file system, and its mount options

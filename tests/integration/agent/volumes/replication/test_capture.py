@@ -29,7 +29,7 @@ from tests.integration.agent.volumes.replication.test_copies import LONG_AGO, Co
 from tests.support.waiting import TIMEOUT, idle, until
 
 __all__ = ["copying"]
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(os.geteuid() != 0, reason="mounts file systems")]
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 TICK = 0.02  # seconds; longer than a tick of the kernel
 
 

@@ -27,7 +27,7 @@ from agent.volumes.replication.rounds import Round, copy_round
 from tests.integration.agent.volumes.replication.test_copies import LONG_AGO, NOW, Copying, copying
 
 __all__ = ["copying"]
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(os.geteuid() != 0, reason="mounts file systems")]
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 MB = 1 << 20
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import struct
 import threading
 
@@ -58,7 +57,7 @@ def test_a_network_that_is_not_there_and_an_address_that_is_none() -> None:
         wire("t", [types.NetworkAttachment(network_id=BACKEND.id, address="nonsense")], realised(seen), hostname="h")
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="setns needs root")
+@pytest.mark.root
 async def test_a_cancelled_caller_waits_for_its_job() -> None:
     threads = NamespaceThreads(1)
     started, finish, done = threading.Event(), threading.Event(), threading.Event()
