@@ -24,6 +24,7 @@ from pathlib import Path
 
 from swarm.addresses import split_address
 from swarm.errors import FailedPrecondition, SwarmError
+from swarm.host.labs import give_to_owner
 from swarm.host.python import python
 from swarm.identity.peers import TlsFiles
 from swarm.rpc.cancellation import cancelled, first_failure
@@ -66,6 +67,7 @@ class DockerSocket:
             return
         self._was_on = True
         with suppress(LookupError, OSError):  # also for a kept socket, which may be older than the group
+            give_to_owner(path)
             shutil.chown(path, group=GROUP)
         log.info("Docker's clients find this host at %s", path)
         over_tls = self._choose_tcp_socket(self._open_tcp())

@@ -9,6 +9,7 @@ import typer
 
 from orchestrator.cli import RARELY_USED, completion
 from orchestrator.cli.startup.imports import postponed
+from orchestrator.client import labs
 from orchestrator.client.target import Target
 
 if TYPE_CHECKING:
@@ -85,7 +86,9 @@ def new_session(context: typer.Context) -> Session:
         from orchestrator.client.session import Session
 
     target = context.find_root().obj
-    return Session((target if isinstance(target, Target) else Target()).find(), on_retry=output.waiting)
+    endpoints = (target if isinstance(target, Target) else Target()).find()
+    labs.in_use.set(endpoints.lab)
+    return Session(endpoints, on_retry=output.waiting)
 
 
 def reading(context: typer.Context, stale: bool) -> Managers:

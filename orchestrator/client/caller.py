@@ -27,6 +27,7 @@ from swarm.feature_levels import FIRST, check_managers, needed_level
 from swarm.names import MANAGER_TLS_NAME
 from swarm.rpc.channels import open_blocking_channel, open_blocking_local
 
+from orchestrator.client import labs
 from orchestrator.client.failover import (
     RECONNECT_DELAY,
     Blocked,
@@ -295,9 +296,8 @@ def _probe(endpoint: Endpoint) -> None:
             try:
                 probe.connect(str(path))
             except PermissionError as error:
-                raise PermissionDenied(
-                    f"{path} is not open to this user; run as root or as a member of the group swarm"
-                ) from error
+                how = labs.sudo_advice() if path.is_relative_to(labs.RUN_ROOT) else " or as a member of the group swarm"
+                raise PermissionDenied(f"{path} is not open to this user; run as root{how}") from error
             except OSError as error:
                 prefix = "" if endpoint.name == str(path) else f"{endpoint.name}: "
                 raise NoListener(f"{prefix}nothing listens on {path}") from error

@@ -240,7 +240,9 @@ class Session:
             )
         if self._endpoints.lab:
             raise self._no_lab_host()
-        raise FailedPrecondition("swarmd does not run on this host; start it, or try a lab with `swarmctl lab up`")
+        raise FailedPrecondition(
+            f"swarmd does not run on this host; start it, or try a lab with `{labs.command('up')}`"
+        )
 
     def _no_lab_host(self) -> SwarmError:
         """The error if neither a manager nor a daemon of the lab responds."""
@@ -259,7 +261,7 @@ class Session:
             return FailedPrecondition(
                 "there is no swarm on this host: swarmd does not run here. Start it, choose a swarm with --host or "
                 "`swarmctl context use`, accept an invitation with `swarmctl user login`, "
-                "set up servers with `swarmctl swarm init --ssh`, or try a lab with `swarmctl lab up`"
+                f"set up servers with `swarmctl swarm init --ssh`, or try a lab with `{labs.command('up')}`"
             )
         if self._endpoints.lab and not self._endpoints.host and any(one.state == "active" for one in states):
             # The user did not choose a host, so describe the whole lab instead of one host.

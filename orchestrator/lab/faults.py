@@ -12,6 +12,7 @@ from swarm.errors import FailedPrecondition
 from swarm.host import process
 from swarm.names import VXLAN_PORT, WIREGUARD_PORTS
 
+from orchestrator.client import labs
 from orchestrator.lab import memory
 from orchestrator.lab.disks import Disk
 from orchestrator.lab.layout import Fault, LabHost, LabLayout
@@ -73,12 +74,12 @@ def _require_healthy_disk(layout: LabLayout, host: LabHost, fault: Fault) -> Non
     if not Disk(host.state_directory).is_online():
         raise FailedPrecondition(
             f"{fault} needs a host with its own disk, and {host.name} of lab {layout.name!r} has none; "
-            "build a lab with `swarmctl lab up --disks`"
+            f"build a lab with `{labs.command('up --disks')}`"
         )
     if others := _OF_DISKS.keys() & current(host):
         raise FailedPrecondition(
             f"{host.name} already has the fault {min(others)}; "
-            f"end it with `swarmctl lab heal --name {layout.name} {host.name}`"
+            f"end it with `{labs.command('heal', layout.name, host.name)}`"
         )
 
 

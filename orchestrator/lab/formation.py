@@ -7,7 +7,7 @@ is created only if no host is in one, because a second swarm would split the lab
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import TypeVar
@@ -19,7 +19,7 @@ from swarm.names import ENROLMENT_PORT
 from swarm.rpc.channels import open_local
 from swarm.v1 import control_pb2, control_pb2_grpc, node_pb2, types_pb2
 
-from orchestrator.client.labs import up_command
+from orchestrator.client.labs import command, up_command
 from orchestrator.lab import hosts, registry, wiring
 from orchestrator.lab.layout import LabHost, LabLayout
 
@@ -75,12 +75,14 @@ def plan_formation(layout: LabLayout, states: Mapping[str, node_pb2.LocalState])
         raise FailedPrecondition(
             f"{names} of lab {layout.name!r} belong to a swarm that has no manager here any more; let each leave"
             f" (`swarmctl --lab {layout.name} --node {members[0].name} swarm leave --force`) and repeat"
-            f" `{up_command(layout.name)}`, or remove the lab with `swarmctl lab down --name {layout.name}`"
+            f" `{up_command(layout.name)}`, or remove the lab with `{command('down', layout.name)}`"
         )
     return Formation(None, outside, managers)
 
 
-async def form_swarm(layout: LabLayout, say: Say, *, with_registry: bool = True) -> None:
+async def form_swarm(
+    layout: LabLayout, say: Say, *, with_registry: bool = True, address_pools: Sequence[str] = ()
+) -> None:
     """Creates the swarm if there is none, starts its registry, and lets the remaining hosts join.
 
     Without `with_registry` a new swarm has no default registry. An existing swarm keeps what it has."""
@@ -90,6 +92,7 @@ async def form_swarm(layout: LabLayout, say: Say, *, with_registry: bool = True)
     if initializer is not None:
         say(f"Creating the swarm on {initializer.name}")
         spec = types_pb2.ClusterSpec(name=layout.name, default_registry=layout.registry if with_registry else "")
+        spec.address_pools.extend(address_pools)
         if layout.options.encrypted:
             spec.encryption.enabled = True
         request = node_pb2.InitRequest(
@@ -204,7 +207,7 @@ async def reasons(layout: LabLayout, names: set[str]) -> str:
         state = await hosts.daemon_state(host)
         reason = "swarmd does not respond" if state is None else state.message
         if not await wiring.link_is_up(layout, host):
-            reason = "its network link is down; connect it with `swarmctl lab heal`"
+            reason = f"its network link is down; connect it with `{command('heal', layout.name, host.name)}`"
         if state is not None and not reason and state.state != "active":
             reason = f"its membership is {state.state}"
         if reason:

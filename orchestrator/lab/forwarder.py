@@ -20,13 +20,13 @@ from swarm.addresses import join_address
 from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
 from swarm.host import process
 
+from orchestrator.client import labs
+from orchestrator.client.labs import HTTPS
 from orchestrator.lab import hosts
 from orchestrator.lab.layout import LabLayout
 
-HTTPS = 443
 HTTPS_PORTS = range(8443, 8463)  # not 443, which the machine's own web server may need
 EXIT_TIMEOUT = 30.0
-_CONFIGURATION = "forwarder.cfg"
 _HEAD = """global
   uid 65534
   gid 65534
@@ -66,10 +66,10 @@ def parse(text: str) -> Forward:
 
 def current(layout: LabLayout) -> dict[int, int]:
     """The hosts' port for each local port."""
-    configuration = layout.run_directory / _CONFIGURATION
+    configuration = layout.run_directory / labs.FORWARDER
     if hosts.process_with_argument(configuration) is None:
         return {}
-    return {int(local): int(target) for local, target in re.findall(r"listen (\d+):(\d+)", configuration.read_text())}
+    return labs.forwarded(configuration)
 
 
 async def start(layout: LabLayout) -> int:
@@ -117,7 +117,9 @@ async def follow_hosts(layout: LabLayout) -> None:
 async def _restart(layout: LabLayout, ports: Mapping[int, int], listeners: Mapping[int, socket.socket]) -> None:
     """`listeners` has the local ports that are open already."""
     stop(layout.run_directory)
+    configuration = layout.run_directory / labs.FORWARDER
     if not ports:
+        configuration.unlink(missing_ok=True)
         return
     text, descriptors = _HEAD.format(retries=len(layout.reachable)), []
     with contextlib.ExitStack() as stack:
@@ -126,7 +128,6 @@ async def _restart(layout: LabLayout, ports: Mapping[int, int], listeners: Mappi
             descriptors.append(listener.fileno())
             text += f"listen {local}:{target}\n  bind fd@{listener.fileno()}\n{_TO_PROXIES if target == HTTPS else ''}"
             text += "".join(f"  server {host.name} {join_address(host.address, target)}\n" for host in layout.reachable)
-        configuration = layout.run_directory / _CONFIGURATION
         configuration.write_text(text)
         await process.run(["haproxy", "-D", "-f", configuration], pass_fds=descriptors)
 
@@ -136,13 +137,13 @@ def _listen(choices: Sequence[int]) -> socket.socket:
         with contextlib.suppress(OSError):
             return socket.create_server(("127.0.0.1", port))
     raise FailedPrecondition(
-        f"port {choices[0]} of 127.0.0.1 is in use; free it, or choose another with `swarmctl lab forward LOCAL:PORT`"
+        f"port {choices[0]} of 127.0.0.1 is in use; free it, or choose another with `{labs.command('forward LOCAL:PORT')}`"
     )
 
 
 def stop(run_directory: Path) -> None:
     """Stops the forwarder of a lab, even if the rest of the lab is gone. Waits until its ports are free."""
-    pid = hosts.process_with_argument(run_directory / _CONFIGURATION)
+    pid = hosts.process_with_argument(run_directory / labs.FORWARDER)
     if pid is not None:
         with contextlib.suppress(ProcessLookupError), os.fdopen(os.pidfd_open(pid)) as exited:
             hosts.kill([pid])

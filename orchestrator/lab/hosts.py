@@ -16,7 +16,7 @@ import secrets
 import shutil
 import signal
 import subprocess
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -49,7 +49,12 @@ class HostProcesses:
 
 
 def spawn(
-    arguments: list[str], *, namespace: Path, log: Path, environment: dict[str, str] | None = None
+    arguments: list[str],
+    *,
+    namespace: Path,
+    log: Path,
+    environment: Mapping[str, str] | None = None,
+    pass_fds: Collection[int] = (),
 ) -> subprocess.Popen[bytes]:
     """Starts a daemon in a network namespace and in its own session. Its output is appended to `log`."""
     log.parent.mkdir(parents=True, exist_ok=True)
@@ -62,11 +67,14 @@ def spawn(
             start_new_session=True,
             env={**os.environ, **(environment or {})},
             cwd="/",
+            pass_fds=pass_fds,
         )
 
 
-async def start_daemon(host: LabHost, *options: str, log_level: str = "info") -> None:
-    """Starts the host's `swarmd` with additional `options`, and waits until it responds on its socket."""
+async def start_daemon(
+    host: LabHost, *options: str, log_level: str = "info", variables: Mapping[str, str] | None = None
+) -> None:
+    """Starts the host's `swarmd` with additional `options` and `variables`, and waits until it responds on its socket."""
     await wiring.provide_run_directory(host.run_directory)
     host.state_directory.mkdir(parents=True, exist_ok=True)
     if not host.metrics_token.exists():
@@ -83,7 +91,7 @@ async def start_daemon(host: LabHost, *options: str, log_level: str = "info") ->
         "--docker-socket", str(host.docker_socket),
         *options,
     ]  # fmt: skip
-    environment = {IN_LAB: "1", MEMORY: str(host.memory)}
+    environment = {IN_LAB: "1", MEMORY: str(host.memory), **(variables or {})}
     daemon = spawn(arguments, namespace=host.namespace_path, log=host.log, environment=environment)
     try:
         async with asyncio.timeout(SOCKET_TIMEOUT):
@@ -156,9 +164,19 @@ def processes(host: LabHost) -> HostProcesses:
     return HostProcesses(daemon, manager, frozenset(found))
 
 
+def daemon_variables(host: LabHost) -> dict[str, str]:
+    """The environment of the host's daemon. Empty if that does not run."""
+    pid = processes(host).daemon
+    return dict(pair.partition("=")[::2] for pair in _read(f"/proc/{pid}/environ").split("\0") if pair) if pid else {}
+
+
+def processes_with_argument(file: Path) -> Iterator[int]:
+    """The processes that were started with this file as an argument."""
+    return (pid for pid in _pids() if str(file) in _read(f"/proc/{pid}/cmdline").split("\0"))
+
+
 def process_with_argument(file: Path) -> int | None:
-    """The process that was started with this file as an argument. None if there is none."""
-    return next((pid for pid in _pids() if str(file) in _read(f"/proc/{pid}/cmdline").split("\0")), None)
+    return next(processes_with_argument(file), None)
 
 
 async def power_off(host: LabHost, disk: Disk | None = None) -> None:

@@ -13,10 +13,12 @@ import os
 import shutil
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from swarm.errors import AlreadyExists, DeadlineExceeded, FailedPrecondition, InvalidArgument, SwarmError
+from swarm.host.labs import OWNER
 from swarm.v1 import control_pb2, types_pb2
+from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.client import labs
 from orchestrator.lab import faults, forwarder, hosts, memory, registry, requirements, wiring
@@ -44,6 +46,7 @@ from orchestrator.lab.layout import (
     load,
     plan,
 )
+from orchestrator.lab.outside import checks, forwarding, machine, openings, relays
 
 READY_TIMEOUT = 300.0  # seconds; long for the same reason as in `formation`
 LOCK_TIMEOUT = 300.0
@@ -79,6 +82,7 @@ async def up(
     one swarm, or if this machine lacks something.
     """
     require_root()
+    await requirements.check_rights()
     if log_level not in LOG_LEVELS:
         raise InvalidArgument(f"--log-level {log_level!r} is not known; write one of {', '.join(LOG_LEVELS)}")
     async with _exclusively():
@@ -95,24 +99,38 @@ async def up(
             )
         elif (len(layout.managers), len(layout.hosts)) != (managers, managers + workers):
             raise AlreadyExists(
-                f"lab {name!r} exists with {layout.size}; remove it with `swarmctl lab down --name {name}`"
+                f"lab {name!r} exists with {layout.size}; remove it with `{labs.command('down', name)}`"
                 " or choose another --name"
             )
         elif options is not None and options != layout.options:
             raise AlreadyExists(
                 f"lab {name!r} was built with {layout.options.flags() or 'other options'}; remove it with"
-                f" `swarmctl lab down --name {name}` or choose another --name"
+                f" `{labs.command('down', name)}` or choose another --name"
             )
+        layout = _with_owner(layout, say)
         layout.save()  # also for an existing lab: after a reboot, only the copy on disk is left
         await wiring.wire_switch(layout)
+        here = await machine.read()
+        await forwarding.start(layout)
+        await openings.open_firewalls(layout, here)
         say("Starting the hosts' daemons")
         async with errors_ungrouped(), asyncio.TaskGroup() as group:
             for host in layout.hosts:
-                group.create_task(_power_on(layout, host, log_level))
-    await form_swarm(layout, say, with_registry=with_registry)
+                group.create_task(_power_on(layout, host, here, log_level))
+    await form_swarm(layout, say, with_registry=with_registry, address_pools=here.address_pools())
     say("Waiting until every host is ready")
     await wait_ready(layout, {host.name for host in layout.hosts})
+    for finding in await checks.findings(layout, here):
+        say(f"Warning about the lab: {finding.problem}; {finding.advice}")
     return layout
+
+
+def _with_owner(layout: LabLayout, say: Say) -> LabLayout:
+    """Gives a lab to the user who starts it with `sudo`, so that the commands for its swarm work as they are printed."""
+    if layout.owner or not labs.sudo_user():
+        return layout
+    say(f"{labs.sudo_user()} may use its swarm without sudo, which is as powerful as root")
+    return replace(layout, owner=int(os.environ["SUDO_UID"]))
 
 
 def _subnets_of_labs() -> list[ipaddress.IPv4Network]:
@@ -120,19 +138,22 @@ def _subnets_of_labs() -> list[ipaddress.IPv4Network]:
     return [layout.subnet for name in known_labs() if (layout := load(name)) is not None]
 
 
-async def _power_on(layout: LabLayout, host: LabHost, log_level: str = "info") -> None:
+async def _power_on(layout: LabLayout, host: LabHost, here: machine.Machine, log_level: str = "info") -> None:
+    variables = {OWNER: str(layout.owner), **relays.provide_proxy(layout, here)}
     if await hosts.daemon_state(host) is not None:
+        relays.relay_dns(host, here)
         return
     if {Fault.HUNG_DISK, Fault.READ_ONLY_DISK} & set(faults.current(host)):
         raise FailedPrecondition(
-            f"the disk of {host.name} takes no writes; repair it with `swarmctl lab heal --name {layout.name} {host.name}`"
+            f"the disk of {host.name} takes no writes; repair it with `{labs.command('heal', layout.name, host.name)}`"
         )
     if host.memory and not wiring.namespace_exists(host.namespace):
         memory.limit(host, host.memory)
     if layout.options.disks:
         await Disk(host.state_directory).mount()
     await wiring.wire_host(layout, host)
-    await hosts.start_daemon(host, log_level=log_level)
+    relays.relay_dns(host, here)
+    await hosts.start_daemon(host, log_level=log_level, variables=variables)
 
 
 async def wait_ready(layout: LabLayout, names: set[str], timeout: float = READY_TIMEOUT) -> None:
@@ -175,6 +196,8 @@ async def down(name: str, say: Say) -> None:
         if not await _remove(name, say):
             others = labs.described()
             say(f"There is no lab {name!r} on this machine" + (f"; there is {', '.join(others)}" if others else ""))
+        if not known_labs() and not await forwarding.restore():
+            say("IP forwarding stays on until the next boot, because another program now uses it")
 
 
 async def _remove(name: str, say: Say) -> bool:
@@ -189,8 +212,12 @@ async def _remove(name: str, say: Say) -> bool:
         await hosts.power_off(LabHost(name, host_name, "", ""))
     registry.stop(STATE_ROOT / name)
     forwarder.stop(RUN_ROOT / name)
+    relays.stop_proxy(RUN_ROOT / name)
     await wiring.unmount_below(RUN_ROOT / name, STATE_ROOT / name)
-    await wiring.unwire(name, layout, last=set(known_labs()) <= {name})
+    await wiring.unwire(name, layout)
+    await forwarding.stop(name)
+    if layout is not None:
+        await openings.close_firewalls(layout)
     wiring.remove_cgroups(f"/swarm-lab/{name}")
     for root in (RUN_ROOT, STATE_ROOT):
         if (root / name).exists():
@@ -260,6 +287,7 @@ async def _destroy(host: LabHost) -> None:
 
 async def status(layout: LabLayout) -> list[HostStatus]:
     """The current state of all hosts."""
+    require_root()
     found = []
     for host in layout.hosts:
         running = hosts.processes(host)
@@ -278,6 +306,12 @@ async def status(layout: LabLayout) -> list[HostStatus]:
     return found
 
 
+async def diagnose(name: str) -> list[Finding]:
+    """Why the lab does not reach what its machine reaches."""
+    layout = load(name)
+    return await checks.findings(layout, await machine.read()) if layout else []
+
+
 async def cut(layout: LabLayout, host: LabHost) -> None:
     """Disconnects the host's network link."""
     _require_powered(host)
@@ -287,7 +321,6 @@ async def cut(layout: LabLayout, host: LabHost) -> None:
 async def break_host(layout: LabLayout, host: LabHost, fault: Fault) -> None:
     """Gives the host a fault, which lasts until `heal`."""
     _require_powered(host)
-    require_root()
     await faults.begin(layout, host, fault)
 
 
@@ -312,8 +345,9 @@ async def kill(layout: LabLayout, host: LabHost) -> None:
 
 async def start(layout: LabLayout, host: LabHost) -> None:
     """Boots a host that was killed, or restarts its daemon."""
+    require_root()
     _require_started(layout)
-    await _power_on(layout, host)
+    await _power_on(layout, host, await machine.read())
 
 
 def _require_started(layout: LabLayout) -> None:
@@ -324,6 +358,7 @@ def _require_started(layout: LabLayout) -> None:
 
 
 def _require_powered(host: LabHost) -> None:
+    require_root()
     if not wiring.namespace_exists(host.namespace):
         raise labs.not_running(host.lab, host.name)
 
@@ -331,7 +366,7 @@ def _require_powered(host: LabHost) -> None:
 def require_root() -> None:
     """Raises FailedPrecondition unless the user is root."""
     if os.geteuid() != 0:
-        raise FailedPrecondition("a lab makes network namespaces and mounts: run this as root")
+        raise FailedPrecondition(f"a lab makes network namespaces and mounts: run this as root{labs.sudo_advice()}")
 
 
 @asynccontextmanager

@@ -147,6 +147,7 @@ class LabLayout:
     number: int
     hosts: tuple[LabHost, ...]
     options: LabOptions = LabOptions()
+    owner: int = 0  # the id of the user who may use its sockets, besides root
 
     @property
     def subnet(self) -> ipaddress.IPv4Network:
@@ -179,7 +180,7 @@ class LabLayout:
 
     @property
     def firewall_table(self) -> str:
-        return f"swarm-lab-{self.name}"
+        return firewall_table(self.name)
 
     @property
     def run_directory(self) -> Path:
@@ -224,7 +225,7 @@ class LabLayout:
         used = {ipaddress.ip_address(host.outer_address or host.address).packed[-1] for host in self.hosts}
         free = set(range(1, MAX_HOSTS + 1)) - used
         if not free:
-            raise ResourceExhausted(f"a lab has at most {MAX_HOSTS} hosts; remove one with `swarmctl lab rm`")
+            raise ResourceExhausted(f"a lab has at most {MAX_HOSTS} hosts; remove one with `{labs.command('rm')}`")
         # Gaps come last, because the swarm may still know a removed host by its address.
         number = max(used) + 1 if max(used) < MAX_HOSTS else min(free)
         address = address6(self.number, number) if self.options.ipv6 else str(self.subnet[number])
@@ -236,7 +237,7 @@ class LabLayout:
         if self.managers == (self.host(name),):
             raise FailedPrecondition(
                 f"{name} is the last manager of lab {self.name!r}; add another one first, "
-                f"or remove the lab with `swarmctl lab down --name {self.name}`"
+                f"or remove the lab with `{labs.command('down', self.name)}`"
             )
         return replace(self, hosts=tuple(host for host in self.hosts if host.name != name))
 
@@ -246,6 +247,7 @@ class LabLayout:
             "name": self.name,
             "number": self.number,
             "registry": self.registry,
+            "owner": self.owner,
             # Earlier releases refuse options that they do not know.
             "options": {name: value for name, value in asdict(self.options).items() if value},
             "nodes": [{**asdict(host), "run_dir": str(host.run_directory)} for host in self.hosts],
@@ -254,6 +256,11 @@ class LabLayout:
         for directory in (self.state_directory, self.run_directory):
             directory.mkdir(parents=True, exist_ok=True)
             write_atomically(directory / DESCRIPTION, json.dumps(document, indent=1).encode(), mode=0o644)
+
+
+def firewall_table(lab: str) -> str:
+    """The name of the lab's nftables table in the machine's own namespace."""
+    return f"swarm-lab-{lab}"
 
 
 def _counted(count: int, noun: str) -> str:
@@ -327,7 +334,8 @@ def load(name: str) -> LabLayout | None:
                 )
                 for node in document["nodes"]
             )
-            return LabLayout(name, int(document["number"]), hosts, LabOptions(**document.get("options", {})))
+            options = LabOptions(**document.get("options", {}))
+            return LabLayout(name, int(document["number"]), hosts, options, document.get("owner", 0))
     return None
 
 

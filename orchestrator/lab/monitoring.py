@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
 import sys
 import tarfile
 import tempfile
@@ -11,12 +12,12 @@ from pathlib import Path
 import typer
 from swarm.errors import FailedPrecondition, SwarmError
 
-from orchestrator.client.labs import DEFAULT_LAB
+from orchestrator.client.labs import DEFAULT_LAB, as_root
 from orchestrator.lab import lab
 from orchestrator.lab.layout import load
-from orchestrator.lab.quickstart import command_name, libraries_of, say, select_lab, show, steps, swarmctl
+from orchestrator.lab.quickstart import SWARMCTL, libraries_of, say, select_lab, show, steps, swarmctl
 
-PROGRAM = "/usr/bin/prometheus"
+PROGRAM = "/usr/bin/prometheus"  # in the image
 NOBODY = 65534
 # For `image import`. As in prom/prometheus, the user is not root, and owns only /prometheus.
 IMPORT_FLAGS = ("--quiet", "--change", f'ENTRYPOINT ["{PROGRAM}"]', "--change", f"USER {NOBODY}")
@@ -24,13 +25,14 @@ IMPORT_FLAGS = ("--quiet", "--change", f'ENTRYPOINT ["{PROGRAM}"]', "--change", 
 
 def image_archive(directory: Path) -> Path:
     """The files of an image with Debian's Prometheus, without its web pages. Raises FailedPrecondition."""
-    if not Path(PROGRAM).exists():
-        raise FailedPrecondition(f"{PROGRAM} is missing; install the package prometheus")
+    if (program := shutil.which("prometheus")) is None:
+        raise FailedPrecondition("prometheus is not in PATH; install the package prometheus")
     data = tarfile.TarInfo("prometheus")
     data.type, data.mode, data.uid = tarfile.DIRTYPE, 0o755, NOBODY
     with tarfile.open(directory / "prometheus.tar", "w", dereference=True) as archive:
         archive.addfile(data)
-        for path in (PROGRAM, *libraries_of(PROGRAM)):
+        archive.add(program, PROGRAM)
+        for path in libraries_of(program):
             archive.add(path)
     return directory / "prometheus.tar"
 
@@ -38,14 +40,15 @@ def image_archive(directory: Path) -> Path:
 async def main() -> None:
     lab.require_root()
     if load(DEFAULT_LAB) is None:
-        raise FailedPrecondition("there is no lab yet; run `./dev quickstart` first")
+        raise FailedPrecondition(f"there is no lab yet; run `{as_root('./dev quickstart')}` first")
     select_lab(DEFAULT_LAB)
     say("Making the image `prometheus` from Debian's package")
     with tempfile.TemporaryDirectory(prefix="swarm-monitoring-") as directory:
         await swarmctl("image", "import", *IMPORT_FLAGS, str(image_archive(Path(directory))), "prometheus")
     say("Running `swarmctl monitoring enable --image prometheus`")
     await swarmctl("monitoring", "enable", "--image", "prometheus")
-    show(f"\nRun `{command_name()} dashboard`, and choose Dashboards. The first points appear within a minute.")
+    program = "swarmctl" if shutil.which("swarmctl") else SWARMCTL
+    show(f"\nRun `{program} dashboard`, and choose Dashboards. The first points appear within a minute.")
 
 
 if __name__ == "__main__":

@@ -16,6 +16,7 @@ import http.client
 import json
 import os
 import re
+import shlex
 import shutil
 import socket
 import subprocess
@@ -23,7 +24,7 @@ import sys
 import tempfile
 import time
 import urllib.request
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -35,7 +36,7 @@ from swarm.host import process
 from swarm.host.durable import write_atomically
 from swarm.host.tls import client_context
 
-from orchestrator.client import contexts
+from orchestrator.client import contexts, labs
 from orchestrator.client.labs import DEFAULT_LAB, NODE_SOCKET
 from orchestrator.client.reminders import Reminders
 from orchestrator.client.target import RUN_DIRECTORY
@@ -79,7 +80,7 @@ def select_lab(name: str) -> list[str]:
         commands.append(f"unset {' '.join(overriding)}")
     has_other_swarm = contexts.current() != contexts.DEFAULT or (RUN_DIRECTORY / NODE_SOCKET).exists()
     selected = os.environ.get("SWARM_LAB") or ("" if has_other_swarm else DEFAULT_LAB)
-    if selected != name:
+    if selected != name or labs.sudo_user():  # sudo hides the user's context and variables
         commands.append(f"export SWARM_LAB={name}")
     os.environ["SWARM_LAB"] = name
     return commands
@@ -104,7 +105,8 @@ async def build_lab(name: str = DEFAULT_LAB) -> LabLayout:
     managers, hosts = (len(layout.managers), len(layout.hosts)) if layout else (3, 5)
     if hosts < REPLICAS:
         raise FailedPrecondition(
-            f"lab {name!r} has fewer than {REPLICAS} hosts; add some with `swarmctl lab add`, or choose another --name"
+            f"lab {name!r} has fewer than {REPLICAS} hosts; add some with `{labs.command('add', name)}`,"
+            " or choose another --name"
         )
     try:
         return await lab.up(name, managers, hosts - managers, say, with_registry=False)
@@ -116,7 +118,7 @@ async def build_lab(name: str = DEFAULT_LAB) -> LabLayout:
         if stateful:
             raise FailedPrecondition(
                 f"the existing lab does not come up: {error}. The state of its swarm is on {', '.join(stateful)} and stays"
-                f" there; repair it, or remove the lab with all its data (`swarmctl lab down --name {name}`) and repeat"
+                f" there; repair it, or remove the lab with all its data (`{labs.command('down', name)}`) and repeat"
             ) from error
         say(f"The existing lab does not come up and has no swarm left ({error}); rebuilding it")
         await lab.down(name, say)
@@ -296,12 +298,16 @@ async def call_by_https(port: int, authority: Path, *, timeout: float = RESPONSE
         ) from None
 
 
-def command_name() -> str:
-    """What the user must type."""
-    return "swarmctl" if shutil.which("swarmctl") else str(SWARMCTL)
+def path_commands() -> list[str]:
+    """What the user must type, so that the shell finds `swarmctl`."""
+    return [] if shutil.which("swarmctl") else [f'export PATH={shlex.quote(str(SWARMCTL.parent))}:"$PATH"']
 
 
-async def main(lab_name: str, further: Sequence[str]) -> None:
+def suggest(command: str, purpose: str) -> None:
+    show(f"  {command:28}  # {purpose}")
+
+
+async def main(lab_name: str, further: Mapping[str, str]) -> None:
     layout = await build_lab(lab_name)
     selecting = select_lab(lab_name)
     say("Building the image `web`")
@@ -320,18 +326,17 @@ async def main(lab_name: str, further: Sequence[str]) -> None:
     show("")
     for response in responses:
         show(f"A request to {response.asked} was answered by {response.place.task} on {response.place.node}")
-    name = command_name()
     show("\nThe lab keeps running. Try:")
-    for command in selecting:
+    for command in (*path_commands(), *selecting):
         show(f"  {command}")
-    show(f"  {name} status")
-    show(f"  {name} service scale web=6")
-    show(f"  {name} service logs -f web")
-    show(f"  {name} lab kill w1          # power a host off; `service ps web` shows it")
+    show("  swarmctl status")
+    show("  swarmctl service scale web=6")
+    show("  swarmctl service logs -f web")
+    suggest(labs.command("kill", lab_name, "w1"), "power a host off")
     show(f"  curl http://{join_address(layout.hosts[0].address, PUBLISHED_PORT)}/cgi-bin/whoami")
-    for command in further:
-        show(f"  {command}")
-    show(f"  {name} lab down             # remove it all")
+    for command, purpose in further.items():
+        suggest(command, purpose)
+    suggest(labs.command("down", lab_name), "remove it all")
     show("\nThe lab's own CA signed the certificate, so a browser warns once. For curl:")
     show(f"  curl --cacert {authority} \\\n      https://{DOMAIN}:{port}/cgi-bin/whoami")
     show(f"\nOpen https://{DOMAIN}:{port}/")
@@ -339,7 +344,7 @@ async def main(lab_name: str, further: Sequence[str]) -> None:
 
 def offer_link(program: Path, target: Path = Path("/usr/local/bin/swarmctl")) -> None:
     """Offers to link `swarmctl` into the PATH. Without a terminal, it only shows the command."""
-    command = f"ln -sf {program} {target}"
+    command = labs.as_root(f"ln -sf {shlex.quote(str(program))} {target}")
     if not sys.stdin.isatty():
         show(f"\nTo have `swarmctl` in your PATH: {command}")
         return
@@ -358,10 +363,10 @@ def offer_link(program: Path, target: Path = Path("/usr/local/bin/swarmctl")) ->
         show(f"Linked {target}")
 
 
-def run(lab_name: str, *further: str) -> None:
-    """`further` are more commands to suggest."""
+def run(lab_name: str, further: Mapping[str, str] | None = None) -> None:
+    """`further` has more commands to suggest, each with its purpose."""
     with steps:
-        asyncio.run(main(lab_name, further))
+        asyncio.run(main(lab_name, further or {}))
     if not shutil.which("swarmctl"):
         offer_link(SWARMCTL)  # outside the event loop, which would catch the first Ctrl-C
 
@@ -370,8 +375,10 @@ if __name__ == "__main__":  # `./dev quickstart`
     try:
         run(
             DEFAULT_LAB,
-            "./dev monitoring              # start Prometheus, for dashboards and alerts",
-            "./dev examples                # prepare more applications to deploy",
+            {
+                labs.as_root("./dev monitoring"): "start Prometheus, for dashboards and alerts",
+                labs.as_root("./dev examples"): "prepare more applications to deploy",
+            },
         )
     except SwarmError as error:
         typer.echo(f"Error: {error}", err=True)

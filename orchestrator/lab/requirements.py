@@ -17,7 +17,10 @@ from typing import NamedTuple
 from swarm.errors import FailedPrecondition
 from swarm.host import process
 
+from orchestrator.client import labs
+
 BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
+CAPABILITIES = {"CAP_SYS_ADMIN": 21, "CAP_NET_ADMIN": 12}  # their numbers
 # Debian's package of each program that every lab needs. Either of A|B will do.
 PACKAGES = {
     "ip": "iproute2",
@@ -75,8 +78,27 @@ def check_programs(further: Mapping[str, str]) -> None:
     if missing := [package for names, package in wanted.items() if not any(map(shutil.which, names.split("|")))]:
         raise FailedPrecondition(
             "the lab needs programs that are not in PATH; on Debian or Ubuntu, install them with "
-            f"`apt-get install --no-install-recommends {' '.join(missing)}`"
+            f"`{labs.as_root('apt-get')} install --no-install-recommends {' '.join(missing)}`"
         )
+
+
+async def check_rights() -> None:
+    """Raises FailedPrecondition unless this process may make namespaces, mounts and links."""
+    if lacking := await missing_rights():
+        raise FailedPrecondition(
+            f"a lab needs {lacking}; run it as root on a Linux machine, in a virtual machine, or in a privileged container"
+        )
+
+
+async def missing_rights() -> str:
+    """What keeps this process from making namespaces, mounts and links. Empty if nothing does."""
+    if os.geteuid() != 0:
+        return "root"
+    effective = int(Path("/proc/self/status").read_text().partition("CapEff:")[2].split()[0], 16)
+    if names := [name for name, bit in CAPABILITIES.items() if not effective >> bit & 1]:
+        return f"{' and '.join(names)}, which root lacks here"
+    done = await process.run(["unshare", "--net", "--mount", "true"], check=False)
+    return f"new namespaces, which this machine forbids ({done.complaint})" if done.exit_code else ""
 
 
 async def check_kernel(record: Path) -> list[str]:
@@ -87,10 +109,6 @@ async def check_kernel(record: Path) -> list[str]:
     with contextlib.suppress(FileNotFoundError):
         if record.read_text() == boot:
             return []
-    if (done := await _try("true")).exit_code:
-        raise FailedPrecondition(
-            f"this machine allows no new namespaces ({done.complaint}); use a virtual machine or a privileged container"
-        )
     missing = [feature for feature in FEATURES if (await _try(feature.trial)).exit_code]
     if needed := [f"CONFIG_{feature.name}" for feature in missing if not feature.only_for]:
         raise FailedPrecondition(

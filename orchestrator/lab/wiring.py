@@ -1,4 +1,4 @@
-"""The lab's network: namespaces, the switch, the link to the machine's own namespace, and NAT.
+"""The lab's network: namespaces, the switch, the link to the machine's own namespace, and the routers of hosts behind NAT.
 
 Every function may be called again if its result already exists. `unwire` also removes a lab of which only parts are
 left. Links, addresses and routes are set up with pyroute2.
@@ -15,11 +15,11 @@ import socket
 from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from swarm.errors import InternalError, SwarmError
 from swarm.host import process
-from swarm.mesh import HOSTS
+from swarm.subnets import SHORTEST_ROUTE
 
 from orchestrator.lab.layout import CGROUP_ROOT, HOME, HOME_ROUTER, LabHost, LabLayout
 
@@ -27,10 +27,9 @@ if TYPE_CHECKING:
     from pyroute2 import AsyncIPRoute
 
 NAMESPACES = Path("/run/netns")
-FORWARDING = Path("/proc/sys/net/ipv4/ip_forward")
-FORWARDING_BEFORE = "forwarding-before"
 RUN_BYTES = 256 << 20  # maximum size of a host's run directory
 _NO_DAD = 2  # IFA_F_NODAD: an IPv6 address works at once
+_UNICAST = 1  # RTN_UNICAST
 _MISSING = (errno.ENOENT, errno.ENODEV)
 # A router drops packets that nobody asked for. Otherwise the kernel would track them, and their port would be taken when
 # the host sends to that peer: two hosts behind NAT could never connect directly.
@@ -54,28 +53,29 @@ async def _netlink(namespace: str = "") -> AsyncIterator[AsyncIPRoute]:
     """Netlink in a namespace. Without a name, this is the machine's own namespace."""
     from pyroute2 import AsyncIPRoute  # imported late, because it takes 0.2 s and only labs need it
 
-    descriptor = _netlink_socket(namespace) if namespace else None
+    kind = socket.AF_NETLINK, socket.SOCK_DGRAM  # the default protocol is NETLINK_ROUTE
+    descriptor = socket_in(namespace, *kind).detach() if namespace else None
     async with AsyncIPRoute(fileno=descriptor) as netlink:
         yield netlink
 
 
-def _netlink_socket(namespace: str) -> int:
-    """Opens a netlink socket in the namespace. The caller must close the returned descriptor.
+def socket_in(namespace: str, family: socket.AddressFamily, kind: socket.SocketKind) -> socket.socket:
+    """Opens a socket in the namespace. Raises InternalError if that cannot be entered, or OSError.
 
     A short-lived thread opens the socket. pyroute2 would fork for this, and a fork can hang if gRPC is in use: gRPC
     first waits for its own threads, and never returns if one of them is busy.
     """
     from pyroute2 import netns
 
-    def open_inside() -> int:
-        netns.setns(namespace, flags=0, fork=False)
-        return socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, socket.NETLINK_ROUTE).detach()
+    def open_inside() -> socket.socket:
+        try:
+            netns.setns(namespace, flags=0, fork=False)
+        except OSError as error:
+            raise InternalError(f"the lab's network: cannot enter the namespace {namespace}: {error}") from error
+        return socket.socket(family, kind)
 
-    try:
-        with ThreadPoolExecutor(1) as thread:
-            return thread.submit(open_inside).result()
-    except OSError as error:
-        raise InternalError(f"the lab's network: cannot enter the namespace {namespace}: {error}") from error
+    with ThreadPoolExecutor(1) as thread:
+        return thread.submit(open_inside).result()
 
 
 @contextlib.contextmanager
@@ -150,22 +150,40 @@ def namespaces_of(lab: str) -> list[str]:
 async def _add_namespace(namespace: str) -> None:
     if not namespace_exists(namespace):
         (NAMESPACES / namespace).unlink(missing_ok=True)
-        await process.run(["ip", "netns", "add", namespace])  # pyroute2 would fork: see _netlink_socket
+        await process.run(["ip", "netns", "add", namespace])  # pyroute2 would fork: see `socket_in`
+
+
+class Route(NamedTuple):
+    subnet: ipaddress.IPv4Network
+    interface: str  # empty for a route over several interfaces
+
+    @property
+    def is_default(self) -> bool:
+        """Also true for the parts into which a VPN splits the default route."""
+        return self.subnet.prefixlen < SHORTEST_ROUTE
+
+
+async def routes(namespace: str = "") -> list[Route]:
+    """The IPv4 routes in all tables of a namespace, or of the machine."""
+    async with _netlink(namespace) as netlink:
+        names = {link["index"]: link.get("ifname") async for link in await netlink.get_links()}
+        return [
+            Route(
+                ipaddress.IPv4Network((route.get("dst") or 0, route["dst_len"]), strict=False),
+                names.get(route.get("oif"), ""),
+            )
+            async for route in await netlink.get_routes(family=socket.AF_INET)
+            if route["type"] == _UNICAST
+        ]
 
 
 async def taken_subnets() -> list[ipaddress.IPv4Network]:
     """Every IPv4 network to which this machine has a route, except for the default route."""
-    found = []
-    async with _netlink() as netlink:
-        async for route in await netlink.get_routes(family=2):
-            destination = route.get("dst")
-            if destination:
-                found.append(ipaddress.IPv4Network((str(destination), int(route["dst_len"])), strict=False))
-    return found
+    return [route.subnet for route in await routes() if not route.is_default]
 
 
 async def wire_switch(layout: LabLayout) -> None:
-    """Creates the switch, its link to the machine, and masquerading for traffic that leaves the lab."""
+    """Creates the switch and its link to the machine."""
     switch, link = layout.switch_namespace, layout.uplink
     await _add_namespace(switch)
     async with _netlink(switch) as inside, _netlink() as outside:
@@ -178,23 +196,6 @@ async def wire_switch(layout: LabLayout) -> None:
             await _configure(outside, link, address=f"{layout.gateway6}/64")
         await _configure(inside, "uplink", master="br0")
         await _configure(inside, "br0", address=f"{layout.registry_address}/24", route=layout.gateway)
-    before = layout.run_directory.parent / FORWARDING_BEFORE
-    if not before.exists():
-        before.write_text(FORWARDING.read_text())
-    FORWARDING.write_text("1")
-    await process.run(["nft", "-f", "-"], stdin=_outside_rules(layout).encode())
-
-
-def _outside_rules(layout: LabLayout) -> str:
-    table = f"table ip {layout.firewall_table}"
-    return (
-        f"{table}\ndelete {table}\n{table} {{\n"
-        " chain outside {\n  type nat hook postrouting priority srcnat;\n"
-        f'  ip saddr {layout.subnet} oifname != "{layout.uplink}" oifname != "lo" masquerade\n }}\n'
-        # These addresses mean something only inside the lab.
-        " chain leaving {\n  type filter hook forward priority filter;\n"
-        f'  iifname "{layout.uplink}" ip daddr {{ {HOME}, {HOSTS} }} drop\n }}\n}}\n'
-    )
 
 
 async def wire_host(layout: LabLayout, host: LabHost) -> None:
@@ -273,8 +274,8 @@ async def unwire_host(host: LabHost) -> None:
     _delete_namespace(host.router_namespace)
 
 
-async def unwire(lab: str, layout: LabLayout | None, *, last: bool) -> None:
-    """Removes every namespace, link and rule of the lab. `last` is set if no other lab is left on this machine."""
+async def unwire(lab: str, layout: LabLayout | None) -> None:
+    """Removes every namespace and link of the lab."""
     for namespace in namespaces_of(lab):
         _delete_namespace(namespace)
     if layout is not None:
@@ -283,11 +284,6 @@ async def unwire(lab: str, layout: LabLayout | None, *, last: bool) -> None:
             if index is not None:
                 with _tolerating(f"remove {layout.uplink}", *_MISSING):
                     await outside.link("del", index=index)
-    await process.run(["nft", "delete", "table", "ip", f"swarm-lab-{lab}"], check=False)
-    before = Path("/run/swarm-lab") / FORWARDING_BEFORE
-    if last and before.exists():
-        FORWARDING.write_text(before.read_text())
-        before.unlink()
 
 
 def _delete_namespace(namespace: str) -> None:

@@ -14,7 +14,6 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
-from agent.network.dns.protocol import RESOLVER_ADDRESS
 from agent.network.dns.sockets import DATAGRAM_BYTES, streams
 
 TIMEOUT = 2.0  # seconds for each server
@@ -45,11 +44,11 @@ class HostResolvers:
 
 
 def parse_servers(text: str) -> tuple[str, ...]:
-    """The addresses of the `nameserver` lines, except our own resolver."""
+    """The addresses of the `nameserver` lines."""
     found = []
     for line in text.splitlines():
         words = line.split()
-        if len(words) >= 2 and words[0] == "nameserver" and words[1] != RESOLVER_ADDRESS:
+        if len(words) >= 2 and words[0] == "nameserver":
             try:
                 ipaddress.ip_address(words[1].partition("%")[0])
             except ValueError:

@@ -287,6 +287,8 @@ def execute(
     name: Found = None,
 ) -> None:
     """Run a command on a host of the lab: in its network, with `swarmctl` talking to its daemon."""
+    from orchestrator.lab import lab
+
     layout = _layout(name)
     namespace = layout.host(host).namespace_path
     if not namespace.exists():
@@ -295,6 +297,7 @@ def execute(
         command = command[1:]
     if not command:
         raise InvalidArgument(f"no command to run on {host!r}; write `swarmctl lab exec {host} -- CMD`")
+    lab.require_root()
     environment = {**os.environ, "SWARM_LAB": layout.name, "SWARM_NODE": host}
     done = subprocess.run(["nsenter", f"--net={namespace}", "--", *command], env=environment, check=False)
     raise typer.Exit(done.returncode)

@@ -48,6 +48,7 @@ from swarm.errors import (
     Unavailable,
     to_status,
 )
+from swarm.host.labs import give_to_owner
 from swarm.identity.authorization import Action, acts_as_user, allowed, authorize
 from swarm.identity.peers import (
     ANONYMOUS_PEER,
@@ -243,6 +244,7 @@ class RpcServer:
         await self.server.start()
         for path in self._sockets:
             path.chmod(0o660)
+            give_to_owner(path)
             with contextlib.suppress(LookupError, PermissionError):
                 shutil.chown(path, group=SOCKET_GROUP)
 

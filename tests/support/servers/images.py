@@ -118,10 +118,10 @@ def with_package(suite: str, image: list[Path]) -> list[Path]:
 
 def package_file(suite: str) -> Path:
     """The package of this checkout, for this machine's processor."""
-    return package.build(_target(PYTHONS[suite]))
+    return package.build(target_for(PYTHONS[suite]))
 
 
-def _target(python: str) -> package.PackageTarget:
+def target_for(python: str) -> package.PackageTarget:
     return package.PackageTarget(python, subprocess.check_output(["dpkg", "--print-architecture"], text=True).strip())
 
 
@@ -133,7 +133,7 @@ def released(suite: str) -> list[Path]:
 
 def laptop() -> list[Path]:
     """Debian 12 with the client's dependencies in the virtual environment /opt/client."""
-    wanted = " ".join(f"{pin.name}=={pin.version}" for pin in pins(locks.RUNTIME, _target("3.11")))
+    wanted = " ".join(f"{pin.name}=={pin.version}" for pin in pins(locks.RUNTIME, target_for("3.11")))
     script = (
         "apt-get -qq install --no-install-recommends python3-venv busybox-static git; python3 -m venv /opt/client; "
         f"/opt/client/bin/pip install -q {wanted}"
@@ -150,7 +150,7 @@ def wheels() -> list[Path]:
 def _wheels() -> Path:
     directories: list[Path] = []
     sources: set[Pin] = set()
-    for target in map(_target, locks.PYTHONS):
+    for target in map(target_for, locks.PYTHONS):
         runtime = pins(locks.RUNTIME, target)
         sources |= {pin for pin in runtime if pin.name in SOURCE_ONLY}
         directories.append(fetch(runtime, target))

@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Mapping
 from typing import Literal
 
 from swarm.builds.dockerfile.instruction import Instruction, quoted
 from swarm.errors import InvalidArgument
+from swarm.host.labs import proxy_variables
 
 from agent.images.build.dockerfile.mounts import plan_mounts
 from agent.images.build.dockerfile.state import Scope, State
 from agent.images.build.graph import DEFAULT_HOSTNAME, BindMount, Mount, Run, Text
 
 _NETWORKS: tuple[Literal["default", "none", "host"], ...] = ("default", "none", "host")
-_PROXIES = ("http_proxy", "https_proxy", "ftp_proxy", "no_proxy", "all_proxy")
 _SCRIPTS = "/dev/pipes"  # as in Docker
 _MAX_ARGUMENT_BYTES = 128 * 1024 - 1  # Linux's MAX_ARG_STRLEN
 
@@ -42,7 +41,7 @@ def plan_run(state: State, instruction: Instruction, scope: Scope) -> tuple[Run,
         platform=state.platform,
         mounts=(*scripts, *plan_mounts(state, instruction, scope)),
         network=network,
-        proxies=_proxies(scope.build_args),
+        proxies=tuple(map("=".join, proxy_variables(scope.build_args).items())),  # they need no ARG
         hostname=scope.build_args.get("BUILDKIT_SANDBOX_HOSTNAME") or DEFAULT_HOSTNAME,
     )
     return run, " ".join(["RUN", *([f"|{len(declared)}", *declared] if declared else []), *arguments])
@@ -69,9 +68,3 @@ def file_name(name: str) -> str:
     if name in ("", ".", "..") or "/" in name or len(name.encode()) > 255:
         raise InvalidArgument(f"the here-document becomes a file, which cannot be named {quoted(name)}; use EOF")
     return name
-
-
-def _proxies(build_args: Mapping[str, str]) -> tuple[str, ...]:
-    """Proxy arguments need no ARG. Each is set in upper and lower case, because programs differ in what they read."""
-    values = {name: build_args.get(name) or build_args.get(name.upper()) for name in _PROXIES}
-    return tuple(f"{spelling}={value}" for name, value in values.items() for spelling in (name.upper(), name) if value)

@@ -9,6 +9,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 
 from swarm.errors import FailedPrecondition, InternalError, InvalidArgument, PermissionDenied
+from swarm.host.labs import proxy_in_lab
 from swarm.v1.types_pb2 import DnsConfig
 
 from agent.images.build import graph
@@ -61,7 +62,8 @@ class Runner:
             mounts += self._etc_files(memory, run, namespace)
             if self.settings.shm_bytes:
                 mounts.append(TmpfsMount("/dev/shm", self.settings.shm_bytes))
-            environment = dict(pair.partition("=")[::2] for pair in (*run.environment, *run.proxies)) | variables
+            given = dict(pair.partition("=")[::2] for pair in (*run.environment, *run.proxies)) | variables
+            environment = proxy_in_lab() | given
             settings = ContainerSettings(
                 id=f"build-{self._workspace.directory.name}-{secrets.token_hex(4)}",
                 rootfs=root.absolute(),

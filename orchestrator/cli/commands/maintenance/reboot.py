@@ -21,6 +21,7 @@ from orchestrator.cli.invocation import session
 from orchestrator.cli.progress.flags import show_warnings
 from orchestrator.cli.progress.hosts import HostProgress
 from orchestrator.cli.startup.lazy import takes
+from orchestrator.client import labs
 from orchestrator.client.objects import get_node, resolve_self
 from orchestrator.servers.maintenance import boots
 from orchestrator.servers.maintenance.reboots import Reboots, down_with, downtime, in_order, is_done
@@ -60,7 +61,7 @@ def reboot(
         raise InvalidArgument("either name the nodes to reboot, or give --all")
     timeout, target, client = options.timeout(), context.find_root().obj, session(context)
     if target.find().lab:
-        raise FailedPrecondition("the hosts of a lab have no ssh; `swarmctl lab kill` turns one off")
+        raise FailedPrecondition(f"the hosts of a lab have no ssh; `{labs.command('kill')}` turns one off")
     if not client.may_change():
         raise PermissionDenied("only administrators can reboot nodes")
     named = {get_node(client.control(), resolve_self(client.control(), one)).id for one in nodes or ()}

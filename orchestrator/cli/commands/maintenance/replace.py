@@ -24,7 +24,7 @@ from orchestrator.cli.invocation import session
 from orchestrator.cli.progress.flags import show_warnings
 from orchestrator.cli.progress.hosts import HostProgress
 from orchestrator.cli.startup.lazy import takes
-from orchestrator.client import contexts
+from orchestrator.client import contexts, labs
 from orchestrator.client.objects import change_node, get_node, list_services, resolve_self
 from orchestrator.servers.maintenance import replacement
 from orchestrator.servers.maintenance.replacement import is_down
@@ -81,7 +81,7 @@ def _join(context: typer.Context, swarm: Swarm, reference: str, host: str, optio
     if (wish := parse_wish(host, Wish())).availability or (wish.role and not wish.behind_nat):
         raise InvalidArgument(f"{host}: the new host takes the old one's place; leave out role and availability")
     if context.find_root().obj.find().lab:
-        raise NotFound(f'node "{host}" was not found, and a lab has no ssh; `swarmctl lab add` adds a host')
+        raise NotFound(f'node "{host}" was not found, and a lab has no ssh; `{labs.command("add")}` adds a host')
     managers, setup = (
         session(context).control(),
         Setup([host], Wish(role=WORKER, availability="pause"), options.package),

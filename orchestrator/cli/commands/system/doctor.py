@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
+import os
 import textwrap
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import asdict, dataclass
 from functools import partial
 from pathlib import Path
@@ -25,6 +27,7 @@ from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.invocation import NodesOrAll, session
 from orchestrator.cli.progress.all_nodes import answers
 from orchestrator.cli.startup.lazy import OPTIONAL_FILE, takes
+from orchestrator.client import labs
 from orchestrator.wording import words
 
 if TYPE_CHECKING:
@@ -112,6 +115,7 @@ def diagnose(context: typer.Context, request: system.DiagnoseRequest, how: ListO
     """Prints the findings. Raises typer.Exit if there are problems."""
     in_parts = (lambda stub: stub.StreamDiagnosis) if how.is_live else None
     parts = answers(session(context).system(), lambda stub: stub.Diagnose, in_parts, request, TIMEOUT)
+    parts = _with_lab_findings(parts)
     if how.is_table:
         response = _print_findings(parts)
     else:
@@ -125,6 +129,25 @@ def diagnose(context: typer.Context, request: system.DiagnoseRequest, how: ListO
         raise typer.Exit(EXIT_PROBLEMS)
 
 
+def _with_lab_findings(parts: Iterable[system.DiagnoseResponse]) -> Iterator[system.DiagnoseResponse]:
+    for part in parts:
+        if not part.waiting_for:
+            part.findings.extend(_lab_findings())
+        yield part
+
+
+def _lab_findings() -> list[Finding]:
+    """In a lab, its broken ways to the outside. Its hosts cannot see those."""
+    if not labs.in_use.get():
+        return []
+    if os.geteuid() != 0:
+        output.note(f"To check the lab's way to the outside too, run this as root{labs.sudo_advice()}")
+        return []
+    from orchestrator.lab import lab
+
+    return asyncio.run(lab.diagnose(labs.in_use.get()))
+
+
 def _run_full(context: typer.Context, request: system.DiagnoseRequest, options: Options, how: ListOptions) -> None:
     from orchestrator.cli.commands.system.acceptance.run import make_plan, run_checks
 
@@ -133,6 +156,7 @@ def _run_full(context: typer.Context, request: system.DiagnoseRequest, options: 
     with output.live_line() as say:
         say("Checking the hosts…")
         diagnosis = client.system().call(lambda stub: stub.Diagnose, request, timeout=TIMEOUT)
+        diagnosis.findings.extend(_lab_findings())
         results, notes = run_checks(client, plan, diagnosis, say)
     if how.is_table:
         cells = [(check, Cell(outcome, _STYLES[outcome]), nodes) for check, outcome, nodes in rows(results)]

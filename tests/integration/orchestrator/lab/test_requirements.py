@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import shutil
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -32,8 +34,25 @@ async def test_a_complete_kernel_is_tried_once_in_each_boot(programs: Path) -> N
     refuse(programs / "unshare", "*")
     assert await check_kernel(record) == []
     record.write_text("an earlier boot")
-    with pytest.raises(FailedPrecondition, match="allows no new namespaces"):
+    with pytest.raises(FailedPrecondition, match="lacks CONFIG_BRIDGE"):
         await check_kernel(record)
+
+
+@pytest.mark.root
+@pytest.mark.parametrize(
+    ("prefix", "lacking"),
+    [
+        ("setpriv --bounding-set=-net_admin", "CAP_NET_ADMIN, which root lacks here"),
+        ("setpriv --bounding-set=-net_admin,-sys_admin", "CAP_SYS_ADMIN and CAP_NET_ADMIN, which root lacks here"),
+        ("env", "new namespaces, which this machine forbids ()"),
+    ],
+)
+def test_missing_rights_are_named_instead_of_the_kernel(programs: Path, prefix: str, lacking: str) -> None:
+    refuse(programs / "unshare", "*")
+    command = [*prefix.split(), Path(sys.executable).with_name("swarmctl"), "lab", "quickstart", "--name=t-no-rights"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    where = "on a Linux machine, in a virtual machine, or in a privileged container"
+    assert done.stdout + done.stderr == f"Error: a lab needs {lacking}; run it as root {where}\n"
 
 
 @pytest.mark.root

@@ -30,7 +30,7 @@ def test_a_group_that_vanishes_meanwhile_is_left_out(tmp_path: Path, monkeypatch
     assert wiring._with_children(tmp_path) == [tmp_path / "stays" / "inner", tmp_path / "stays", tmp_path]
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="namespaces need root")
+@pytest.mark.root
 async def test_links_are_made_without_a_fork(monkeypatch: pytest.MonkeyPatch) -> None:
     """Found in CI: a fork for a socket in a namespace never returned while gRPC's threads were at work."""
 
@@ -51,7 +51,7 @@ async def test_links_are_made_without_a_fork(monkeypatch: pytest.MonkeyPatch) ->
     assert not wiring.namespace_exists(namespace)
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="mounts need root")
+@pytest.mark.root
 def test_mounts_are_found_beside_one_of_an_odd_name(tmp_path: Path) -> None:
     """`lab up` and `lab down` ended with a traceback (UnicodeDecodeError) while anything on the machine was mounted on a
     directory whose name is not UTF-8."""
@@ -71,7 +71,7 @@ def test_mounts_are_found_beside_one_of_an_odd_name(tmp_path: Path) -> None:
     assert done.stdout.strip() == str([str(tmp_path / "lab")]), done
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="namespaces need root")
+@pytest.mark.root
 async def test_a_namespace_that_is_gone_is_named() -> None:
     with pytest.raises(InternalError, match=r"cannot enter the namespace no-such-namespace"):
         async with wiring._netlink("no-such-namespace"):
@@ -79,7 +79,7 @@ async def test_a_namespace_that_is_gone_is_named() -> None:
     assert not wiring.namespace_exists("no-such-namespace")
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="namespaces need root")
+@pytest.mark.root
 async def test_the_file_of_a_namespace_that_a_reboot_ended_is_no_namespace() -> None:
     """Where /run is on a disk (a container, a small image), the files of a lab's namespaces outlive a reboot. `lab up` and `lab
     down` both ended with "cannot enter the namespace lab-default-switch: Invalid argument", whatever one tried."""

@@ -92,7 +92,9 @@ async def test_hosts_that_are_not_ready_say_why(monkeypatch: pytest.MonkeyPatch)
     assert await reasons(LAYOUT, {"m2", "m3", "w1", "w2"}) == (
         "m2, m3: recovered without this manager; leave; w1: its membership is pending; w2: swarmd does not respond"
     )
-    assert await reasons(LAYOUT, {"m1"}) == "m1: its network link is down; connect it with `swarmctl lab heal`"
+    assert (
+        await reasons(LAYOUT, {"m1"}) == "m1: its network link is down; connect it with `swarmctl lab heal --name t m1`"
+    )
     assert await reasons(LAYOUT, set()) == ""
 
 

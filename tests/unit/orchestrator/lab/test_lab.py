@@ -15,6 +15,7 @@ from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument
 from agent.node import options
 from orchestrator.client import labs
 from orchestrator.lab import lab, layout, requirements, wiring
+from orchestrator.lab.outside import checks, forwarding, machine, openings
 
 
 @pytest.fixture(autouse=True)
@@ -23,6 +24,8 @@ def _nowhere(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(lab, "STATE_ROOT", tmp_path / "state")
     monkeypatch.setattr(labs, "RUN_ROOT", tmp_path / "run")
     monkeypatch.setattr(lab, "require_root", lambda: None)
+    monkeypatch.setattr(requirements, "check_rights", AsyncMock())
+    monkeypatch.setattr(forwarding, "restore", AsyncMock())
 
 
 async def test_an_unknown_log_level_is_refused_before_anything_is_built(tmp_path: Path) -> None:
@@ -52,6 +55,14 @@ def _unwired(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
         monkeypatch.setattr(lab, function, nothing)
     for function in ("wire_switch", "unwire"):
         monkeypatch.setattr(wiring, function, nothing)
+    for module, function in (
+        (forwarding, "start"),
+        (forwarding, "stop"),
+        (openings, "foreign_chains"),
+        (checks, "findings"),
+    ):
+        monkeypatch.setattr(module, function, AsyncMock(return_value=[]))
+    monkeypatch.setattr(machine, "read", AsyncMock(return_value=machine.Machine()))
     monkeypatch.setattr(wiring, "taken_subnets", no_subnets)
     monkeypatch.setattr(requirements, "check_programs", lambda _: None)
     monkeypatch.setattr(requirements, "check_kernel", AsyncMock(return_value=[]))

@@ -199,9 +199,7 @@ async def test_a_lab_that_holds_a_swarm_is_not_destroyed(
 ) -> None:
     """Found by a newcomer: a swarm that was well was removed, since one of its hosts had left."""
     labs = Labs(monkeypatch, kind("m2 is not ready"), ["m2", "m3"])
-    with pytest.raises(
-        FailedPrecondition, match=r"m2 is not ready.*on m2, m3 and stays.*`swarmctl lab down --name default`"
-    ):
+    with pytest.raises(FailedPrecondition, match=r"m2 is not ready.*on m2, m3 and stays.*swarmctl lab down`"):
         await quickstart.build_lab()
     assert labs.did == ["up"]
 

@@ -204,7 +204,7 @@ def test_a_reply_is_not_answered_and_a_failure_echoes_the_question() -> None:
 
 def test_upstream_servers() -> None:
     text = "# x\nnameserver 192.0.2.1\nnameserver 127.0.0.11\nnameserver nonsense\nnameserver fe80::1%eth0\nsearch a\n"
-    assert parse_servers(text) == ("192.0.2.1", "fe80::1%eth0")
+    assert parse_servers(text) == ("192.0.2.1", "127.0.0.11", "fe80::1%eth0"), "the host may be a Docker container"
 
 
 def test_files_of_a_container() -> None:

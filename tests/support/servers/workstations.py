@@ -1,0 +1,47 @@
+"""Images of the machines on which newcomers run `./dev`. They can install all that it needs without the internet."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from orchestrator.servers.package.wheels import SOURCE_ONLY, fetch, pins
+from tests.support import locks
+from tests.support.servers import images, stand_ins
+
+# What `./dev quickstart` and `./dev test --quick` install beyond the dependencies of our package.
+DOWNLOAD = r"""
+echo "deb http://deb.debian.org/debian $SUITE main" >/etc/apt/sources.list.d/debian.list
+apt-get -qq update
+apt-get -qq install --no-install-recommends git iptables
+apt-get -qq install --download-only --no-install-recommends apt-utils docker-registry prometheus apparmor $MORE
+apt-get -qq install --no-install-recommends apt-utils systemd-resolved
+mv /var/cache/apt/archives/*.deb /srv/packages
+cd /srv/packages
+for name in *%3a*; do [ ! -e "$name" ] || mv "$name" "${name%%%3a*}${name#*%3a}"; done
+apt-ftparchive packages . >Packages
+rm /etc/apt/sources.list.d/debian.list
+apt-get -qq update
+chmod 750 /home/ann  # as on Ubuntu
+"""
+# The image of each system, its Debian release, and its Python.
+SYSTEMS = {
+    "bookworm": (lambda: images.bare("bookworm"), "bookworm", "3.11"),
+    "trixie": (lambda: images.bare("trixie"), "trixie", "3.13"),
+    "noble": (stand_ins.noble, "trixie", "3.12"),
+    "resolute": (stand_ins.resolute, "sid", "3.14"),
+}
+
+
+def workstation(system: str) -> list[Path]:
+    """One of SYSTEMS with Git and systemd-resolved."""
+    base, suite, python = SYSTEMS[system]
+    settings = f"SUITE={suite} MORE='{images.DEPENDENCIES}'"
+    return [_tools(python), *images.on_top(f"{system}-workstation", base(), f"{settings}{DOWNLOAD}")]
+
+
+def _tools(python: str) -> Path:
+    """A layer that adds the tools for builds and tests to /srv/wheels."""
+    target = images.target_for(python)
+    wanted = {pin.name: pin for lock in (locks.BUILD, locks.TOOLS) for pin in pins(lock, target)}
+    wheels = fetch([pin for name, pin in wanted.items() if name not in SOURCE_ONLY], target)
+    return images.layer("tools", 'mkdir -p srv/wheels; cp "$1"/*.whl srv/wheels', str(wheels))
