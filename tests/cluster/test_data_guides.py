@@ -1,4 +1,4 @@
-"""Runs the manual's risky procedures on the shop of docs/guides/going-live.md, with real PostgreSQL 15 and 17."""
+"""Runs the manual's risky procedures on the shop of docs/guides/going-live.md, with real PostgreSQL 15 and 18."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pathlib import Path
 import yaml
 
 from orchestrator.lab.layout import load
-from tests.support import production, programs
+from tests.support import postgres, production, programs
 from tests.support.examples import base_image
 from tests.support.lab import TestLab, temporary_lab
 from tests.support.manual import block_of, text_of
@@ -22,16 +22,21 @@ RELEASING, TOTAL_LOSS = "docs/guides/releasing.md", "docs/guides/total-loss.md"
 RESTORE, PASSWORD = "Get earlier data back", "Change a database's password"
 UPGRADE = "Upgrade a database to a major version"
 FILE = block_of("docs/guides/going-live.md#3-describe-the-application")
-# The image `examples` has PostgreSQL 15 and the shop's libraries. So it stands in for both, which saves minutes.
-POSTGRES_SETTINGS = ('CMD ["postgres-server"]', "USER postgres", "STOPSIGNAL SIGINT")
-DOCKERFILE = f"""
-FROM {production.POSTGRES}
-USER root
+# The image `examples` has PostgreSQL 15 and the shop's libraries. So it is the base of both, which saves minutes.
+DOCKERFILE = """
+FROM examples
 COPY shop shop
 RUN mkdir /uploads && chown www-data /uploads
 ENV DJANGO_SETTINGS_MODULE=shop.settings
 USER www-data
-STOPSIGNAL SIGTERM
+"""
+# The official image of version 18 also refuses to start if a volume is mounted at the path of the earlier versions.
+START_18 = """
+if grep -q " /var/lib/postgresql/data " /proc/mounts; then
+    echo "version 18 needs its volume at /var/lib/postgresql" >&2
+    exit 1
+fi
+exec postgres-server
 """
 CLIENT = (
     "import sys, urllib.request as r; print(r.urlopen(sys.argv[1], *map(str.encode, sys.argv[2:])).read().decode())"
@@ -54,8 +59,8 @@ def shop(directory: Path) -> Iterator[TestLab]:
     for name in ("shop", "swarm"):
         (directory / name).mkdir()
     with temporary_lab(1, 0, with_registry=False) as lab:
-        changes = (f"--change={each}" for each in POSTGRES_SETTINGS)
-        lab.swarmctl("image", "import", "--quiet", *changes, str(base_image()), production.POSTGRES, timeout=600)
+        lab.swarmctl("image", "import", "--quiet", str(base_image()), "examples", timeout=600)
+        add_postgres(lab, directory / "postgres15", 15, 'CMD ["postgres-server"]')
         lab.swarmctl("secret", "create", "shop-backups", str(directory / "vault.txt"))
         lab.swarmctl("stack", "deploy", "-c", str(directory / "compose.yaml"), "shop", timeout=600)
         visit(lab, "/orders", "item=umbrella")
@@ -63,17 +68,28 @@ def shop(directory: Path) -> Iterator[TestLab]:
         yield lab
 
 
-def add_postgres_17(lab: TestLab, context: Path) -> None:
+def add_postgres(lab: TestLab, context: Path, version: int, steps: str) -> None:
+    """Builds a stand-in for the official image of this version."""
+    context.mkdir(exist_ok=True)
+    (context / "Dockerfile").write_text(f"FROM examples\n{steps}\n{postgres.settings(version)}")
+    lab.swarmctl("image", "build", "--quiet", "--tag", f"postgres:{version}", str(context), timeout=600)
+
+
+def add_postgres_18(lab: TestLab, context: Path) -> None:
     """Programs from conda-forge contain their own path, so the image has them there too."""
-    source = programs.directory("postgres17")
+    source = programs.directory("postgres18")
     unused = shutil.ignore_patterns("*.a", "doc", "man", "locale", "terminfo")
     for name in ("bin", "lib", "share"):
-        shutil.copytree(source / name, context / "17" / name, symlinks=True, ignore=unused)
-    steps = f"FROM {production.POSTGRES}\nCOPY 17 {source}\nENV PATH={source}/bin:/usr/bin\n"
-    (context / "Dockerfile").write_text(
-        f"{steps}USER root\nRUN chmod a+x {' '.join(map(str, source.parents))}\nUSER postgres\n"
-    )
-    lab.swarmctl("image", "build", "--quiet", "--tag", "postgres:17", str(context), timeout=600)
+        shutil.copytree(source / name, context / "18" / name, symlinks=True, ignore=unused)
+    (context / "start").write_text(START_18)
+    steps = f"""
+COPY 18 {source}
+COPY start /
+RUN chmod a+x {" ".join(map(str, source.parents))} && rmdir /var/lib/postgresql/data
+ENV PATH={source}/bin:/usr/bin
+CMD ["sh", "/start"]
+"""
+    add_postgres(lab, context, 18, steps)
 
 
 def test_the_shop_works_with_a_new_password(tmp_path: Path) -> None:
@@ -93,10 +109,10 @@ def test_a_major_upgrade_keeps_the_rows(tmp_path: Path) -> None:
     file = tmp_path / "compose.yaml"
     with shop(tmp_path) as lab:
         page = Page(RELEASING, in_lab(lab.name, tmp_path), only=[UPGRADE])
-        add_postgres_17(lab, tmp_path / "image")
-        production.edit(file, "postgres:15", "postgres:17")
+        add_postgres_18(lab, tmp_path / "image")
+        production.edit(file, "postgres:15", "postgres:18")
         page.example(7)
-        production.edit(file, "postgres:17", "postgres:15")
+        production.edit(file, "postgres:18", "postgres:15")
         assert "umbrella" in visit(lab, "/orders")
         added = text_of(f"{RELEASING}#upgrade-a-database-to-a-major-version").split("```yaml\n")[1].split("```")[0]
         service, volume = textwrap.dedent(added).removeprefix("services:\n").split("volumes:\n")
@@ -104,8 +120,8 @@ def test_a_major_upgrade_keeps_the_rows(tmp_path: Path) -> None:
         production.edit(file, "\nsecrets:\n", f"{volume}\nsecrets:\n")
         for _ in range(4):
             page.example()
-        production.edit(file, "PGHOST: db", "PGHOST: db17")
-        production.edit(file, "db: {condition", "db17: {condition")
+        production.edit(file, "PGHOST: db", "PGHOST: db18")
+        production.edit(file, "db: {condition", "db18: {condition")
         page.example()
         project = yaml.safe_load(file.read_text())
         del project["services"]["db"], project["volumes"]["data"]
@@ -113,9 +129,10 @@ def test_a_major_upgrade_keeps_the_rows(tmp_path: Path) -> None:
         page.example()
         assert page.is_done()
         visit(lab, "/orders", "item=boots")
+        lab.swarmctl("service", "restart", "shop_db18", timeout=300)  # this would lose an anonymous volume
         assert "shop_db" not in lab.services() and "umbrella" in visit(lab, "/orders")
         query = "SELECT current_setting('server_version'), count(*) FROM shop_order"
-        assert lab.swarmctl("exec", "shop_db17", "psql", "-Atc", query).strip() == "17.6|2"
+        assert lab.swarmctl("exec", "shop_db18", "psql", "-Atc", query).strip() == "18.6|2"
 
 
 def test_the_shop_returns_after_a_mistake_and_after_the_loss_of_everything(tmp_path: Path) -> None:

@@ -14,10 +14,15 @@ exec() { ls -A "$PGDATA"; }
 
 
 def test_an_interrupted_first_start_begins_again(tmp_path: Path) -> None:
-    script = (EXAMPLES / "base/postgres-server").read_text().replace("/var/lib/postgresql/data", str(tmp_path))
+    script = (EXAMPLES / "base/postgres-server").read_text()
 
     def start(interruption: str) -> list[str]:
-        environment = {"INTERRUPTION": interruption, "POSTGRES_PASSWORD_FILE": "", "PATH": "/usr/bin"}
+        environment = {
+            "INTERRUPTION": interruption,
+            "POSTGRES_PASSWORD_FILE": "",
+            "PATH": "/usr/bin",
+            "PGDATA": str(tmp_path),
+        }
         return subprocess.check_output(["bash", "-c", PROGRAMS + script], env=environment, text=True).split()
 
     assert start("exit") == []

@@ -7,6 +7,7 @@ import shutil
 import tempfile
 from pathlib import Path
 
+from tests.support import postgres
 from tests.support.examples import DEBIAN, EXAMPLES, debian_image
 from tests.support.lab import TestLab
 from tests.support.sops import encrypt
@@ -19,11 +20,8 @@ POSTGRES_STAND_IN = {
     "Dockerfile": f"""
 FROM {DEBIAN}
 COPY postgres-server /
-ENV PATH=/usr/lib/postgresql/15/bin:/usr/sbin:/usr/bin PGDATA=/var/lib/postgresql/data
-USER postgres
-VOLUME /var/lib/postgresql/data
-EXPOSE 5432
-STOPSIGNAL SIGINT
+ENV PATH=/usr/lib/postgresql/15/bin:/usr/sbin:/usr/bin
+{postgres.settings(15)}
 CMD ["sh", "/postgres-server"]
 """,
 }

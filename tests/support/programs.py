@@ -57,7 +57,7 @@ PINNED = {
     "oidc": ("npm", "nodejs==22.22.3 --before=2026-12-28 oidc-provider@9.16.1"),
     "mysql80": ("conda-forge", "mysql-server==8.0.33 mysql-client==8.0.33"),
     "mysql84": ("conda-forge", "mysql-server==8.4.2"),
-    "postgres17": ("conda-forge", "postgresql==17.6"),
+    "postgres18": ("conda-forge", "postgresql==18.6"),
     "nomad": ("conda-forge", "nomad==1.11.3"),
 }
 

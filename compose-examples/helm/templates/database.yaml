@@ -39,6 +39,7 @@ spec:
               command: [pg_isready, --host=127.0.0.1]
             timeoutSeconds: 10
           volumeMounts:
+            # The official images up to postgres:17 need /var/lib/postgresql/data instead.
             - {name: data, mountPath: /var/lib/postgresql}
             - {name: password, mountPath: /etc/db}
       volumes:

@@ -16,6 +16,7 @@ import typer
 
 from orchestrator.cli.main import root_command
 from tests import ROOT, command_reference
+from tests.support import postgres
 
 DOCUMENTS = [
     path for pattern in ("*.md", "docs/**/*.md", "compose-examples/*/README.md") for path in sorted(ROOT.glob(pattern))
@@ -31,6 +32,10 @@ PAGE = re.compile(r"(?<![\w./-])(docs/[\w/-]+\.\w+)(?:#([\w-]+))?")
 READS_OLD_RELEASES = ROOT / "tests/support/servers/images.py"
 SOURCE_DIRECTORIES = ("agent", "orchestrator", "proto", "tests")
 SOURCE_PATH = re.compile(rf"`((?:{'|'.join(SOURCE_DIRECTORIES)})/[\w./-]*|[\w./-]+\.(?:py|proto))[`:]")
+POSTGRES_IMAGE = re.compile(
+    r"""(?:image: *["']?|FROM |swarmctl (?:run|service create) (?:.*? )??)postgres(?::([\w.-]+))?(?![\w:/-])"""
+)
+POSTGRES_MOUNT = re.compile(r"(?:[\w}]:|(?:target|mountPath)[=:] ?)(/var/lib/postgresql(?:/data)?)/?(?![\w/])")
 FOREIGN_PATHS = {
     "orchestrator/validation/widgets.py",  # the reader of docs/internals/extending.md creates these two
     "orchestrator/cli/commands/widgets.py",
@@ -192,3 +197,37 @@ def test_source_paths_in_a_document_exist(document: Path) -> None:
 def test_a_missing_path_is_noticed() -> None:
     text = "`tests/unit/`, `cli/test_documents.py`, `/etc/hosts`, `agent/gone`, `store/gone.py`, `gone.py::test_it`"
     assert missing_paths(text) == ["agent/gone", "store/gone.py", "gone.py"]
+
+
+def postgres_mistakes(example: str) -> Iterator[str]:
+    """An example that uses the official image must name one major version, and mount its volume at that version's path."""
+    example = example.replace("\\\n", " ")
+    mounts = set(POSTGRES_MOUNT.findall(example))
+    for tag in POSTGRES_IMAGE.findall(example):
+        if (version := re.match(r"\d+", tag)) is None:
+            yield "postgres needs a version"
+        elif mounts - {path := postgres.volume(int(version[0]))}:
+            yield f"postgres:{tag} needs its volume at {path}"
+
+
+@pytest.mark.parametrize(
+    ("example", "is_wrong"),
+    [
+        ("image: postgres\n", True),
+        ("image: postgres:latest\n", True),
+        ("swarmctl run -d postgres\n", True),
+        ("image: postgres:17\nvolumes: [data:/var/lib/postgresql]", True),
+        ("swarmctl service create \\\n --mount source=data,target=/var/lib/postgresql/data postgres:18-alpine", True),
+        ("image: postgres:18\nvolumes: [data:/var/lib/postgresql]", False),
+        ("swarmctl run -v data:/var/lib/postgresql/data postgres:17 psql -U postgres", False),
+    ],
+)
+def test_a_wrong_version_or_path_of_postgres_is_found(example: str, is_wrong: bool) -> None:
+    assert any(postgres_mistakes(example)) == is_wrong
+
+
+def test_each_example_of_postgres_has_a_version_and_its_path() -> None:
+    examples = [(path, block) for path in DOCUMENTS for block in BLOCK.findall(path.read_text())]
+    for pattern in ("*.yaml", "Dockerfile"):
+        examples += [(path, path.read_text()) for path in (ROOT / "compose-examples").rglob(pattern)]
+    assert [(path, mistake) for path, example in examples for mistake in postgres_mistakes(example)] == []
