@@ -164,6 +164,7 @@ def test_the_shop_returns_after_a_mistake_and_after_the_loss_of_everything(tmp_p
         for _ in range(3):
             page.example()
         assert "umbrella" in visit(lab, "/orders") and visit(lab, "/uploads/receipt") == "paid\n"
-        eventually(lambda: lab.swarmctl("status"), timeout=120, period=1)
+        # The restored state may be older than all backups. Then the swarm knows of none until it has made new ones.
+        eventually(lambda: "never" not in lab.swarmctl("status"), timeout=120, period=1)
         page.example()
         assert page.is_done() and failure.is_done()
