@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import shlex
 import threading
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future
@@ -14,8 +15,10 @@ from pathlib import Path
 from typing import TypeVar
 
 from swarm.errors import InvalidArgument
+from swarm.specs.syntax.fields import SLAVE
 
 from agent.containers.settings import ETC_FILES
+from agent.host.mounting import propagation_at
 from agent.network.interface import ContainerNetwork
 
 Result = TypeVar("Result")
@@ -65,6 +68,19 @@ async def check_source(subject: str, source: Path, advice: str, timeout: float, 
 
     if not await examined(subject, exists, timeout):
         raise InvalidArgument(f"{subject} does not exist on this node; {advice}")
+
+
+def propagation_problem(source: Path, propagation: str) -> str:
+    """Says why mounts cannot pass between `source` and a container as `propagation` asks. Empty if they can.
+
+    The kernel accepts the option on a private mount, where it has no effect."""
+    point, tags = propagation_at(Path("/proc/self/mountinfo").read_text(errors="surrogateescape"), source.resolve())
+    if "shared" in tags or ("master" in tags and propagation in SLAVE):
+        return ""
+    return (
+        f"{propagation} needs a shared mount, but {source} is on the mount {point}, which this node does not share; "
+        f"run `mount --make-rshared {shlex.quote(str(point))}` there, or leave out {propagation}"
+    )
 
 
 async def examined(subject: str, examine: Callable[[], Result], timeout: float) -> Result:

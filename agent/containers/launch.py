@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any, ClassVar
 
 from swarm.errors import FailedPrecondition, first_error
+from swarm.specs.syntax.fields import PRIVATE
 from swarm.v1 import types_pb2 as types
 
 from agent.containers import host_files, settings
@@ -34,7 +35,7 @@ from agent.images.interface import Image
 from agent.network.interface import ContainerNetwork
 from agent.runtime import cdi
 from agent.runtime.devices import find_devices
-from agent.runtime.interface import ContainerSettings
+from agent.runtime.interface import BindMount, ContainerSettings
 from agent.runtime.spec.users import identity
 from agent.volumes.subpaths import create_subpath, pinned_subpaths
 
@@ -45,6 +46,7 @@ class Launch(ABC):
     owner: ClassVar[Owner]
     missing_source: ClassVar[str] = "create it there"  # advice for a mount whose source does not exist
     missing_device: ClassVar[str] = "check its path"  # the same for a device
+    needs_propagation: ClassVar[bool] = False  # whether a propagation without effect is an error, or only a notice
 
     image: Image
     settings: ContainerSettings
@@ -218,6 +220,20 @@ async def copy_host_paths(launch: Launch) -> None:
             launch.notices += (notice,) if notice else ()
 
 
+async def check_propagation(launch: Launch) -> None:
+    """Reports the bind mounts whose propagation would have no effect on this host."""
+    for mount in launch.settings.mounts:
+        if not isinstance(mount, BindMount) or mount.propagation in PRIVATE:
+            continue
+        examine = partial(host_files.propagation_problem, mount.source, mount.propagation)
+        if problem := await host_files.examined(
+            f"the bind mount {mount.source}", examine, launch.backends.mount_timeout
+        ):
+            if launch.needs_propagation:
+                raise FailedPrecondition(problem)
+            launch.notices += (problem,)
+
+
 async def provide_etc_and_secrets(launch: Launch) -> None:
     await launch.write_secrets()
     await asyncio.to_thread(host_files.reserve_etc, launch.paths.etc)
@@ -244,6 +260,7 @@ FILE_STEPS: tuple[Step, ...] = (
     check_user,
     provide_mounts,
     copy_host_paths,
+    check_propagation,
     provide_etc_and_secrets,
 )
 STEPS: tuple[Step, ...] = (delete_previous_run, begin_network, *FILE_STEPS, create_process, finish_network)

@@ -132,6 +132,16 @@ def mount_points(mountinfo: str, below: Path, *, whole: bool = False) -> set[Pat
     return found
 
 
+def propagation_at(mountinfo: str, path: Path) -> tuple[Path, set[str]]:
+    """Returns the mount point of a resolved path, and its tags: "shared" if it has peers, "master" if it is a slave."""
+    tags = {}
+    for line in mountinfo.splitlines():  # a later mount hides an earlier one at the same point
+        fields = line.partition(" - ")[0].split(" ")
+        tags[_unescape(fields[4])] = {field.partition(":")[0] for field in fields[6:]}
+    point = next((each for each in (path, *path.parents) if str(each) in tags), Path("/"))
+    return point, tags.get(str(point), set())
+
+
 def is_private_to(pid: int, path: Path) -> bool:
     """Whether a process has mounted a filesystem at or above `path` that is mounted nowhere here. Raises OSError."""
     theirs, ours = (

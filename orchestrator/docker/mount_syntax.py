@@ -7,12 +7,12 @@ from collections.abc import Iterable, Iterator
 
 from swarm.errors import InvalidArgument
 from swarm.specs.containers.settings import ATIME_OPTIONS
+from swarm.specs.syntax.fields import PROPAGATIONS, propagation
 from swarm.specs.syntax.quantities import byte_count
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.docker.parts import Json, propagation
+from orchestrator.docker.parts import Json
 
-_PROPAGATIONS = ("private", "rprivate", "shared", "rshared", "slave", "rslave")
 _WITHOUT_EFFECT = ("rw", "z", "Z", "cached", "delegated", "consistent", "default")  # there are no SELinux labels
 _TMPFS_DEFAULTS = ("rw", "noexec", "nosuid", "nodev", "async", "relatime")
 
@@ -35,7 +35,7 @@ def bind(text: str) -> types.Mount:
     for word in parts[2].split(","):
         if word == "ro":
             made.read_only = True
-        elif word in _PROPAGATIONS and made.create_source:
+        elif word in PROPAGATIONS and made.create_source:
             made.propagation = propagation(word)
         elif word == "nocopy" and not made.create_source:
             made.volume.no_copy = True

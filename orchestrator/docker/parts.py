@@ -13,6 +13,7 @@ from swarm.names import some_of
 from swarm.specs.containers.file_paths import mode_of
 from swarm.specs.containers.settings import ATIME_OPTIONS
 from swarm.specs.networking.networks import attachment_to, target_of
+from swarm.specs.syntax.fields import PRIVATE, propagation
 from swarm.specs.syntax.values import Choice
 from swarm.v1 import types_pb2 as types
 
@@ -27,7 +28,7 @@ WITHOUT_EFFECT = {
 # Values that clients send and that have no effect, or that the swarm determines itself.
 MEANINGLESS: dict[str, tuple[Any, ...]] = {
     "TaskTemplate.Runtime": ("container",),
-    "BindOptions.Propagation": ("rprivate", "private"),  # of a mount
+    "BindOptions.Propagation": PRIVATE,  # of a mount
     "BindOptions.ReadOnlyForceRecursive": (True,),  # read-only mounts always are
     "Consistency": ("default", "consistent", "cached", "delegated"),  # of a mount; they are the same on Linux
 }
@@ -174,7 +175,8 @@ def _read_mount(mount: Json) -> types.Mount:
         read_only=mount.get("ReadOnly", False),
     )
     bind, tmpfs, volume = (mount.get(f"{kind}Options") or {} for kind in ("Bind", "Tmpfs", "Volume"))
-    made.create_source, made.propagation = bind.get("CreateMountpoint", False), propagation(bind.get("Propagation"))
+    made.create_source = bind.get("CreateMountpoint", False)
+    made.propagation = propagation(bind.get("Propagation") or "")
     made.tmpfs_size_bytes, made.tmpfs_mode = tmpfs.get("SizeBytes", 0), tmpfs.get("Mode", 0)
     for name, *value in tmpfs.get("Options") or ():
         if name in ("uid", "gid") and len(value) == 1:
@@ -205,11 +207,6 @@ def mount_warnings(mounts: Iterable[Json] | None) -> list[str]:
         and isinstance(options := mount.get("TmpfsOptions"), dict)
         and not any(options.values())
     ]
-
-
-def propagation(word: str | None) -> str:
-    """The propagation mode of a bind mount. Empty for the default, which is private."""
-    return "" if word in (None, "", "private", "rprivate") else str(word)
 
 
 def _network(used: types.NetworkAttachmentConfig) -> Json:

@@ -78,6 +78,7 @@ def _mount_point(mount: types.Mount) -> containers.MountPoint:
         source=mount.source,
         target=mount.target,
         read_only=mount.read_only,
+        propagation=mount.propagation,
     )
 
 

@@ -3,8 +3,13 @@
 from __future__ import annotations
 
 import shutil
+import subprocess
+from collections.abc import Iterator
 from pathlib import Path
 
+import pytest
+
+from agent.host import mounting
 from tests.support.lab import TestLab
 from tests.support.waiting import eventually
 
@@ -74,3 +79,58 @@ def test_a_declared_volume_is_mounted_while_tasks_use_it(lab: TestLab) -> None:
     assert lab.inside(two, "stat", "-c", "%a", "/fast") == "751\n"
     lab.swarmctl("service", "rm", "one", "two")
     eventually(lambda: lab.run("volume", "prune", "--all", "--force").stdout.startswith("fast\n"))
+
+
+@pytest.fixture
+def host_directory(tmp_path: Path) -> Iterator[Path]:
+    """A shared mount of the hosts, as systemd makes them all."""
+    directory = tmp_path / "mnt"
+    directory.mkdir()
+    mounting.mount_memory(directory)
+    mounting.share(directory)
+    yield directory
+    mounting.unmount(directory)
+
+
+def mount_disk(point: Path) -> None:
+    """Mounts a filesystem that has the file `data`."""
+    point.mkdir()
+    mounting.mount_memory(point)
+    (point / "data").touch()
+
+
+def test_a_task_sees_a_disk_that_its_host_mounts_later(lab: TestLab, host_directory: Path) -> None:
+    mount_disk(host_directory / "early")
+    bind = f"type=bind,source={host_directory}"
+    task = create(
+        lab,
+        "files",
+        f"{bind},target=/default",
+        f"{bind},target=/slave,readonly,bind-propagation=rslave",
+        f"{bind},target=/shared,bind-propagation=rshared",
+    )
+    mount_disk(host_directory / "late")
+    assert lab.inside(task, "find", "/default", "/slave", "/shared", "-path", "*/late/data").split() == [
+        "/slave/late/data",
+        "/shared/late/data",
+    ]
+    lab.inside(task, "sh", "-c", "for d in slave shared; do mkdir /shared/$d; mount -t tmpfs none /$d/$d; done")
+    assert (host_directory / "shared").is_mount() and not (host_directory / "slave").is_mount()
+
+    lab.swarmctl("service", "rm", "files")
+    eventually(lambda: not list(lab.host("w1").state_directory.glob(f"**/{task}/merged")))
+    assert (host_directory / "early/data").exists() and (host_directory / "late/data").exists()
+
+
+def test_a_host_says_that_it_does_not_share_a_mount(lab: TestLab, host_directory: Path) -> None:
+    subprocess.run(["mount", "--make-private", host_directory], check=True)
+    advice = f"run `mount --make-rshared {host_directory}` there"
+    mount = f"type=bind,source={host_directory},target=/host,bind-propagation=rslave"
+    lab.swarmctl("service", "create", "--detach", "--name", "files", "--mount", mount, "web")
+    eventually(lambda: advice in lab.swarmctl("service", "ps", "--no-trunc", "files"))
+    assert not lab.running("files")
+    standalone = lab.run("run", "--rm", "--volume", f"{host_directory}:/host:rslave", "web", "/bin/ls")
+    assert standalone.returncode == 0 and advice in standalone.stderr
+
+    mounting.share(host_directory)
+    lab.wait_running("files", 1)

@@ -201,7 +201,10 @@ class _Writer:
                 {"size": _size(tmpfs["SizeBytes"]) if tmpfs.get("SizeBytes") else None, "mode": mode}
             )
         if mount["Type"] == "bind":
-            found["bind"] = _filled({"propagation": (mount.get("BindOptions") or {}).get("Propagation")})
+            bind = mount.get("BindOptions") or {}
+            found["bind"] = _filled(
+                {"propagation": bind.get("Propagation"), "create_host_path": bind.get("CreateMountpoint")}
+            )
         if mount["Type"] == "volume" and source:
             key = found["source"] = self._use("volumes", source, owner)
             driver = options.get("DriverConfig") or {}

@@ -12,6 +12,7 @@ from functools import partial
 from swarm.specs.containers import cdi
 from swarm.specs.networking.networks import port_mapping
 from swarm.specs.syntax import quantities
+from swarm.specs.syntax.fields import PROPAGATIONS
 
 from orchestrator.stacks.compose import syntaxes
 from orchestrator.stacks.compose.policy import POLICY
@@ -97,7 +98,7 @@ VOLUME = syntaxes.Volume(
         "consistency": Text().ignored("is for Docker on a Mac"),
         "bind": Record(
             {
-                "propagation": Text().refused("the swarm mounts with rprivate only", "rprivate", "private"),
+                "propagation": Text(words=PROPAGATIONS),
                 "create_host_path": Boolean(),
                 "x-on-node": Boolean().about("The path is on the node, even if the project has it too"),
                 "selinux": Text().ignored("the swarm sets no SELinux labels"),

@@ -11,6 +11,7 @@ from typing import Any
 from swarm.errors import InvalidArgument
 from swarm.names import OWNER_LABEL, STACK_LABEL
 from swarm.specs.containers.task_parts import containers_of
+from swarm.specs.syntax.fields import propagation
 from swarm.v1.types_pb2 import TaskSpec
 
 from orchestrator.stacks.compose.builds import image_of
@@ -40,7 +41,13 @@ class Mounts:
                 is_of_project = (
                     mount.get("type") == "bind" and not is_on_node and self._is_of_project(mount.get("source"))
                 )
-                if is_of_project and (not self._names_node() or self._files.has_volume(mount, service)):
+                is_replaced = is_of_project and (not self._names_node() or self._files.has_volume(mount, service))
+                if (chosen := _propagation(mount)) and (is_replaced or mount.get("type") != "bind"):
+                    raise InvalidArgument(
+                        f"{chosen} is only for directories of the node; write an absolute path outside the project, "
+                        "or leave the option out"
+                    )
+                if is_replaced:
                     yield from self._files.mount(mount, service)
                 else:
                     yield "mount", [self._mount(mount)]
@@ -56,7 +63,7 @@ class Mounts:
             # A directory would block the socket.
             if source not in _DOCKER_SOCKETS and (mount.get("bind") or {}).get("create_host_path"):
                 fields["bind-create-src"] = True
-            return joined({**fields, "source": source})
+            return joined({**fields, "source": source, "bind-propagation": _propagation(mount)})
         if kind != "volume":
             raise InvalidArgument(f"a mount of type {kind} is not possible; write volume, bind or tmpfs")
         options = mount.get("volume") or {}
@@ -134,6 +141,10 @@ class Mounts:
 
     def shm_size(self, node: Node) -> Iterator[tuple[str, Any]]:
         yield "mount", [joined({"type": "tmpfs", "target": "/dev/shm", "tmpfs-size": node.value, "tmpfs-mode": "1777"})]
+
+
+def _propagation(mount: Node) -> str:
+    return propagation((mount.get("bind") or {}).get("propagation", ""))
 
 
 def _mounts_path(task: TaskSpec, path: str) -> bool:

@@ -13,6 +13,7 @@ from typing import Any
 from swarm.errors import InvalidArgument
 from swarm.specs.containers.cdi import is_device_name
 from swarm.specs.networking.ports import host_ip
+from swarm.specs.syntax.fields import PROPAGATIONS
 from swarm.specs.syntax.quantities import truth
 
 from orchestrator.stacks.compose.nodes import Node
@@ -26,7 +27,6 @@ _MODES: Mapping[str, Mapping[str, Any]] = {
     "rw": {},
     "nocopy": {"volume": {"nocopy": "true"}},
 }
-_PROPAGATIONS = ("private", "rprivate", "shared", "rshared", "slave", "rslave")
 
 
 def single_ports(text: str) -> list[str]:
@@ -81,8 +81,8 @@ def volume(text: str) -> Mapping[str, Any]:
     for option in filter(None, options.split(",")):
         if option in _MODES:
             found.update(_MODES[option])
-        elif option in _PROPAGATIONS and is_path:
-            found["bind"]["propagation"] = option
+        elif option in PROPAGATIONS:
+            found.setdefault("bind", {})["propagation"] = option
         elif option in ("z", "Z") and is_path:
             found["bind"]["selinux"] = option
         elif option not in ("z", "Z"):

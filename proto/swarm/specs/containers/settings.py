@@ -139,6 +139,8 @@ def check_mount(field: str, mount: types.Mount) -> None:
         raise refuse(f"{field}.type", "use bind, volume or tmpfs")
     if mount.type != types.MOUNT_TYPE_VOLUME and mount.HasField("volume"):
         raise refuse(f"{field}.volume", "options of volumes are for mounts of type volume only")
+    with in_field(f"{field}.propagation"):  # the runtime would take any other word as a mount option
+        fields.propagation(mount.propagation)
     _check_tmpfs_options(field, mount)
 
 
@@ -158,6 +160,8 @@ def show_mount(mount: types.Mount) -> str:
     parts = [f"{kind} {mount.source or '-'} on {mount.target}"]
     if mount.read_only:
         parts.append("ro")
+    if mount.propagation:
+        parts.append(mount.propagation)
     if mount.create_source or mount.volume.create_subpath:
         parts.append("created if missing")
     if mount.tmpfs_size_bytes:

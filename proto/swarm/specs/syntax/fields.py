@@ -13,13 +13,16 @@ from swarm.specs.syntax.quantities import byte_count, count, truth
 from swarm.specs.syntax.values import MAX_UINT32
 from swarm.v1 import types_pb2 as types
 
+PRIVATE, SLAVE, SHARED = ("rprivate", "private"), ("rslave", "slave"), ("rshared", "shared")
+PROPAGATIONS = (*PRIVATE, *SLAVE, *SHARED)  # of bind mounts
 _MOUNT_TYPES = {"bind": types.MOUNT_TYPE_BIND, "volume": types.MOUNT_TYPE_VOLUME, "tmpfs": types.MOUNT_TYPE_TMPFS}
 _VOLUME_KEYS = (
     "volume-nocopy", "volume-subpath", "volume-driver", "volume-label", "volume-opt",
     "volume-create-subpath", "volume-mode", "volume-shared-as",
 )  # fmt: skip
 _TMPFS_KEYS = ("tmpfs-size", "tmpfs-mode", "tmpfs-uid", "tmpfs-gid", "tmpfs-exec")
-_MOUNT_KEYS = ("type", "source", "target", "readonly", "bind-create-src", *_TMPFS_KEYS, *_VOLUME_KEYS)
+_BIND_KEYS = ("bind-create-src", "bind-propagation")
+_MOUNT_KEYS = ("type", "source", "target", "readonly", *_BIND_KEYS, *_TMPFS_KEYS, *_VOLUME_KEYS)
 _MOUNT_ALIASES = {"src": "source", "destination": "target", "dst": "target", "ro": "readonly"}
 
 
@@ -130,8 +133,8 @@ def mount(text: str, where: str = "--mount") -> types.Mount:
         raise InvalidArgument(f"{where} {text!r} needs target=/PATH, an absolute path inside the container")
     if kind == "bind" and not source.startswith("/"):
         raise InvalidArgument(f"{where} {text!r}: a bind mount needs source=/PATH, an absolute path on the host")
-    if kind != "bind" and "bind-create-src" in given:
-        raise InvalidArgument(f"{where} {text!r}: bind-create-src belongs to type=bind")
+    if kind != "bind" and (misplaced := given.keys() & _BIND_KEYS):
+        raise InvalidArgument(f"{where} {text!r}: {min(misplaced)} belongs to type=bind")
     if kind == "tmpfs" and source:
         raise InvalidArgument(f"{where} {text!r}: a tmpfs has no source; leave it out")
     if kind != "tmpfs" and not given.keys().isdisjoint(_TMPFS_KEYS):
@@ -143,6 +146,7 @@ def mount(text: str, where: str = "--mount") -> types.Mount:
         target=target,
         read_only=truth(given.get("readonly", "false"), f"{where} {text!r}:"),
         create_source=truth(given.get("bind-create-src", "false"), f"{where} {text!r}:"),
+        propagation=propagation(given.get("bind-propagation", ""), f"{where} {text!r}:"),
         tmpfs_size_bytes=byte_count(given["tmpfs-size"], where) if "tmpfs-size" in given else 0,
         tmpfs_mode=mode or 0,
         tmpfs_mode_is_zero=mode == 0,
@@ -165,6 +169,15 @@ def mount(text: str, where: str = "--mount") -> types.Mount:
         made.volume.mode = octal(given.get("volume-mode", "0"), text, where)
         made.volume.shared_as = given.get("volume-shared-as", "")
     return made
+
+
+def propagation(word: str, where: str = "") -> str:
+    """Parses the propagation of a bind mount. Specs have an empty one for the default, which is private."""
+    if word and word not in PROPAGATIONS:
+        raise InvalidArgument(
+            f"{where} {word[:80]!r} is not a propagation; use one of {', '.join(PROPAGATIONS)}".lstrip()
+        )
+    return "" if word in PRIVATE else word
 
 
 def spread(text: str, where: str = "--placement-pref") -> str:

@@ -150,6 +150,14 @@ def test_published_ports_as_they_are_listed() -> None:
             types.Mount(type=types.MOUNT_TYPE_TMPFS, target="/t", tmpfs_size_bytes=64 << 20, tmpfs_mode=0o1777),
         ),
         ('type=bind,"source=/a,b",target=/b', types.Mount(type=types.MOUNT_TYPE_BIND, source="/a,b", target="/b")),
+        (
+            "type=bind,source=/a,target=/b,bind-propagation=rslave",
+            types.Mount(type=types.MOUNT_TYPE_BIND, source="/a", target="/b", propagation="rslave"),
+        ),
+        (
+            "type=bind,source=/a,target=/b,bind-propagation=rprivate",
+            types.Mount(type=types.MOUNT_TYPE_BIND, source="/a", target="/b"),
+        ),
     ],
 )
 def test_mounts(text: str, expected: types.Mount) -> None:
@@ -161,6 +169,7 @@ def test_mounts(text: str, expected: types.Mount) -> None:
     [
         "", "target=data", "type=nfs,target=/a", "type=bind,source=a,target=/a", "type=tmpfs,source=/a,target=/a",
         "type=volume,target=/a,tmpfs-size=1m", "target=/a,readonly=maybe", "type=tmpfs,target=/a,tmpfs-mode=9", "target=/a,x=1",
+        "target=/a,bind-propagation=rslave", "type=bind,source=/a,target=/a,bind-propagation=rw",
     ],
 )  # fmt: skip
 def test_what_is_no_mount(text: str) -> None:

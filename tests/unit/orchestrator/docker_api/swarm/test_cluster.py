@@ -106,6 +106,7 @@ def test_every_setting_survives_the_way_to_a_client_and_back() -> None:
     for name in ("virtual_ip", "port_mappings", "task_aliases", "host_aliases"):
         spec.task.networks[0].ClearField(name)
     container.secrets[0].gzip = container.configs[0].gzip = False
+    container.mounts[0].propagation = "rslave"
     spec.task.networks[0].network = "none"  # as always with `container`
     spec.task.networks.add(network="front")
     container.image, container.image_digest = "registry:5000/web:1", f"sha256:{'a' * 64}"

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 from swarm.errors import InvalidArgument, PermissionDenied
 from swarm.feature_levels import needed_level
 from swarm.specs.containers.cdi import show_shared
 from swarm.specs.scheduling.avoidance import show_avoidance
+from swarm.specs.services import check_service_spec
+from swarm.specs.syntax.fields import PROPAGATIONS
 from swarm.v1.teams_pb2 import Team, TeamSpec
 
+from orchestrator.stacks.compose.docker_swarm import DockerSwarm, stacks_of
 from orchestrator.stacks.compose.nodes import Problems
 from orchestrator.stacks.model import CurrentObjects
 from orchestrator.stacks.older_managers import adapt
@@ -26,6 +31,34 @@ def reserving(requests: str, key: str = "devices") -> str:
 def test_keys_that_ask_for_nothing_leave_the_spec_as_it_was() -> None:
     plain = service("privileged: false\nipc: shareable\ndevices: []\ngpus: []")
     assert plain == service("ipc: private") == service("") and needed_level(plain).level < 7
+
+
+@pytest.mark.parametrize("word", PROPAGATIONS)
+def test_a_propagation_is_the_same_in_each_syntax_and_after_an_import(word: str) -> None:
+    spec = service(f"volumes: ['/:/host:ro,{word}']")
+    assert spec.task.container.mounts[0].propagation == ("" if "private" in word else word)
+    mount = {"Type": "bind", "Source": "/", "Target": "/host", "ReadOnly": True}
+    options = {"BindOptions": {"Propagation": word, "CreateMountpoint": True}}
+    of_docker = {
+        "Name": "web",
+        "Mode": {"Global": {}},
+        "TaskTemplate": {"ContainerSpec": {"Mounts": [mount | options]}},
+    }
+    (imported,) = stacks_of(DockerSwarm([{"Spec": of_docker}], [], [], [])).values()
+    assert service(f"volumes: {json.dumps(imported.document['services']['web']['volumes'])}") == spec
+
+
+@pytest.mark.parametrize("source", ["./media", "data"])
+def test_only_directories_of_the_node_have_a_propagation(source: str) -> None:
+    with pytest.raises(InvalidArgument, match="rshared is only for directories of the node; write an absolute path"):
+        service(f"volumes: ['{source}:/media:rshared']", "volumes: {data: }")
+
+
+def test_the_managers_let_no_other_mount_option_pass_as_a_propagation() -> None:
+    spec = service("volumes: ['/srv:/srv:ro']")
+    spec.task.container.mounts[0].propagation = "rrw"
+    with pytest.raises(InvalidArgument, match="'rrw' is not a propagation; use one of rprivate"):
+        check_service_spec(spec)
 
 
 def test_steps_inherit_privileges_unless_they_choose() -> None:
