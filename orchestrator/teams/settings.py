@@ -14,6 +14,7 @@ from google.protobuf.message import Message
 from google.protobuf.unknown_fields import UnknownFieldSet
 from swarm.names import DEFAULT_CAPABILITIES, HOST_NETWORK, RAW_SOCKETS, capability_name
 from swarm.specs.storage.volumes import DRIVER
+from swarm.specs.syntax.fields import PRIVATE, SLAVE
 from swarm.specs.teams.ownership import Allowance, allows, gives_root
 from swarm.v1 import types_pb2 as types
 from swarm.v1.teams_pb2 import TeamSpec
@@ -94,8 +95,12 @@ def _capabilities(container: types.ContainerSpec) -> Iterable[str]:
 
 
 def _host_paths(mount: types.Mount) -> Iterable[str]:
-    if mount.type not in (types.MOUNT_TYPE_VOLUME, types.MOUNT_TYPE_TMPFS):
-        yield f"{mount.source}:ro" if mount.read_only else mount.source
+    """A mount that gets the host's later mounts does not count as read-only, because those arrive writable."""
+    if mount.type in (types.MOUNT_TYPE_VOLUME, types.MOUNT_TYPE_TMPFS):
+        return []
+    if mount.propagation in ("", *PRIVATE):
+        return [f"{mount.source}:ro" if mount.read_only else mount.source]
+    return [mount.source if mount.propagation in SLAVE else f"{mount.source}:rshared"]
 
 
 def _if(is_used: object) -> Iterable[str]:

@@ -62,7 +62,7 @@ def gives_root(entry: str) -> bool:
         case Allowance.BIND_MOUNT:
             if "{{" in value:  # a member can fill a placeholder with "../.."
                 return True
-            path = PurePosixPath(posixpath.normpath("/" + value.removesuffix(":ro").lstrip("/")))
+            path = PurePosixPath(posixpath.normpath("/" + re.sub(r":(ro|rshared)\Z", "", value).lstrip("/")))
             places = _READ_AS_ROOT if value.endswith(":ro") else (*_READ_AS_ROOT, *_WRITTEN_AS_ROOT)
             return any(path.is_relative_to(each) or PurePosixPath(each).is_relative_to(path) for each in places)
         case Allowance.CAP_ADD:

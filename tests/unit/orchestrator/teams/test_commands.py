@@ -136,6 +136,17 @@ def test_a_member_does_not_get_the_privileges_that_an_administrator_gave_a_servi
     swarm.run("ann", "service stop -d shop-web")
 
 
+def test_a_shared_mount_needs_its_own_allowance(swarm: Swarm) -> None:
+    swarm.run("admin", "team update shop --allow-add bind-mount=/srv")
+    swarm.run("ann", f"service create -d --name shop-a --mount {BIND},bind-propagation=rslave nginx")
+    assert "bind /srv on /srv rslave" in swarm.run("ann", "service inspect --pretty shop-a")
+    create = f"service create -d --name shop-b --mount {BIND},bind-propagation=shared nginx"
+    for line in (create, swarm.deploy("volumes: ['/srv:/srv:rshared']")):
+        assert "--allow-add bind-mount=/srv:rshared shop" in swarm.refused("ann", line)
+    swarm.run("admin", "team update shop --allow-add bind-mount=/srv:rshared")
+    swarm.run("ann", create)
+
+
 def test_releases_have_the_rights_of_the_team(swarm: Swarm) -> None:
     privileged = "volumes: ['/srv:/srv'], deploy: {replicas: 0}"
     assert "bind-mount=/srv" in swarm.refused("ann", swarm.deploy(privileged))

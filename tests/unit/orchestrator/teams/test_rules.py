@@ -9,6 +9,7 @@ from swarm.errors import FailedPrecondition, PermissionDenied
 from swarm.images.rights import check_image, may_use_name
 from swarm.names import STACK_LABEL
 from swarm.specs.networking.networks import attachment_to
+from swarm.specs.teams.ownership import gives_root
 from swarm.v1 import types_pb2 as types
 from swarm.v1.builds_pb2 import BuildInput, BuildOptions
 from swarm.v1.image_uploads_pb2 import FindLayersRequest, UploadRequest
@@ -259,3 +260,27 @@ async def test_the_gate_keeps_a_quota_but_lets_failed_updates_roll_back() -> Non
     removed.removing = True
     check_transaction(api.snapshot.with_changes([Update(removed)]), [Create(second)], None)
     await api.transactions.commit([Create(second)])  # applying an entry knows no quota
+
+
+@pytest.mark.parametrize(
+    ("propagation", "needed"),
+    [
+        *((word, "/srv:ro") for word in ("", "private", "rprivate")),
+        *((word, "/srv") for word in ("slave", "rslave")),
+        *((word, "/srv:rshared") for word in ("shared", "rshared", "unknown")),
+    ],
+)
+@pytest.mark.parametrize("is_step", [False, True])
+def test_the_propagation_of_a_mount_decides_its_allowance(propagation: str, needed: str, is_step: bool) -> None:
+    spec = web("shop-web")
+    container = spec.task.pre_start.add() if is_step else spec.task.container
+    container.mounts.add(type=types.MOUNT_TYPE_BIND, source="/srv", read_only=True, propagation=propagation)
+    others = [f"bind-mount={value}" for value in ("/srv:ro", "/srv", "/srv:rshared") if value != needed]
+    with pytest.raises(PermissionDenied, match=f"--allow-add bind-mount={needed} shop"):
+        check_settings(TeamSpec(name="shop", allowed=others), spec)
+    check_settings(TeamSpec(name="shop", allowed=[f"bind-mount={needed}"]), spec)
+
+
+def test_a_shared_mount_gives_root_where_a_writable_one_does() -> None:
+    assert gives_root("bind-mount=/:rshared") and gives_root("bind-mount=/etc:rshared")
+    assert not gives_root("bind-mount=/srv:rshared")
