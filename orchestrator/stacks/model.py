@@ -100,6 +100,11 @@ class CurrentObjects:
         return [one for one in self.objects(kind) if stack.owns(one.spec) and one.spec.name not in named]
 
 
+def short_name(key: str) -> str:
+    """The name of a service without `STACK_`, from its key in the files. A name is one DNS label, so it has no dots."""
+    return key.replace(".", "-")
+
+
 def becomes_attachable(spec: types.NetworkSpec, stored: types.NetworkSpec, current: CurrentObjects) -> bool:
     """Whether that is the only change of a network. It is the only one that a release can make."""
     changed = deepcopy(stored)

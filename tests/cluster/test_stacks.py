@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import subprocess
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -170,3 +171,25 @@ def test_services_that_work_together_on_one_machine_do_so_on_a_swarm(lab: TestLa
         assert lab.inside(client.id, "wget", "-qO-", "http://site/shared/page") == "written\n"
     finally:
         lab.swarmctl("stack", "rm", "shop")
+
+
+def test_a_service_with_dots_in_its_key_resolves_by_that_key(lab: TestLab, tmp_path: Path) -> None:
+    (tmp_path / "compose.yaml").write_text(
+        """
+        services:
+          db.main: {image: web, hostname: $COMPOSE_PROJECT_NAME, networks: [hub]}
+          client: {image: web, networks: [hub], depends_on: [db.main], links: ["db.main:sql"]}
+        networks: {hub: {external: true}}
+        """
+    )
+    lab.swarmctl("network", "create", "hub")
+    try:
+        for stack in ("one", "two"):
+            lab.swarmctl("stack", "deploy", "--detach", "-c", str(tmp_path / "compose.yaml"), stack)
+        (client,), _ = lab.wait_running("one_client", 1), lab.wait_running("two_client", 1)
+        own, other = (set(eventually(partial(lab.resolve, client.id, name))) for name in ("one_db-main", "two_db-main"))
+        assert set(lab.resolve(client.id, "db.main")) == own and set(lab.resolve(client.id, "sql")) == own | other
+        whoami = eventually(lambda: lab.inside(client.id, "wget", "-qO-", "http://db.main/cgi-bin/whoami"))
+        assert whoami.split()[1] == "one"
+    finally:
+        lab.swarmctl("stack", "rm", "one", "two")

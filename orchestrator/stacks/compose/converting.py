@@ -37,7 +37,7 @@ from orchestrator.stacks.compose.project_files import Deployed, Files, ProjectFi
 from orchestrator.stacks.compose.shapes import Items, Names, Record, Shape, Table
 from orchestrator.stacks.compose.syntaxes import from_base64, joined, pair_words
 from orchestrator.stacks.compose.variables import variable_words
-from orchestrator.stacks.model import Build, Kind, Stack, in_order
+from orchestrator.stacks.model import Build, Kind, Stack, in_order, short_name
 
 IMAGE = "com.docker.stack.image"
 _RESTARTS = {"no": "none", "always": "any", "unless-stopped": "any", "on-failure": "on-failure"}
@@ -282,7 +282,9 @@ class _Service:
         context = SettingContext()
         spec = types.ServiceSpec()
         with self._problems.at(node):
-            spec = new_spec(image, command or (), {"name": f"{self._project.name}_{self._key}", "mode": mode}, context)
+            spec = new_spec(
+                image, command or (), {"name": self._project.service_name(self._key), "mode": mode}, context
+            )
         for flag, (place, value) in sorted(self._given.items(), key=lambda item: item[0]):
             try:
                 spec = changed_spec(spec, {flag: value}, context)
@@ -388,8 +390,7 @@ class _Service:
             if name in PREDEFINED_NETWORKS:
                 found.append(name)
                 continue
-            own = filter(None, (self._key, self._node.get("container_name"), *self._linked_names()))
-            aliases = dict.fromkeys([*own, *((options or {}).get("aliases") or ())])
+            aliases = dict.fromkeys([*filter(None, self._own_aliases()), *((options or {}).get("aliases") or ())])
             words = [f"name={name}", *(f"alias={alias}" for alias in aliases)]
             words += [joined({"task-alias": alias}) for alias in (options or {}).get("x-task-aliases", ())]
             words += [joined({"host-alias": alias}) for alias in (options or {}).get("x-host-aliases", ())]
@@ -407,18 +408,26 @@ class _Service:
                 continue  # it is optional: `finishing` has checked the required ones
             if condition == "completed" and not _mode(name, services).endswith("-job"):
                 self._problems.error(dependency, f"only a job completes; write deploy.mode: replicated-job for {name}")
-            found.append(f"{self._project.name}_{name}={condition}")
+            found.append(f"{self._project.service_name(name)}={condition}")
         yield "depends-on", found
 
     def _network_mode(self, node: Node) -> Iterator[tuple[str, Any]]:
         if partner := network_partner(self._node):
-            yield "network", [f"container:{self._project.name}_{partner}"]
+            yield "network", [f"container:{self._project.service_name(partner)}"]
             return
         if node.value not in ("host", "none") and not node.value.startswith("container:"):
             raise InvalidArgument(
                 f"{node.value!r} is not possible on a swarm; write networks, or host, none, service:NAME or container:NAME here"
             )
         yield "network", [node.value]
+
+    def _own_aliases(self) -> Iterator[str]:
+        """The names of the service on all its networks. Some may be empty."""
+        yield self._key
+        if short_name(self._key) != self._key:
+            yield f"{self._project.name}_{self._key}"  # a node resolves STACK_KEY first, so each stack finds its own
+        yield self._node.get("container_name") or ""
+        yield from self._linked_names()
 
     def _linked_names(self) -> Iterator[str]:
         """The names that other services have for this one under `links`. All services on its networks find it so."""
@@ -455,7 +464,8 @@ class _Service:
             yield "replicas", str(node.get("replicas"))
         services = self._project.model.value["services"].value
         for text in (node.get("placement") or {}).get("x-avoid", ()):  # other names are those of the swarm's services
-            yield "avoid", [f"{self._project.name}_{text}" if text.partition("=")[0] in services else text]
+            key, equals, strength = text.partition("=")
+            yield "avoid", [self._project.service_name(key) + equals + strength if key in services else text]
 
     def _devices(self, node: Node) -> Iterator[tuple[str, Any]]:
         for text in plain(node):

@@ -6,11 +6,12 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 
 from swarm.errors import InvalidArgument
+from swarm.specs.syntax.checks import MAX_NAME
 from swarm.specs.syntax.env_files import raw_lines
 
 from orchestrator.stacks.compose.interpolation import environment_file
 from orchestrator.stacks.compose.nodes import Node, Problems
-from orchestrator.stacks.model import in_order
+from orchestrator.stacks.model import in_order, short_name
 
 NAMED = ("networks", "volumes", "secrets", "configs")
 ReadEnv = Callable[[str, str], str | None]  # the text of an env file, by its path and format; None if it is missing
@@ -45,6 +46,7 @@ def finished(
         steps = service.value.get("pre_start", Node([])).value
         for each in (service, *(step.value["x-container"] for step in steps if "x-container" in step.value)):
             _check_references(key, each, found, problems)
+    _check_names(made, name, problems)
     _check_cycles(made, problems)
     return model.with_value(found)
 
@@ -141,6 +143,25 @@ def dependencies(services: Mapping[str, Node]) -> dict[str, set[str]]:
         name: {other for other in service.value.get("depends_on", Node({})).value if other in services}
         for name, service in services.items()
     }
+
+
+def _check_names(services: Mapping[str, Node], stack: str, problems: Problems) -> None:
+    keys: dict[str, str] = {}  # by name
+    for key, service in services.items():
+        name = f"{stack}_{short_name(key)}"
+        if (other := keys.setdefault(name, key)) != key:
+            problems.error(service, f"{other} and {key} would both become the service {name}; rename one")
+        with problems.at(service):
+            check_name_fits(name)
+
+
+def check_name_fits(name: str) -> None:
+    """Raises InvalidArgument if the name of a stack's service is too long."""
+    if len(name) > MAX_NAME:
+        raise InvalidArgument(
+            f"the name {name[: 2 * MAX_NAME]} has {len(name)} characters, and at most {MAX_NAME} are allowed; "
+            f"shorten the name of the stack or of the service by {len(name) - MAX_NAME}"
+        )
 
 
 def _check_cycles(services: Mapping[str, Node], problems: Problems) -> None:

@@ -24,6 +24,7 @@ from orchestrator.stacks.compose.interpolation import environment_file, interpol
 from orchestrator.stacks.compose.keys import MODEL, SERVICE
 from orchestrator.stacks.compose.nodes import Node, Problems, is_manifest, parse
 from orchestrator.stacks.compose.shapes import ReadContext, without_tags
+from orchestrator.stacks.model import short_name
 
 FILE_NAMES = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml")
 OVERRIDE_NAMES = tuple(name.replace(".", ".override.") for name in FILE_NAMES)  # any of them fits any of the others
@@ -43,6 +44,10 @@ class Project:
     has_own_name: bool = True  # False: it is named after its directory
     has_manifests: bool = False
     encrypted: EncryptedValues = field(default_factory=EncryptedValues)
+
+    def service_name(self, key: str) -> str:
+        """What the swarm calls the service with this key."""
+        return f"{self.name}_{short_name(key)}"
 
 
 @dataclass(frozen=True)

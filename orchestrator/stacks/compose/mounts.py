@@ -34,7 +34,7 @@ class Mounts:
         targets = [Path(mount.get("target")) for mount in node.value]
         targets += [Path(entry.partition(":")[0]) for entry in self._service.get("tmpfs") or ()]
         image = image_of(self._key, self._service, self._project)
-        service = MountingService(f"{self._project.name}_{self._key}", image, targets)
+        service = MountingService(self._project.service_name(self._key), image, targets)
         for mount in node.value:
             with self._problems.at(mount):
                 is_on_node = (mount.get("bind") or {}).get("x-on-node")
@@ -117,7 +117,7 @@ class Mounts:
                 plain(constraints),
                 sorted(name for name, task in stored.items() if _mounts_path(task, path)),
             )
-            names = stored.keys() & {*users, f"{self._project.name}_{self._key}"}
+            names = stored.keys() & {*users, self._project.service_name(self._key)}
             had = _attributes(text for name in names for text in stored[name].placement.constraints)
             if users and wanted and had.isdisjoint(_attributes(wanted)):
                 self._problems.warn(

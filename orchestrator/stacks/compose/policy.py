@@ -8,6 +8,7 @@ from swarm.v1.stacks_pb2 import RehearsalSpec, ReleasePolicy
 
 from orchestrator.stacks.compose.nodes import Node, Problems, plain
 from orchestrator.stacks.compose.shapes import Boolean, ExactCommand, ReadContext, Record, Table, Text, Texts
+from orchestrator.stacks.model import short_name
 from orchestrator.validation.rehearsals import check_destinations, check_schedule, check_size
 
 
@@ -42,7 +43,7 @@ def policy_of(model: Node, problems: Problems) -> ReleasePolicy | None:
             problems.error(command, f"there is no service {service!r}, or its profile is not active")
         elif not command.value:
             problems.error(command, "needs a command")
-        policy.checks.add(service=service, command=plain(command))
+        policy.checks.add(service=short_name(service), command=plain(command))
     with problems.at(node.value.get("allow-egress", node)):
         check_destinations(policy.egress)
     with problems.at(node.value.get("checks", node)):

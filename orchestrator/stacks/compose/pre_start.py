@@ -17,6 +17,7 @@ from swarm.specs.services import changed_spec, check_service_spec
 from swarm.specs.syntax.setting import SettingContext
 from swarm.v1 import types_pb2 as types
 
+from orchestrator.stacks.compose.finishing import check_name_fits
 from orchestrator.stacks.compose.loading import Project
 from orchestrator.stacks.compose.nodes import Node, Problems
 from orchestrator.stacks.compose.variables import variable_words
@@ -33,7 +34,7 @@ def with_steps(
     jobs: list[types.ServiceSpec] = []
     for number, step in enumerate(services[key].value.get("pre_start", Node([])).value, 1):
         with problems.at(step):
-            name, own = f"{key}-pre-start-{number}", step.value.get("x-container")
+            name, own = f"{spec.name}-pre-start-{number}", step.value.get("x-container")
             if step.get("per_replica"):
                 image = step.with_value(spec.task.container.image)
                 base = own and convert(key, own.with_value({**own.value, "image": image}))
@@ -46,11 +47,10 @@ def with_steps(
                 raise InvalidArgument(f"{'x-retry' if own is None else 'x-container'} needs per_replica: true")
             if spec.task.pre_start:
                 raise InvalidArgument("this step runs before those with per_replica; move it above them")
-            if name in services:
+            if name in map(project.service_name, services):
                 raise InvalidArgument(f"this step becomes the job {name}; rename the service that has this name")
-            job = _applied(
-                step, command_job(types.Service(spec=spec), f"{project.name}_{name}"), "job-timeout", project
-            )
+            check_name_fits(name)
+            job = _applied(step, command_job(types.Service(spec=spec), name), "job-timeout", project)
             job.labels[STACK_LABEL] = project.name
             job.depends_on.extend([_completion(jobs[-1])] if jobs else spec.depends_on)
             check_service_spec(job)

@@ -17,6 +17,7 @@ from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import session
 from orchestrator.cli.objects.generic import NewFlags
 from orchestrator.cli.startup.lazy import takes
+from orchestrator.stacks.model import short_name
 
 
 @dataclass
@@ -44,7 +45,7 @@ def follow_images(context: typer.Context, name: StackName, *, options: ImageFlag
         release=options.release,
         min_age=duration(options.min_age, "--min-age"),
         interval=duration(options.interval, "--interval"),
-        services=[each.removeprefix(f"{name}_") for each in options.service or ()],
+        services=[short_name(each.removeprefix(f"{name}_")) for each in options.service or ()],
     )
 
     def replace(spec: SourceSpec) -> None:

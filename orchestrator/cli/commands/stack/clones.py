@@ -29,7 +29,7 @@ from orchestrator.cli.progress.flags import WaitFlags, show_warnings
 from orchestrator.client.failover import Outage
 from orchestrator.stacks.compose.shapes import ExactCommand
 from orchestrator.stacks.isolation import isolated
-from orchestrator.stacks.model import CurrentObjects, Stack
+from orchestrator.stacks.model import CurrentObjects, Stack, short_name
 from orchestrator.stacks.states import approval_advice, has_outcome, has_served, is_waiting
 
 
@@ -82,7 +82,8 @@ def clone_request(flags: CloneFlags, policy: stacks.ReleasePolicy | None) -> con
         only=flags.rehearse_only, from_backups=flags.from_backups, egress=flags.allow_egress, one_way=flags.one_way
     )
     if flags.rehearse_check is not None:
-        spec.check_service, _, command = flags.rehearse_check.partition("=")
+        key, _, command = flags.rehearse_check.partition("=")
+        spec.check_service = short_name(key)
         with in_field("--rehearse-check"):
             spec.check_command.extend(ExactCommand().split(command))
         if not (spec.check_service and spec.check_command):
