@@ -10,6 +10,7 @@ from swarm.specs.containers.secret_variables import secret_named
 from swarm.specs.images.references import parse_image_reference
 from swarm.specs.syntax.quantities import byte_count
 
+from orchestrator.stacks.compose.finishing import no_service
 from orchestrator.stacks.compose.loading import Project
 from orchestrator.stacks.compose.nodes import Node, Problems
 from orchestrator.stacks.model import Build, in_order
@@ -38,7 +39,10 @@ def builds_of(project: Project, environment: Mapping[str, str], problems: Proble
     nodes = {key: service.value["build"] for key, service in services.items() if "build" in service.value}
     order = in_order({key: _used_services(node) for key, node in nodes.items()})
     for key in nodes.keys() - set(order):
-        problems.error(nodes[key], "needs its own image through additional_contexts, or that of a service that does")
+        problems.error(
+            nodes[key],
+            "needs its own image through additional_contexts, or that of a service that does; remove one context of the cycle",
+        )
     found: dict[str, Build] = {}
     for key in order:
         with problems.at(nodes[key]):
@@ -77,7 +81,7 @@ def _build(key: str, project: Project, environment: Mapping[str, str], problems:
     service = project.model.value["services"].value[key]
     node = service.value["build"]
     if "dockerfile" in node.value and "dockerfile_inline" in node.value:
-        raise InvalidArgument("dockerfile and dockerfile_inline exclude each other")
+        raise InvalidArgument("dockerfile and dockerfile_inline exclude each other; keep one")
     arguments = {
         name: environment.get(name) if value is None else value for name, value in (node.get("args") or {}).items()
     }
@@ -109,7 +113,7 @@ def _context(source: str, project: Project) -> str:
         return source
     key, services = source.removeprefix(_SERVICE), project.model.value["services"].value
     if key not in services:
-        raise InvalidArgument(f"additional_contexts: there is no service {key!r}, or its profile is not active")
+        raise InvalidArgument(f"additional_contexts: {no_service(key)}")
     return f"docker-image://{image_of(key, services[key], project)}"
 
 
@@ -122,7 +126,7 @@ def _secrets(
         source = reference.get("source")
         name, declared = reference.get("target") or source, (project.model.get("secrets") or {}).get(source)
         if declared is None:
-            problems.error(reference, f"{source!r} is not declared under secrets")
+            problems.error(reference, f"{source!r} is not declared under secrets; add it there")
         elif "file" in declared:
             found[name] = declared["file"]
         elif "content" in declared:

@@ -27,7 +27,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.stacks.compose.builds import build_only_secrets, builds_of, image_of
 from orchestrator.stacks.compose.encrypted import DataKey, Decrypter
 from orchestrator.stacks.compose.finishing import dependencies, network_partner
-from orchestrator.stacks.compose.keys import MODEL, PRE_STOP, SERVICE
+from orchestrator.stacks.compose.keys import IPV4_ONLY, MODEL, PRE_STOP, SERVICE
 from orchestrator.stacks.compose.loading import Project
 from orchestrator.stacks.compose.mounts import Mounts
 from orchestrator.stacks.compose.nodes import Node, Problems, plain
@@ -45,6 +45,14 @@ _CONDITIONS = {
     "service_started": "started",
     "service_healthy": "healthy",
     "service_completed_successfully": "completed",
+}
+_DEFAULT_PROFILES = "tasks have the swarm's default security profiles"
+# The values of `security_opt` that protect no more than these profiles, by option.
+_NO_STRICTER = {
+    "apparmor": ("unconfined", "docker-default"),
+    "seccomp": ("unconfined", "builtin"),
+    "label": ("disable", "type:spc_t", "type:container_runtime_t"),
+    "systempaths": ("unconfined",),
 }
 
 
@@ -136,7 +144,7 @@ def _reserve_addresses(stack: Stack) -> None:
 
 def _report_unsupported(node: Node, shape: Shape, problems: Problems) -> None:
     """Reports the keys that the swarm refuses or ignores."""
-    if (shape.refusal or shape.warning) and plain(node) not in shape.harmless:
+    if (shape.refusal or shape.warning) and not shape.is_harmless(plain(node)):
         (problems.error if shape.refusal else problems.warn)(node, shape.refusal or f"ignored: {shape.warning}")
     if isinstance(shape, Record) and isinstance(node.value, dict):
         for key, child in node.value.items():
@@ -159,9 +167,9 @@ def _check_ports(services: Mapping[str, Node], problems: Problems) -> None:
 
 
 def _network(entry: Node, stack: str, problems: Problems) -> types.NetworkSpec:
-    ranges = (entry.get("ipam") or {}).get("config") or [{}]
+    ranges = list(_ipv4_ranges(entry, problems)) or [{}]
     if len(ranges) > 1:
-        raise InvalidArgument("a network has one subnet")
+        raise InvalidArgument("a network has one subnet; keep one, or declare a network for each")
     spec = types.NetworkSpec(
         name=entry.get("name"),
         driver="overlay",  # the only driver of a swarm; a bridge becomes an overlay too
@@ -179,9 +187,17 @@ def _network(entry: Node, stack: str, problems: Problems) -> types.NetworkSpec:
     return spec
 
 
+def _ipv4_ranges(network: Node, problems: Problems) -> Iterator[dict[str, Any]]:
+    for each in network.value.get("ipam", Node({})).value.get("config", Node([])).value:
+        if ":" in (each.get("subnet") or ""):
+            problems.warn(each, f"ignored: {IPV4_ONLY}")
+        else:
+            yield plain(each)
+
+
 def _volume(entry: Node, stack: str) -> types.VolumeSpec:
     if entry.get("external"):
-        raise InvalidArgument("the volume is external; `swarmctl volume update` changes its copies and backups")
+        raise InvalidArgument("the volume is external; set its copies and backups with `swarmctl volume update`")
     copies = entry.get("x-copies")
     spec = types.VolumeSpec(
         name=entry.get("name"),
@@ -232,13 +248,13 @@ def _file(
 ) -> types.FileSpec:
     """Configs have no `decrypter`, because viewers can read them."""
     if entry.get("x-sops") and not (decrypter and "file" in entry.value):
-        raise InvalidArgument("x-sops is only for secrets with `file`")
+        raise InvalidArgument("x-sops is only for secrets with `file`; leave it out")
     if "file" in entry.value:
         data = files.read(entry.get("file"))
     elif "environment" in entry.value:
         variable = entry.get("environment")
         if variable not in environment:
-            raise InvalidArgument(f"the variable {variable} is not set")
+            raise InvalidArgument(f"the variable {variable} is not set; set it in your environment or in .env")
         data = environment[variable].encode()
     elif entry.get("x-encoding"):
         data = from_base64(entry.get("content"))
@@ -359,7 +375,7 @@ class _Service:
         if flag in self._given and isinstance(value, list):
             value = [*self._given[flag][1], *value]
         elif flag in self._given and self._given[flag][1] != value:
-            self._problems.error(node, f"conflicts with {self._given[flag][0].key}")
+            self._problems.error(node, f"conflicts with {self._given[flag][0].key}; keep one")
         self._given[flag] = node, value
 
     # ------------------------------------------------------------------------- keys that do not map to a single flag
@@ -379,6 +395,34 @@ class _Service:
         for hook in node.value:
             self._collect(hook, PRE_STOP)
         return iter(())
+
+    def _security_opt(self, node: Node) -> Iterator[tuple[str, Any]]:
+        chosen = {}  # the last entry counts
+        for entry in node.value:
+            option, _, value = entry.value.replace("=", ":", 1).partition(":")
+            if option == "no-new-privileges":
+                chosen[option] = quantities.truth(value or "true", option)
+            elif value in _NO_STRICTER.get(option, ()):
+                self._problems.warn(
+                    entry,
+                    f"ignored: {_DEFAULT_PROFILES}; if the program is denied something, write cap_add or privileged",
+                )
+            else:
+                self._problems.error(
+                    entry, f"{entry.value!r} is not possible: {_DEFAULT_PROFILES}; leave it out to accept them"
+                )
+        yield from chosen.items()
+
+    def _memswap_limit(self, node: Node) -> Iterator[tuple[str, Any]]:
+        """Compose limits memory and swap together, and the flag limits only swap."""
+        if node.value == "-1":
+            if "limit-memory" in self._given:  # otherwise swap is unlimited anyway
+                yield "memory-swap", "-1"
+        elif total := quantities.byte_count(node.value or "0", ""):
+            memory = quantities.byte_count(self._given.get("limit-memory", (node, "0"))[1], "")
+            if not 0 < memory <= total:
+                raise InvalidArgument("this limits memory and swap together; write a mem_limit that is not larger")
+            yield "memory-swap", str(total - memory)
 
     def _environment(self, node: Node) -> Iterator[tuple[str, Any]]:
         yield "env", variable_words(plain(node), self._project)

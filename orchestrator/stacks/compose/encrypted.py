@@ -216,7 +216,7 @@ class Decrypter:
             return value.content(values[text])
         except InvalidArgument:  # its message may quote the value
             raise InvalidArgument(
-                f"{value.file.name}: the value of {'.'.join(value.path)} is not valid there"
+                f"{value.file.name}: the value of {'.'.join(value.path)} is not valid there; correct it with `sops edit`"
             ) from None
 
     def file(self, entry: Node, data: bytes) -> bytes:
@@ -242,7 +242,10 @@ class Decrypter:
         if not files and not wanted:
             return data
         if len(files) != 1:
-            raise InvalidArgument(f"{name} is not one file that SOPS has encrypted as YAML, JSON, dotenv or binary")
+            raise InvalidArgument(
+                f"{name} is not one file that SOPS has encrypted as YAML, JSON, dotenv or binary; "
+                "encrypt it with `sops`, or leave out x-sops"
+            )
         try:
             values = self._required(files[0]) if wanted else self._open(files[0], with_own_keys=False)
         except NotFound:

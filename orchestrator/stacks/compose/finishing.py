@@ -65,7 +65,7 @@ def _service(service: Node, variables: Mapping[str, str], read_env: ReadEnv, pro
     if found.get("network_mode", service).value in ("bridge", "default"):
         del found["network_mode"]  # one machine's default network becomes that of the stack
     if "network_mode" in found and "networks" in found:
-        problems.error(found["network_mode"], "cannot be combined with networks")
+        problems.error(found["network_mode"], "cannot be combined with networks; keep one")
     if "network_mode" not in found and not found.get("networks", Node(None)).value:
         found["networks"] = service.with_value({"default": service.with_value(None)})
     if partner := network_partner(service):
@@ -108,7 +108,8 @@ def _named(kind: str, key: str, entry: Node, stack: str, problems: Problems) -> 
         for other in fields:
             if other not in ("name", "external") and not other.startswith("x-"):
                 problems.error(
-                    fields[other], "cannot be combined with external: the stack does not create external objects"
+                    fields[other],
+                    "cannot be combined with external: the stack does not create external objects; keep one",
                 )
     name = fields.get("name", entry.with_value(key if is_external else f"{stack}_{key}"))
     return entry.with_value({"name": name, **fields})
@@ -120,21 +121,28 @@ def _check_references(key: str, service: Node, model: Mapping[str, Node], proble
 
     for name, node in service.value.get("networks", Node({})).value.items():
         if name not in declared("networks"):
-            problems.error(node, f"the network {name!r} is not declared under networks")
+            problems.error(node, f"the network {name!r} is not declared under networks; add it there")
     for mount in service.value.get("volumes", Node([])).value:
         source = mount.get("source")
         if mount.get("type") == "volume" and source and source not in declared("volumes"):
-            problems.error(mount, f"the volume {source!r} is not declared under volumes; a path begins with ./ or /")
+            problems.error(
+                mount,
+                f"the volume {source!r} is not declared under volumes; add it there, or begin a path with ./ or /",
+            )
     for kind in ("secrets", "configs"):
         for reference in service.value.get(kind, Node([])).value:
             if reference.get("source") not in declared(kind):
-                problems.error(reference, f"{reference.get('source')!r} is not declared under {kind}")
+                problems.error(reference, f"{reference.get('source')!r} is not declared under {kind}; add it there")
     for name, dependency in service.value.get("depends_on", Node({})).value.items():
         if name == key:
-            problems.error(dependency, "the service depends on itself")
+            problems.error(dependency, "the service depends on itself; remove this entry")
         elif name not in declared("services"):
-            message = f"there is no service {name!r}, or its profile is not active"
-            (problems.error if dependency.get("required") else problems.warn)(dependency, message)
+            (problems.error if dependency.get("required") else problems.warn)(dependency, no_service(name))
+
+
+def no_service(key: str) -> str:
+    """The message for a reference to a missing service."""
+    return f"there is no service {key!r}, or its profile is not active; correct the name, or add --profile"
 
 
 def dependencies(services: Mapping[str, Node]) -> dict[str, set[str]]:
@@ -166,4 +174,7 @@ def check_name_fits(name: str) -> None:
 
 def _check_cycles(services: Mapping[str, Node], problems: Problems) -> None:
     for name in services.keys() - set(in_order(dependencies(services))):
-        problems.error(services[name], "depends on itself through depends_on, or on services that do")
+        problems.error(
+            services[name],
+            "depends on itself through depends_on, or on services that do; remove one dependency of the cycle",
+        )

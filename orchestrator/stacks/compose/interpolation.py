@@ -45,7 +45,9 @@ def interpolated(text: str, variables: Mapping[str, str], unset: Unset = lambda 
             position = dollar + 1
         length += len(parts[-2]) + len(parts[-1])
         if length > MAX_VALUE:
-            raise InvalidArgument(f"with its variables this is longer than {MAX_VALUE >> 20} MiB")
+            raise InvalidArgument(
+                f"with its variables this is longer than {MAX_VALUE >> 20} MiB; put the text into a file"
+            )
     return "".join((*parts, text[position:]))
 
 
@@ -86,7 +88,9 @@ def _expression(text: str, variables: Mapping[str, str], unset: Unset, depth: in
     filled = interpolated(word, variables, unset, depth + 1)
     if operator[-1] == "-":
         return filled
-    raise InvalidArgument(f"the variable {name} is needed{f': {filled}' if filled else ''}")
+    raise InvalidArgument(
+        f"the variable {name} is needed{f': {filled}' if filled else '; set it in your environment or in .env'}"
+    )
 
 
 def interpolated_tree(tree: Node, variables: Mapping[str, str], problems: Problems) -> Node:
@@ -106,7 +110,7 @@ def interpolated_tree(tree: Node, variables: Mapping[str, str], problems: Proble
                 if length > MAX_VALUES:
                     raise ResourceExhausted(
                         f"{node.file}:{node.line}: with their variables, the values of this file are longer than "
-                        f"{MAX_VALUES >> 20} MiB"
+                        f"{MAX_VALUES >> 20} MiB; put long texts into files"
                     )
                 return node.with_value(made)
         return node

@@ -3,6 +3,8 @@
 `to` names the flag of `service create` that does the same. `refused` and `ignored` say why the swarm does not do what a key
 asks: a refused key stops the deployment before it begins, and an ignored key causes a warning. `converting` handles
 the keys without any of these.
+
+Ignore a key only if that weakens no protection and risks no data. A refusal ends with what to write instead.
 """
 
 from __future__ import annotations
@@ -35,8 +37,11 @@ from orchestrator.stacks.compose.shapes import (
     Texts,
 )
 
-ISOLATED = "tasks are isolated from their hosts; leave it out"
 LOCAL_ONLY = "this is for local development"
+IPV4_ONLY = "overlay networks have only IPv4 addresses"
+_FOR_WINDOWS = "this is for Windows; leave it out"
+_NO_MODELS = "the swarm runs no models; write a service with the image of a model server"
+_OWN_STORE = "the managers store secrets and configs themselves; write file, environment or external"
 
 
 def _duration() -> Text:
@@ -102,7 +107,11 @@ VOLUME = syntaxes.Volume(
                 "create_host_path": Boolean(),
                 "x-on-node": Boolean().about("The path is on the node, even if the project has it too"),
                 "selinux": Text().ignored("the swarm sets no SELinux labels"),
-                "recursive": Text().refused("the swarm does not support this option"),
+                "recursive": Text().refused(
+                    "a mount always has the mounts below it, and read_only covers them; leave it out",
+                    "enabled",
+                    "readonly",
+                ),
             }
         ),
         "volume": Record(
@@ -128,6 +137,10 @@ VOLUME = syntaxes.Volume(
     required=("type", "target"),
 )
 
+MAC_ADDRESS = Text().refused(
+    "the swarm chooses the addresses of tasks; leave it out, or write network_mode: host for those of the node"
+)
+
 NETWORK_OF_SERVICE = Record(
     {
         "aliases": Texts(),
@@ -137,11 +150,15 @@ NETWORK_OF_SERVICE = Record(
         "priority": Number().ignored("all networks of a task are equal"),
         "gw_priority": Number().ignored("all networks of a task are equal"),
         "ipv4_address": Text(),  # the service's virtual IP
-        "ipv6_address": Text().refused("the swarm chooses the addresses of tasks; use the service's name"),
-        "link_local_ips": Texts().refused("the swarm chooses the addresses of tasks"),
-        "mac_address": Text().refused("the swarm chooses the addresses of tasks"),
-        "interface_name": Text().refused("the swarm names the interfaces of tasks"),
-        "driver_opts": Pairs().refused("overlay networks have no options for one service", {}),
+        "ipv6_address": Text().ignored(IPV4_ONLY),
+        "link_local_ips": Texts().refused(
+            "the swarm chooses the addresses of tasks; write ipv4_address for a fixed one"
+        ),
+        "mac_address": MAC_ADDRESS,
+        "interface_name": Text().refused("the swarm names the interfaces of tasks eth0, eth1 and so on; leave it out"),
+        "driver_opts": Pairs().refused(
+            "overlay networks have no options for one service; leave it out, or write sysctls beside image"
+        ),
     }
 )
 
@@ -158,7 +175,7 @@ DEVICE_REQUEST = Record({
     "capabilities": Texts(),
     "count": Text(),
     "device_ids": Texts(),
-    "options": Pairs().refused("the node's CDI files decide what a container gets; leave it out", {}),
+    "options": Pairs().refused("the node's CDI files decide what a container gets; leave it out"),
 }, "count")  # fmt: skip
 
 DEPLOY = Record({
@@ -172,7 +189,7 @@ DEPLOY = Record({
     }, required=("max",)).about("Scale by load, from replicas up to max"),
     "x-ordered": Boolean().to("ordered"),
     "x-max-concurrent": Number().to("max-concurrent"),
-    "x-domains": Shape().refused("write it beside image, not under deploy"),
+    "x-domains": Shape().refused("it has no effect under deploy; write it beside image"),
     "replicas": Number(),
     "labels": Pairs().to("label", syntaxes.pair_words),
     "endpoint_mode": Text(words=("vip", "dnsrr")).to("endpoint-mode"),
@@ -281,7 +298,7 @@ BUILD = Record({
     "ulimits": Table(syntaxes.Ulimit()),
     **{key: Shape().ignored("the build host uses its own build cache") for key in ("cache_from", "cache_to")},
     **{key: Shape().refused(_NOT_IN_BUILDS, False) for key in ("privileged", "provenance", "sbom")},
-    "entitlements": Shape().refused(_NOT_IN_BUILDS, [], ["network.host"]),
+    "entitlements": Shape().refused(_NOT_IN_BUILDS, ["network.host"]),
     "isolation": Shape().refused(_NOT_IN_BUILDS, "default"),
 }, "context")  # fmt: skip
 
@@ -295,7 +312,7 @@ CONTAINER = {
     "cap_drop": Texts().to("cap-drop"),
     "privileged": Boolean().to("privileged"),
     "read_only": Boolean().to("read-only"),
-    "security_opt": Texts().to("no-new-privileges", syntaxes.security_choice),
+    "security_opt": Texts().about("no-new-privileges keeps the processes from gaining privileges"),
     "volumes": Items(VOLUME, syntaxes.target_key),
     "secrets": _files("secret"),
     "configs": _files("config"),
@@ -319,7 +336,7 @@ PRE_STOP = Record({
     "x-url": Text().to("pre-stop-url"),
     "x-sleep": _duration().to("pre-stop-sleep"),
     **{
-        key: Shape().refused("the hook runs with the settings of its container; leave this out", False)
+        key: Shape().refused("the hook runs with the settings of its container; leave it out", False)
         for key in ("user", "privileged", "working_dir", "environment")
     },
 })  # fmt: skip
@@ -334,18 +351,18 @@ SERVICE = Record({
     "x-path-constraints": Table(Texts()).for_manifests(),
     "env_file": Items(ENV_FILE, lambda node: node.get("path"), alone=True),
     "labels": Pairs().to("container-label", syntaxes.pair_words),
-    "label_file": Texts().refused("write the labels under labels"),
-    "annotations": Pairs().refused("write them under labels", {}),
+    "label_file": Texts().refused("the swarm reads no files of labels; write them under labels"),
+    "annotations": Pairs().refused("containers have no annotations; write them under labels"),
     "working_dir": Text().to("workdir"),
     "user": Text().to("user"),
     "hostname": Text().to("hostname"),
-    "domainname": Text().refused("write the full name under hostname"),
+    "domainname": Text().refused("tasks have no separate domain name; write the full name under hostname"),
     "stop_signal": Text().to("stop-signal"),
     "stop_grace_period": _duration().to("stop-grace-period"),
     "extra_hosts": Hosts().to("host", syntaxes.host_words),
-    "dns": Texts().to("dns"),
-    "dns_search": Texts().to("dns-search"),
-    "dns_opt": Texts().to("dns-option"),
+    "dns": Texts().to("dns", syntaxes.filled_words),
+    "dns_search": Texts().to("dns-search", syntaxes.search_words),
+    "dns_opt": Texts().to("dns-option", syntaxes.filled_words),
     "healthcheck": HEALTH,
     "x-readiness": READINESS.about("A task gets requests only while this check passes"),
     "x-start-timeout": _duration().to("start-timeout"),
@@ -381,7 +398,7 @@ SERVICE = Record({
     "mem_limit": _size().to("limit-memory"),
     "mem_reservation": _size().to("reserve-memory"),
     "mem_swappiness": Number().to("memory-swappiness"),
-    "memswap_limit": Text().refused("the swarm limits swap separately from memory; leave it out"),
+    "memswap_limit": Text().about("The limit of memory and swap together (-1: unlimited swap)"),
     "cpus": _cpus().to("limit-cpu"),
     "pids_limit": Number().to("limit-pids"),
     "extends": Record({"file": File(), "service": Text()}, "service", ("service",)),
@@ -391,36 +408,43 @@ SERVICE = Record({
     "pull_refresh_after": Text().ignored("nodes pull an image if they do not have it"),
     "container_name": Text(),  # a name under which others find the service
     "links": Texts(),  # services on one network find each other by their names
-    "external_links": Texts().refused("put both services on one external network"),
+    "external_links": Texts().refused("services find each other only on a common network; put both on an external one"),
     "attach": Boolean().ignored(LOCAL_ONLY),
     "develop": Shape().ignored(LOCAL_ONLY),
-    "volumes_from": Texts().refused("name the volume in both services"),
+    "volumes_from": Texts().refused("a task cannot take the mounts of another; name the same volume in both services"),
     "pid": Text().to("pid"),
     "ipc": Text().to("ipc", lambda mode, _: "private" if mode == "shareable" else mode),  # no task can join it
-    "uts": Text().refused(ISOLATED),
-    "cgroup": Text().refused(ISOLATED, "private"),
-    "cgroup_parent": Text().refused(ISOLATED),
-    "userns_mode": Text().refused("the swarm has no user namespaces; leave it out"),
-    "isolation": Text().refused("is for Windows", "default"),
-    "credential_spec": Shape().refused("is for Windows"),
-    "device_cgroup_rules": Texts().refused("write devices"),
-    "runtime": Text().refused("the swarm has one runtime; for GPUs, write gpus: all", "runc"),
-    "storage_opt": Shape().refused("the swarm has no such limits"),
-    "blkio_config": Shape().refused("the swarm does not limit disks"),
+    "uts": Text().refused('each task has its own host name; write hostname: "{{.Node.Hostname}}" for that of the node'),
+    "cgroup": Text().ignored("a task sees only its own cgroup; mount /sys/fs/cgroup for those of the node", "private"),
+    "cgroup_parent": Text().refused("the swarm chooses the cgroups of tasks; write limits under deploy.resources"),
+    "userns_mode": Text().refused("the swarm has no user namespaces; leave it out, and write user to avoid root", "host"),
+    "isolation": Text().refused(_FOR_WINDOWS, "default"),
+    "credential_spec": Shape().refused(_FOR_WINDOWS),
+    "device_cgroup_rules": Texts().refused("a task gets only the devices that it names; write them under devices"),
+    "runtime": Text().refused("the swarm has one runtime; write gpus: all for GPUs, or leave it out", "runc"),
+    "storage_opt": Shape().refused(
+        "the swarm does not limit a container's files; leave it out, or write read_only: true and a tmpfs with a size"
+    ),
+    "blkio_config": Shape().refused("the swarm does not limit the speed of disks; leave it out"),
     "gpus": Items(DEVICE_REQUEST, id, alone=True).to("gpus", syntaxes.gpu_words),
-    "provider": Shape().refused(LOCAL_ONLY),
-    "models": Shape().refused(LOCAL_ONLY),
+    "provider": Shape().refused("the swarm runs only containers; write image or build"),
+    "models": Shape().refused(_NO_MODELS),
     "use_api_socket": Boolean().refused("tasks cannot reach the swarm's API; run `swarmctl docker-api` beside them", False),
     "pre_start": Items(PRE_START_STEP, id),
     "post_start": Shape().refused("the swarm runs no hook after the start; use pre_start or the command"),
     "pre_stop": Items(PRE_STOP, id),
-    "oom_kill_disable": Boolean().refused(ISOLATED, False),
-    "mac_address": Text().refused("the swarm chooses the addresses of tasks"),
+    "oom_kill_disable": Boolean().refused(
+        "the kernel may kill any task; write oom_score_adj: -500 to have others killed first", False
+    ),
+    "mac_address": MAC_ADDRESS,
+    "cpu_shares": Text().ignored("deploy.resources.reservations.cpus sets the share of a task", "0"),
     **{
-        key: Text().refused("use cpus instead")
-        for key in (
-            "cpu_count", "cpu_percent", "cpu_shares", "cpu_period", "cpu_quota", "cpu_rt_runtime", "cpu_rt_period", "cpuset",
-        )
+        key: Text().refused("the swarm limits only the CPU time of a task; write cpus, as in cpus: 1.5")
+        for key in ("cpu_count", "cpu_percent", "cpu_period", "cpu_quota", "cpuset")
+    },
+    **{
+        key: Text().refused("tasks get no real-time scheduling; write deploy.resources.reservations.cpus")
+        for key in ("cpu_rt_runtime", "cpu_rt_period")
     },
 })  # fmt: skip
 
@@ -429,18 +453,25 @@ NETWORK = syntaxes.Declaration(
         "name": Text(),
         "external": Boolean(),
         "driver": Text().refused(
-            "the swarm has overlay networks only; leave it out", "overlay", "bridge", "default", ""
+            "the swarm has overlay networks only; leave it out, or write network_mode: host in the services",
+            "overlay",
+            "bridge",
+            "default",
         ),
         "driver_opts": Pairs(),
         "internal": Boolean(),
         "attachable": Boolean(),
         "labels": Pairs(),
-        "enable_ipv4": Boolean().refused("overlay networks always have IPv4 addresses", True),
-        "enable_ipv6": Boolean().refused("overlay networks have only IPv4 addresses", False),
+        "enable_ipv4": Boolean().refused("overlay networks always have IPv4 addresses; leave it out", True),
+        "enable_ipv6": Boolean().ignored(IPV4_ONLY, False),
         "ipam": Record(
             {
-                "driver": Text().refused("the swarm allocates the addresses", "default"),
-                "options": Pairs().refused("the swarm allocates the addresses", {}),
+                "driver": Text().refused(
+                    "the swarm allocates the addresses; leave it out, and write a subnet under config", "default"
+                ),
+                "options": Pairs().refused(
+                    "the swarm allocates the addresses; leave it out, and write a subnet under config"
+                ),
                 "config": Items(
                     Record(
                         {
@@ -474,8 +505,8 @@ _FILE = {
     "x-encoding": Text(words=("base64",)).about("How the content is encoded"),
     "x-sops": Boolean().about("Whether to decrypt the file with SOPS"),
     "template_driver": Text(words=("golang",)),
-    "driver": Text().refused("the managers store secrets themselves"),
-    "driver_opts": Pairs().refused("the managers store secrets themselves"),
+    "driver": Text().refused(_OWN_STORE),
+    "driver_opts": Pairs().refused(_OWN_STORE),
 }  # fmt: skip
 
 INCLUDE = Record({"path": Texts(), "project_directory": File(), "env_file": Texts()}, "path", ("path",))
@@ -492,6 +523,6 @@ MODEL = Record(
         "volumes": Table(VOLUME_OF_STACK, null=True),
         "secrets": Table(syntaxes.Declaration(_FILE)),
         "configs": Table(syntaxes.Declaration(_FILE)),
-        "models": Shape().refused(LOCAL_ONLY),
+        "models": Shape().refused(_NO_MODELS),
     }
 )

@@ -149,7 +149,7 @@ class _Loader:
         model = self._of_manifests(paths, directory, variables["COMPOSE_PROJECT_NAME"])
         for path in paths:
             if path in including:
-                raise InvalidArgument(f"{path} includes itself: {' → '.join((*including, path))}")
+                raise InvalidArgument(f"{path} includes itself: {' → '.join((*including, path))}; remove one include")
             for document in self._long(path, directory, variables):
                 for include in document.value.get("include", Node([])).value:
                     with self._problems.at(include):
@@ -226,7 +226,7 @@ class _Loader:
             return service
         chain = (*extending, (path, name))
         if (path, name) in extending:
-            raise InvalidArgument(f"extends itself: {' → '.join(one for _, one in chain)}")
+            raise InvalidArgument(f"extends itself: {' → '.join(one for _, one in chain)}; remove one extends")
         if extends.get("file"):
             path = extends["file"]
             documents = self._long(path, Path(path).parent, variables)
@@ -237,7 +237,9 @@ class _Loader:
             if "services" in document.value and wanted in document.value["services"].value
         ]
         if not bases:
-            raise InvalidArgument(f"extends {wanted!r}, which {self._shown(path)} does not have")
+            raise InvalidArgument(
+                f"extends {wanted!r}, which {self._shown(path)} does not have; correct the name, or add extends.file"
+            )
         own = service.with_value({key: child for key, child in service.value.items() if key != "extends"})
         base = self._extended(wanted, bases[0], documents, path, variables=variables, extending=chain)
         return SERVICE.merged(without_tags(base), own)

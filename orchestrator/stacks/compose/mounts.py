@@ -136,7 +136,10 @@ class Mounts:
             chosen |= {"tmpfs-exec": given.pop("exec", None) is not None, "readonly": given.pop("ro", None) is not None}
             unknown = given.keys() - {"rw", "noexec", "nosuid", "nodev"}  # these are the defaults
             if unknown:
-                raise InvalidArgument(f"{entry.value!r}: the swarm does not know {', '.join(sorted(unknown))} here")
+                raise InvalidArgument(
+                    f"{entry.value!r}: the swarm does not know {', '.join(sorted(unknown))} here; "
+                    "write only size, mode, uid, gid, exec and ro"
+                )
             yield "mount", [joined({"type": "tmpfs", "target": target, **chosen})]
 
     def shm_size(self, node: Node) -> Iterator[tuple[str, Any]]:

@@ -127,7 +127,7 @@ def parse(text: str, file: str, problems: Problems) -> list[Node]:
     built = [builder.build(document, document.start_mark.line + 1, "", 0) for document in documents]
     for node in builder.repeated:
         if not all(map(is_manifest, built)):  # many charts repeat keys, and Helm allows it
-            raise InvalidArgument(f"{file}:{node.line}: {node.key}: the key appears twice")
+            raise InvalidArgument(f"{file}:{node.line}: {node.key}: the key appears twice; keep one")
         problems.warn(node, "the key appears twice; the earlier value is ignored")
     return built
 

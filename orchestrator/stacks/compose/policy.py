@@ -6,6 +6,7 @@ import difflib
 
 from swarm.v1.stacks_pb2 import RehearsalSpec, ReleasePolicy
 
+from orchestrator.stacks.compose.finishing import no_service
 from orchestrator.stacks.compose.nodes import Node, Problems, plain
 from orchestrator.stacks.compose.shapes import Boolean, ExactCommand, ReadContext, Record, Table, Text, Texts
 from orchestrator.stacks.model import short_name
@@ -40,7 +41,7 @@ def policy_of(model: Node, problems: Problems) -> ReleasePolicy | None:
     )
     for service, command in node.value.get("checks", Node({})).value.items():
         if service not in model.value["services"].value:
-            problems.error(command, f"there is no service {service!r}, or its profile is not active")
+            problems.error(command, no_service(service))
         elif not command.value:
             problems.error(command, "needs a command")
         policy.checks.add(service=short_name(service), command=plain(command))

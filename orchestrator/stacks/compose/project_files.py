@@ -36,6 +36,7 @@ MAX_FILES = 100  # of one directory
 MAX_BYTES = 1000 << 10  # of one directory as it is stored; the same as a single config may have
 MAX_NAMED = 8  # files in a warning
 PREFIX = 20  # characters of the stack's name in the names of its volumes and copies
+_HIDDEN_FILE = re.compile(r"\.(env|ht\w+|\w+rc)")  # as .htpasswd and .npmrc
 
 Flags = Iterator[tuple[str, Sequence[str]]]  # of `service create`
 
@@ -97,6 +98,14 @@ def _copies(services: Sequence[types.ServiceSpec]) -> set[str]:
     return {file.name for spec in services for _, file in files_of(spec.task.container)}
 
 
+def _seems_file(target: Path, *, is_written: bool) -> bool:
+    """Whether a mount without files lacks a file, and is not an empty directory. A hidden name can be either."""
+    name = target.name.removesuffix(".d")
+    if is_written and not _HIDDEN_FILE.fullmatch(name):
+        name = name.removeprefix(".")
+    return "." in name
+
+
 class MountingService(NamedTuple):
     name: str  # in the swarm
     image: str
@@ -130,7 +139,7 @@ class ProjectFiles:
             return
         hidden = [str(other.relative_to(target)) for other in service.targets if target in other.parents]
         found = self.files.find(source, hidden)
-        is_empty_directory = not found and "." not in target.name.removesuffix(".d")  # else a file may be missing
+        is_empty_directory = not found and not _seems_file(target, is_written=self._is_written(source))
         if self._is_written(source) and "" not in found:
             self._check_data_stays(mount, service)
             copies = [self._name(str(Path(source) / path)) for path in found]
@@ -139,7 +148,9 @@ class ProjectFiles:
                 return
         if not found and not hidden:
             if not is_empty_directory:
-                raise InvalidArgument(f"{source} does not exist, or has no files")
+                raise InvalidArgument(
+                    f"{source} does not exist, or has no files; create the file, or name a volume if {target} is a directory"
+                )
             self.problems.warn(mount, f"{source} has no files, so the service gets an empty directory")
         try:
             contents, is_compressed = self._contents(source, found)

@@ -83,6 +83,10 @@ class Shape:
         self.warning, self.harmless = reason, harmless
         return self
 
+    def is_harmless(self, value: Any) -> bool:
+        """Whether the value needs neither a refusal nor a warning. An empty one, as of a blank variable, asks for nothing."""
+        return value in ("", [], {}, *self.harmless)
+
     def read(self, node: Node, context: ReadContext) -> Node:
         """The long form. Raises InvalidArgument."""
         if isinstance(node.value, dict):
@@ -172,7 +176,9 @@ class Command(Shape):
         try:
             return shlex.split(text)
         except ValueError as error:
-            raise InvalidArgument(f"{text!r} cannot be split into words: {str(error).lower()}") from error
+            raise InvalidArgument(
+                f"{text!r} cannot be split into words: {str(error).lower()}; write a list of words"
+            ) from error
 
 
 class ExactCommand(Command):
@@ -255,7 +261,7 @@ class Items(Shape):
         for child in node.value:
             with context.problems.at(child):
                 if child.value is None:
-                    raise InvalidArgument("an entry of this list is empty")
+                    raise InvalidArgument("an entry of this list is empty; remove it")
                 found += [self.item.read(child.with_value(text), context) for text in self._texts(child.value, context)]
         return self._unique(node, found)
 
@@ -350,7 +356,7 @@ class Table(Shape):
                 if child.tag == RESET or (child.value is None and self._null):
                     found[key] = child
                 elif child.value is None:
-                    raise InvalidArgument("must not be empty")
+                    raise InvalidArgument("must not be empty; write its settings, or remove it")
                 else:
                     found[key] = self.item.read(child, context)
         return node.with_value(found)
@@ -422,7 +428,7 @@ class Record(Shape):
             raise InvalidArgument(f"must be a mapping{' or a string' if self.short else ''}")
         for key in self.required:
             if key not in value:
-                raise InvalidArgument(f"{key} is missing")
+                raise InvalidArgument(f"{key} is missing; add it")
         found = {}
         for key, child in {**{key: node.with_value(text) for key, text in self._defaults.items()}, **value}.items():
             with context.problems.at(child):
@@ -441,7 +447,7 @@ class Record(Shape):
         if key.startswith("x-"):
             return Shape()
         near = difflib.get_close_matches(key, self.fields, 1)
-        hint = f"; do you mean {near[0]}?" if near else ""
+        hint = f"; do you mean {near[0]}?" if near else "; remove it, or begin its name with x-"
         if not near and len(self.fields) <= MAX_SHOWN:
             hint = f"; possible are {', '.join(self.fields)}"
         raise InvalidArgument(f"{key!r} is not known here{hint}")

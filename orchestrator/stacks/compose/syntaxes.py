@@ -14,7 +14,6 @@ from swarm.errors import InvalidArgument
 from swarm.specs.containers.cdi import is_device_name
 from swarm.specs.networking.ports import host_ip
 from swarm.specs.syntax.fields import PROPAGATIONS
-from swarm.specs.syntax.quantities import truth
 
 from orchestrator.stacks.compose.nodes import Node
 from orchestrator.stacks.compose.shapes import Names, ReadContext, Record, Text
@@ -26,6 +25,7 @@ _MODES: Mapping[str, Mapping[str, Any]] = {
     "ro": {"read_only": "true"},
     "rw": {},
     "nocopy": {"volume": {"nocopy": "true"}},
+    **{word: {"consistency": word} for word in ("cached", "delegated", "consistent")},
 }
 
 
@@ -71,7 +71,7 @@ def volume(text: str) -> Mapping[str, Any]:
         raise InvalidArgument(f"{text!r} has too many colons; write [SOURCE:]TARGET[:ro]")
     source, target, options = ("", parts[0], "") if len(parts) == 1 else (*parts, "")[:3]
     if len(parts) > 1 and not source:
-        raise InvalidArgument(f"{text!r} has nothing before the colon; is a variable blank?")
+        raise InvalidArgument(f"{text!r} has nothing before the colon; write a source, or set its variable")
     is_path = source.startswith((".", "/", "~"))
     found: dict[str, Any] = {"type": "bind" if is_path else "volume", "target": target}
     if source:
@@ -86,7 +86,9 @@ def volume(text: str) -> Mapping[str, Any]:
         elif option in ("z", "Z") and is_path:
             found["bind"]["selinux"] = option
         elif option not in ("z", "Z"):
-            raise InvalidArgument(f"{text!r}: {option!r} is not an option; write ro, nocopy or a propagation")
+            raise InvalidArgument(
+                f"{text!r}: {option!r} is not an option; write ro, nocopy, or a propagation such as rslave"
+            )
     return found
 
 
@@ -215,18 +217,14 @@ def file_words(kind: str, value: Sequence[Mapping[str, Any]], names: Names) -> l
     return found
 
 
-def security_choice(value: Sequence[str], names: Names) -> bool | None:
-    """The value of `no-new-privileges`, the only option that services can choose. None if it is not there."""
-    chosen = None
-    for text in value:
-        option, _, truth_value = text.replace("=", ":", 1).partition(":")
-        if option != "no-new-privileges":
-            raise InvalidArgument(
-                f"{text!r} is not possible: apart from no-new-privileges, all tasks have the same security options; "
-                "leave it out"
-            )
-        chosen = truth(truth_value or "true", option)
-    return chosen
+def filled_words(value: Sequence[str], names: Names) -> list[str]:
+    """Leaves out the entries that blank variables have made empty."""
+    return list(filter(None, value))
+
+
+def search_words(value: Sequence[str], names: Names) -> list[str]:
+    """Only empty entries mean no search domains, not even those of the host."""
+    return filled_words(value, names) or (["."] if value else [])
 
 
 def platform_constraint(value: str, names: Names) -> list[str]:
@@ -258,7 +256,7 @@ def gpu_words(value: Sequence[Mapping[str, Any]], names: Names) -> list[str]:
     for request in value:
         driver, ids, count = request.get("driver"), request.get("device_ids"), request.get("count", "all")
         if ids and "count" in request:
-            raise InvalidArgument("count and device_ids exclude each other")
+            raise InvalidArgument("count and device_ids exclude each other; keep one")
         if driver == "cdi":
             if not ids or not all(map(is_device_name, ids)):
                 raise InvalidArgument("the driver cdi needs device_ids such as nvidia.com/gpu=0")

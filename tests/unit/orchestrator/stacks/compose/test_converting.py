@@ -159,12 +159,12 @@ def test_restart_no_means_never() -> None:
 @pytest.mark.parametrize(
     ("text", "reason"),
     [
-        ("security_opt: ['seccomp:unconfined']", "services.web.security_opt: 'seccomp:unconfined' is not possible"),
+        ("security_opt: ['seccomp:own.json']", "services.web.security_opt[0]: 'seccomp:own.json' is not possible"),
         ("platform: windows/amd64", "services.web.platform: 'windows/amd64' is not a platform of Linux"),
-        ("uts: host", "services.web.uts: tasks are isolated"),
+        ("uts: host", "services.web.uts: each task has its own host name"),
         ("ports: ['[ff02::1]:5432:5432']", "services.web.ports: ports cannot be published on 'ff02::1'"),
         ("ports: ['9000-9010:90']", "services.web.ports: the swarm cannot choose a port from 9000-9010"),
-        ("networks: {default: {ipv6_address: 'fd00::9'}}", "the swarm chooses the addresses"),
+        ("networks: {default: {mac_address: '02:00:00:00:00:09'}}", "the swarm chooses the addresses"),
         ("network_mode: service:vpn", "services.web.network_mode: there is no service 'vpn'"),
         ("network_mode: service:web", "the service depends on itself"),
         ("network_mode: 'service:'", "is not possible on a swarm"),

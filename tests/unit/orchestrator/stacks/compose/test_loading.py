@@ -122,7 +122,9 @@ def test_all_problems_are_reported_at_once_with_their_places() -> None:
         volumes: [data:/x]
         environment: {A: 1, A: 2}
     """
-    with pytest.raises(InvalidArgument, match=r"^a.yaml:10: services.web.environment.A: the key appears twice$"):
+    with pytest.raises(
+        InvalidArgument, match=r"^a.yaml:10: services.web.environment.A: the key appears twice; keep one$"
+    ):
         loaded({"a.yaml": text})
     with pytest.raises(InvalidArgument) as caught:
         loaded({"a.yaml": text.replace("A: 2", "B: 2")})
@@ -229,7 +231,7 @@ def test_mounts() -> None:
     }
     assert (found[2], found[3]["source"]) == ({"type": "volume", "target": "/anonymous"}, "/home/me/h")
     assert found[4]["tmpfs"] == {"size": "1m", "mode": "01777"}
-    assert "is a variable blank?" in refusal("volumes: ['$A:/x']")
+    assert "or set its variable" in refusal("volumes: ['$A:/x']")
     assert "the volume 'src' is not declared" in refusal("volumes: ['src:/x']")
     assert "type is missing" in refusal("volumes: [{target: /x}]")
 
