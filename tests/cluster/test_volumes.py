@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import subprocess
 from collections.abc import Iterator
@@ -9,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from agent.containers.host_files import propagation_problem
 from agent.host import mounting
 from tests.support.lab import TestLab
 from tests.support.waiting import eventually
@@ -99,6 +101,14 @@ def mount_disk(point: Path) -> None:
     (point / "data").touch()
 
 
+def remove(lab: TestLab, service: str) -> None:
+    """Removes a service, and waits until w1 has deleted the root filesystem of its task."""
+    rootfs = lab.host("w1").state_directory / "rootfs" / lab.running(service)[0].id
+    assert rootfs.exists()
+    lab.swarmctl("service", "rm", service)
+    eventually(lambda: not rootfs.exists())
+
+
 def test_a_task_sees_a_disk_that_its_host_mounts_later(lab: TestLab, host_directory: Path) -> None:
     mount_disk(host_directory / "early")
     bind = f"type=bind,source={host_directory}"
@@ -117,8 +127,7 @@ def test_a_task_sees_a_disk_that_its_host_mounts_later(lab: TestLab, host_direct
     lab.inside(task, "sh", "-c", "for d in slave shared; do mkdir /shared/$d; mount -t tmpfs none /$d/$d; done")
     assert (host_directory / "shared").is_mount() and not (host_directory / "slave").is_mount()
 
-    lab.swarmctl("service", "rm", "files")
-    eventually(lambda: not list(lab.host("w1").state_directory.glob(f"**/{task}/merged")))
+    remove(lab, "files")
     assert (host_directory / "early/data").exists() and (host_directory / "late/data").exists()
 
 
@@ -134,3 +143,32 @@ def test_a_host_says_that_it_does_not_share_a_mount(lab: TestLab, host_directory
 
     mounting.share(host_directory)
     lab.wait_running("files", 1)
+
+
+EXPORTER = """
+services:
+  exporter:
+    image: web
+    command: [/bin/sleep, "1000"]
+    stop_signal: SIGKILL
+    network_mode: host
+    pid: host
+    volumes: ["/:/host:ro,rslave"]
+    deploy: {placement: {constraints: [node.hostname==w1]}}
+"""
+
+
+def test_a_task_with_the_root_of_its_host_leaves_it_as_it_was(lab: TestLab, host_directory: Path) -> None:
+    if problem := propagation_problem(Path("/"), "rslave"):
+        pytest.skip(problem)
+    mount_disk(host_directory / "early")
+    (host_directory / "compose.yaml").write_text(EXPORTER)
+    lab.swarmctl("stack", "deploy", "-c", str(host_directory / "compose.yaml"), "node")
+    (task,) = lab.wait_running("node_exporter", 1)
+    mount_disk(host_directory / "late")
+    files = [host_directory / "early/data", host_directory / "late/data"]
+    lab.swarmctl("exec", task.id, "/bin/ls", *(f"/host{file}" for file in files))
+    assert "Read-only" in lab.run("exec", task.id, "/bin/touch", f"/host{files[0]}").stderr
+
+    remove(lab, "node_exporter")
+    assert all(map(Path.exists, files)) and all(map(os.path.ismount, ("/proc", "/sys", "/dev")))
