@@ -15,6 +15,9 @@ import sys
 def main() -> None:
     """Entry point."""
     gc.disable()  # commands end too soon to need garbage collection
+    if os.geteuid() == 0 and os.stat(__file__).st_uid != 0:  # noqa: PTH116 - pathlib is slow to import
+        # Root leaves no files in another user's installation, and neither do the daemons of a lab.
+        sys.dont_write_bytecode, os.environ["PYTHONDONTWRITEBYTECODE"] = True, "1"
     # A caller may have closed these (`swarmctl … >&-`). In this order, each gets its own number back.
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
         if getattr(sys, name) is None:

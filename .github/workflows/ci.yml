@@ -16,8 +16,6 @@ jobs:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0  # the tests build earlier releases
-      - name: Let root read the checkout with git
-        run: sudo git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - run: sudo .ci/run
 
   macos-client:

@@ -46,7 +46,6 @@ class Launch(ABC):
     owner: ClassVar[Owner]
     missing_source: ClassVar[str] = "create it there"  # advice for a mount whose source does not exist
     missing_device: ClassVar[str] = "check its path"  # the same for a device
-    needs_propagation: ClassVar[bool] = False  # whether a propagation without effect is an error, or only a notice
 
     image: Image
     settings: ContainerSettings
@@ -229,8 +228,6 @@ async def check_propagation(launch: Launch) -> None:
         if problem := await host_files.examined(
             f"the bind mount {mount.source}", examine, launch.backends.mount_timeout
         ):
-            if launch.needs_propagation:
-                raise FailedPrecondition(problem)
             launch.notices += (problem,)
 
 

@@ -54,7 +54,6 @@ class TaskLaunch(Launch):
     owner = Owner.TASK
     missing_source = "create it there or constrain the placement"
     missing_device = "constrain the service to nodes that have it"
-    needs_propagation = True
 
     def __init__(
         self,

@@ -88,6 +88,7 @@ nav:
       - reference/builds.md
       - reference/containers.md
       - reference/hosts.md
+      - reference/labs.md
       - reference/firewalls.md
       - reference/upgrades.md
       - reference/teams.md

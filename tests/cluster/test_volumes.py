@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from agent.containers.host_files import propagation_problem
 from agent.host import mounting
 from tests.support.lab import TestLab
 from tests.support.waiting import eventually
@@ -136,13 +135,10 @@ def test_a_host_says_that_it_does_not_share_a_mount(lab: TestLab, host_directory
     advice = f"run `mount --make-rshared {host_directory}` there"
     mount = f"type=bind,source={host_directory},target=/host,bind-propagation=rslave"
     lab.swarmctl("service", "create", "--detach", "--name", "files", "--mount", mount, "web")
-    eventually(lambda: advice in lab.swarmctl("service", "ps", "--no-trunc", "files"))
-    assert not lab.running("files")
+    lab.wait_running("files", 1)
+    assert advice in lab.swarmctl("service", "ps", "--no-trunc", "files")
     standalone = lab.run("run", "--rm", "--volume", f"{host_directory}:/host:rslave", "web", "/bin/ls")
     assert standalone.returncode == 0 and advice in standalone.stderr
-
-    mounting.share(host_directory)
-    lab.wait_running("files", 1)
 
 
 EXPORTER = """
@@ -159,8 +155,6 @@ services:
 
 
 def test_a_task_with_the_root_of_its_host_leaves_it_as_it_was(lab: TestLab, host_directory: Path) -> None:
-    if problem := propagation_problem(Path("/"), "rslave"):
-        pytest.skip(problem)
     mount_disk(host_directory / "early")
     (host_directory / "compose.yaml").write_text(EXPORTER)
     lab.swarmctl("stack", "deploy", "-c", str(host_directory / "compose.yaml"), "node")

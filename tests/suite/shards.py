@@ -50,6 +50,11 @@ SHARDS = (
         "cluster/servers/test_setup.py cluster/servers/test_journey.py cluster/servers/test_refusals.py",
         _SERVERS,
     ),
+    Shard(
+        "first-hour",
+        "cluster/servers/test_first_hour.py",
+        "README.md orchestrator/lab/* tests/support/servers/* docs/guides/servers.md",
+    ),
     Shard("servers-package", "cluster/servers/test_package.py cluster/servers/test_firewalls.py", _SERVERS),
     Shard("servers-upgrade", "cluster/servers/test_upgrade.py", _SERVERS),
     Shard(

@@ -33,8 +33,8 @@ def needed(layout: LabLayout, machine: Machine) -> Iterator[Opening]:
     iptables_from, iptables_to = f"-i {link} -s {subnet}", f"-o {link} -d {subnet}"
     replies = f"{nft_to} ct state related,established", f"{iptables_to} -m conntrack --ctstate RELATED,ESTABLISHED"
     yield Opening(Packet(FORWARD, link, _ANY_UPLINK, source=str(subnet[1])), [(nft_from, iptables_from), replies])
-    own = {(one.protocol, one.port) for one in (*machine.dns, *machine.proxies) if one.is_on_this_machine()}
-    for protocol, port in sorted(own):
+    unrelayed = (server for server in (*machine.dns, *machine.proxies) if not server.address.is_loopback)
+    for protocol, port in sorted({(one.protocol, one.port) for one in unrelayed if one.is_on_this_machine()}):
         conditions = f"{nft_from} {protocol} dport {port}", f"{iptables_from} -p {protocol} --dport {port}"
         yield Opening(Packet(INPUT, link, protocol=protocol, port=port, source=str(subnet[1])), [conditions])
 

@@ -2,7 +2,8 @@
 
 `images` builds their root filesystems, `host` is one machine, `site` is a network of them with a laptop, and `traffic`
 counts lost requests. They share this machine's kernel, so they have no cgroup controllers and no AppArmor:
-tests/machines covers those. `stand_ins` has images that resemble Ubuntu.
+tests/machines covers those. `stand_ins` has images that resemble Ubuntu, `workstations` those on which `./dev` runs,
+and `internet` what lies beyond their router.
 """
 
 from tests.support.servers.host import Host

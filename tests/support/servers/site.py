@@ -104,17 +104,26 @@ class Site:
 
 @contextlib.contextmanager
 def servers(
-    suites: Sequence[str], *, installed=False, bare=False, released=False, firewall: str | None = "ufw"
+    suites: Sequence[str],
+    *,
+    installed=False,
+    bare=False,
+    released=False,
+    image: Callable[[str], list[Path]] | None = None,
+    firewall: str | None = "ufw",
 ) -> Iterator[Site]:
     """Boots a server for each of `suites` ("bookworm", "trixie"), and a laptop with the client.
 
     The servers have the programs that our package depends on, unless they are `bare`. With `installed`, they have the
     package too; with `released`, the last release that had no package, in /opt/swarmctl.
-    A suite may also name one of `stand_ins.IMAGES`, which comes as it is.
+    A suite may also name one of `stand_ins.IMAGES`, which comes as it is. `image` replaces all these images.
     `firewall` is "ufw", "firewalld", "nftables" or None; it lets only ssh in.
     """
-    image = images.bare if bare else images.released if released else images.installed if installed else images.prepared
-    roots = [stand_ins.IMAGES[suite]() if suite in stand_ins.IMAGES else image(suite) for suite in suites]
+    debian = (
+        images.bare if bare else images.released if released else images.installed if installed else images.prepared
+    )
+    image = image or (lambda suite: stand_ins.IMAGES[suite]() if suite in stand_ins.IMAGES else debian(suite))
+    roots = list(map(image, suites))
     roots.append(images.laptop())
     with _namespaces() as (in_site, cgroup):
         hosts = [Host(f"server{n}", 10 + n, suite, in_site, cgroup) for n, suite in enumerate(suites, 1)]

@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+import shlex
+import subprocess
 from pathlib import Path
 
 from orchestrator.servers.package.wheels import SOURCE_ONLY, fetch, pins
+from tests import GIT, ROOT
 from tests.support import locks
 from tests.support.servers import images, stand_ins
+from tests.support.servers.host import Host
+
+TIMEOUT = 3000.0  # seconds for a command of the README
 
 # What `./dev quickstart` and `./dev test --quick` install beyond the dependencies of our package.
 DOWNLOAD = r"""
@@ -37,6 +43,21 @@ def workstation(system: str) -> list[Path]:
     base, suite, python = SYSTEMS[system]
     settings = f"SUITE={suite} MORE='{images.DEPENDENCIES}'"
     return [_tools(python), *images.on_top(f"{system}-workstation", base(), f"{settings}{DOWNLOAD}")]
+
+
+def clone(machine: Host) -> None:
+    """Gives ann a clone of this checkout in `swarmctl`, with its uncommitted changes."""
+    machine.run("rm /srv/wheels/pysyncobj-*.whl")  # we built it; PyPI and the lock have only its source
+    bundle = subprocess.check_output([*GIT, "bundle", "create", "--quiet", "-", "HEAD"], cwd=ROOT)
+    machine.put("bundle", bundle, user="ann")
+    as_ann(machine, "git clone --quiet --no-checkout bundle swarmctl; rm bundle; git -C swarmctl reset --quiet")
+    pack = f"{shlex.join(GIT)} ls-files -zco --exclude-standard | tar -c --null --ignore-failed-read --files-from -"
+    machine.run("tar -x -C swarmctl", stdin=subprocess.check_output(pack, shell=True, cwd=ROOT), user="ann")
+
+
+def as_ann(machine: Host, script: str) -> str:
+    """All that the script prints. It has the PATH of a user, which lacks sbin."""
+    return machine.run(f"PATH=/usr/local/bin:/usr/bin:/bin; exec 2>&1; {script}", user="ann", timeout=TIMEOUT).stdout
 
 
 def _tools(python: str) -> Path:
