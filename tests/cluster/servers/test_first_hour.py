@@ -127,7 +127,7 @@ def test_a_lab_follows_its_machine_and_doctor_names_what_is_broken(site: Site) -
 
     doctor_repairs("mv /etc/resolv.conf~ /etc/resolv.conf", "the name server of this machine cannot be reached from m1")
     doctor_repairs("iptables -F FORWARD", "the firewall of this machine (iptables) blocks")
-    doctor_repairs("sysctl net.ipv4.ip_forward=0", "has stopped forwarding")
+    doctor_repairs("sysctl net.ipv4.ip_forward=0 net.ipv4.conf.all.accept_redirects=0", "has stopped forwarding")
 
     internet.start_proxy(machine, 3128)
     machine.run(
