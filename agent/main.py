@@ -36,6 +36,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     from agent.node.children import become_subreaper, lock_state, raise_open_files
     from agent.node.docker_socket import DockerSocket
     from agent.runtime.helpers import kept_in_unit
+    from agent.runtime.host import prepare_cgroups
 
     try:
         if options.shut_down:
@@ -48,6 +49,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
             shutdown.expect(sys.argv[1:] if arguments is None else arguments)
         become_subreaper()
         raise_open_files()
+        prepare_cgroups()
         if oom.own_score() == oom.ORDINARY:  # any other is the operator's choice
             oom.set_score(os.getpid(), oom.DAEMON)
         with lock, kept_in_unit(options.cgroup_parent) if unit else nullcontext():

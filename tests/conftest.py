@@ -7,9 +7,11 @@ import os
 import signal
 from collections import Counter
 from collections.abc import Iterator
+from contextlib import suppress
 
 import pytest
 from _pytest.terminal import TerminalReporter
+from swarm.host.cgroups import delegate_controllers
 
 from tests.support import rights, syncs
 
@@ -27,6 +29,8 @@ def pytest_configure() -> None:
         os.environ.pop(name, None)
     rights.missing()  # before a test replaces programs
     os.fsync, os.fdatasync = syncs.watched(os.fsync), syncs.watched(os.fdatasync)
+    with suppress(OSError):  # without the right to do that, the tests create no cgroups either
+        delegate_controllers()
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:

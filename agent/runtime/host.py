@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import resource
 import shutil
@@ -9,6 +10,7 @@ from pathlib import Path
 
 from swarm.errors import FailedPrecondition
 from swarm.host import oom
+from swarm.host.cgroups import delegate_controllers
 from swarm.host.durable import write_atomically
 from swarm.host.labs import memory_in_lab
 from swarm.host.process import missing_program
@@ -16,6 +18,8 @@ from swarm.names import ALL_CAPABILITIES
 
 from agent.runtime import cgroups
 from agent.runtime.spec.document import UNLIMITED, HostFacts
+
+log = logging.getLogger(__name__)
 
 _INIT_PROGRAMS = ("docker-init", "tini-static", "catatonit")  # statically linked, because images may lack a C library
 
@@ -52,6 +56,14 @@ def facts(apparmor_profile: str = "") -> HostFacts:
         cpus=os.cpu_count() or 1,
         gpu_hook=Path(gpu_hook) if gpu_hook is not None else None,
     )
+
+
+def prepare_cgroups() -> None:
+    """Makes limits possible if this host is a container. Containers without limits also run if that fails."""
+    try:
+        delegate_controllers()
+    except OSError as error:
+        log.warning("memory limits will fail, because the root cgroup cannot hand down its controllers: %s", error)
 
 
 def order_switch(run_dir: Path) -> Path:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from swarm.errors import FailedPrecondition
+from swarm.host.cgroups import delegate_controllers
 
 from orchestrator.lab.layout import LabHost
 
@@ -15,6 +16,7 @@ def limit(host: LabHost, size: int) -> None:
     """`size` is in bytes, and 0 removes the limit. Raises FailedPrecondition."""
     file, unlimited = ("memory.max", "max") if _is_version_2() else ("memory.limit_in_bytes", "-1")
     try:
+        delegate_controllers()
         _directory(host).mkdir(parents=True, exist_ok=True)
         if _is_version_2():
             for parent in reversed(Path(host.cgroup.lstrip("/")).parents):

@@ -7,6 +7,8 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from swarm.host.cgroups import LEAF
+
 PERIOD = 100_000  # microseconds
 
 
@@ -28,7 +30,7 @@ def slowed(name: str, pids: Iterable[int], cpus: float) -> Iterator[None]:
         yield
     finally:
         while members := (group / "cgroup.procs").read_text().split():
-            _move(map(int, members), root)
+            _move(map(int, members), root / LEAF if (root / LEAF).is_dir() else root)  # a container's root takes none
         time.sleep(0.1)  # wait until processes that have just exited have left the group
         group.rmdir()
 
