@@ -14,10 +14,16 @@ import asyncio
 import contextlib
 import errno
 import functools
+import logging
 import os
 import signal
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
+
+from swarm.host.cgroups import members
+
+log = logging.getLogger(__name__)
 
 _FREEZING_ATTEMPTS = 2000
 _FREEZING_ROUND = 20
@@ -144,38 +150,49 @@ def weigh_disk(host: Hierarchies, parent: str, name: str, weight: int) -> None:
 
 
 def processes(host: Hierarchies, parent: str, name: str) -> set[int]:
-    """Returns the pids of all processes of the container, from all hierarchies."""
-    found: set[int] = set()
-    for group in group_paths(host, parent, name):
-        for place in (group, *_children(group)):
-            with contextlib.suppress(OSError):
-                found.update(int(word) for word in (place / "cgroup.procs").read_text().split())
-    return found - {0}  # 0 is a process outside our pid namespace; os.kill(0) would signal our own process group
+    """Returns the pids of all processes of the container, from all hierarchies. Raises OSError if a group cannot be read."""
+    return {pid for group in group_paths(host, parent, name) for pid in _processes_below(group)}
 
 
-def _children(group: Path) -> list[Path]:
-    """Returns the groups below a group, deepest first."""
+def is_empty(host: Hierarchies, parent: str, name: str) -> bool:
+    """Whether the container certainly has no process. A group that cannot be read may have some."""
     try:
-        if group.stat().st_nlink <= 2:  # no subdirectories, so do not list it
-            return []
-        found = [path.parent for path in group.rglob("cgroup.procs") if path.parent != group]
-    except FileNotFoundError:  # a group was removed during the listing; callers try again
+        return not processes(host, parent, name)
+    except OSError:
+        return False
+
+
+def _processes_below(group: Path) -> Iterator[int]:
+    for place in _with_children(group):
+        yield from members(place)
+
+
+def _with_children(group: Path) -> list[Path]:
+    """Returns a group and all below it, children first. A group that does not exist is left out. Raises OSError."""
+    try:
+        has_children = group.stat().st_nlink != 2  # most have none, and need no listing
+        children = [path for path in group.iterdir() if path.is_dir()] if has_children else []
+    except FileNotFoundError:
         return []
-    return sorted(found, key=lambda path: len(path.parts), reverse=True)
+    return [*(place for child in children for place in _with_children(child)), group]
 
 
 def kill(host: Hierarchies, parent: str, name: str) -> None:
-    """Kills all processes of the container.
+    """Kills all processes of the container. Logs a warning if a hierarchy cannot be read, and continues with the others.
 
     With version 2 and Linux 5.14 this is atomic. On other hosts a new fork may escape, so callers repeat it until
     `remove` succeeds.
     """
     if host.unified is not None:
-        with contextlib.suppress(OSError):  # no such group, or an older kernel
+        with contextlib.suppress(OSError):  # no such group, a threaded one, or an older kernel; the signals remain
             (host.unified / parent.strip("/") / name / "cgroup.kill").write_text("1")
-    for pid in processes(host, parent, name):
-        with contextlib.suppress(ProcessLookupError):
-            os.kill(pid, signal.SIGKILL)
+    for group in group_paths(host, parent, name):
+        try:
+            for pid in _processes_below(group):
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(pid, signal.SIGKILL)
+        except OSError as error:
+            log.warning("processes may survive in the cgroup %s: %s", group, error)
 
 
 def _freezer(host: Hierarchies, parent: str, name: str) -> tuple[Path, tuple[str, str]] | None:
@@ -270,7 +287,7 @@ def remove(host: Hierarchies, parent: str, name: str) -> bool:
     """Removes the container's groups. Returns False if one still has processes."""
     gone = True
     for group in group_paths(host, parent, name):
-        for place in (*_children(group), group):
+        for place in _with_children(group):
             try:
                 place.rmdir()
             except FileNotFoundError:

@@ -12,6 +12,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from swarm.host.cgroups import members
+
 from agent.host import systemd
 from agent.runtime import cgroups
 
@@ -40,11 +42,9 @@ def kept_in_unit(cgroup_parent: str) -> Iterator[None]:
 def _move(source: Path, target: Path) -> None:
     """Moves all processes except this one."""
     try:
-        for pid in set((source / "cgroup.procs").read_text().split()) - {"0", str(os.getpid())}:
+        for pid in members(source) - {os.getpid()}:
             target.mkdir(parents=True, exist_ok=True)
             with suppress(ProcessLookupError):
-                (target / "cgroup.procs").write_text(pid)
-    except FileNotFoundError:
-        pass
+                (target / "cgroup.procs").write_text(str(pid))
     except OSError as error:
         log.warning("processes stay in the cgroup %s: %s", source, error)

@@ -161,7 +161,11 @@ class Observation:
         return used
 
     async def running_processes(self, container_id: str) -> list[ContainerProcess]:
-        return usage.processes(cgroups.processes(cgroups.hierarchies(), self._parent(container_id), container_id))
+        try:
+            pids = cgroups.processes(cgroups.hierarchies(), self._parent(container_id), container_id)
+        except OSError as error:
+            raise InternalError(f"the cgroup of container {container_id} cannot be read: {error}") from error
+        return usage.processes(pids)
 
     def _check_running(self, container_id: str) -> None:
         state = self._state_of(container_id)

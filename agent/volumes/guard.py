@@ -95,7 +95,7 @@ async def guard(run: Path, is_asked_to_stop: Callable[[], bool] = lambda: False)
         for id_, entry in entries.items():
             if entry.until > now():
                 is_needed = True
-            elif cgroups.processes(host, entry.cgroup_parent, id_):
+            elif not cgroups.is_empty(host, entry.cgroup_parent, id_):
                 is_needed = True
                 log.warning("killing container %s, because the lease of its volume has expired", id_)
                 cgroups.kill(host, entry.cgroup_parent, id_)

@@ -22,6 +22,7 @@ from pathlib import Path
 
 import grpc
 from swarm.errors import DeadlineExceeded, InternalError, SwarmError, from_rpc
+from swarm.host.cgroups import members
 from swarm.host.durable import write_atomically
 from swarm.host.labs import IN_LAB, MEMORY
 from swarm.host.python import python
@@ -138,15 +139,16 @@ async def join(host: LabHost, token: str, addresses: list[str], timeout: float) 
 
 
 def processes(host: LabHost) -> HostProcesses:
-    """All current processes of the host."""
+    """All current processes of the host. Raises InternalError."""
     namespaces = {_inode(host.namespace_path)}
     containers = host.run_directory / "netns"
     if containers.is_dir():
         namespaces |= {_inode(path) for path in containers.iterdir()}
     namespaces.discard(None)
-    in_cgroup = {
-        int(word) for directory in wiring.cgroups_of(host.cgroup) for word in _read(directory / "cgroup.procs").split()
-    }
+    try:
+        in_cgroup = {pid for directory in wiring.cgroups_of(host.cgroup) for pid in members(directory)}
+    except OSError as error:
+        raise InternalError(f"the cgroups of {host.name} cannot be read: {error}") from error
     found: set[int] = set()
     daemon = manager = None
     run_directory = str(host.run_directory)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from pathlib import Path
 
 import pytest
@@ -9,6 +10,7 @@ import pytest
 from agent.host import processes
 from agent.runtime import cgroups, host, usage
 from agent.runtime.cgroups import Hierarchies, parse_mounts
+from tests.support.cgroups import refuse
 
 VERSION_1 = """\
 30 23 0:26 / /sys/fs/cgroup ro,nosuid - tmpfs tmpfs ro,mode=755
@@ -93,11 +95,38 @@ def test_groups_that_go_while_they_are_listed_are_no_failure(tmp_path: Path, mon
     removed only after a pause."""
     tree(tmp_path, "swarm/abc/inner")
 
-    def gone(*_: object) -> list[Path]:
-        raise FileNotFoundError
+    (tmp_path / "swarm/abc/cgroup.procs").write_text("17\n")
+    monkeypatch.setattr(Path, "iterdir", lambda group: [group / "gone"])
+    monkeypatch.setattr(Path, "is_dir", lambda _: True)
+    assert cgroups.processes(Hierarchies(unified=tmp_path), "/swarm", "abc") == {17}
 
-    monkeypatch.setattr(Path, "rglob", gone)
-    assert cgroups.processes(Hierarchies(unified=tmp_path), "/swarm", "abc") == set()
+
+def test_a_threaded_group_is_killed_by_its_threads(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    killed: list[int] = []
+    monkeypatch.setattr("os.kill", lambda pid, _: killed.append(pid))
+    group = tmp_path / "swarm/abc"
+    group.mkdir(parents=True)
+    (group / "cgroup.threads").write_text("17\n")
+    refuse(monkeypatch, errno.EOPNOTSUPP, group / "cgroup.procs", group / "cgroup.kill")
+    cgroups.kill(Hierarchies(unified=tmp_path), "/swarm", "abc")
+    assert killed == [17]
+
+
+def test_a_group_that_cannot_be_read_is_not_empty_and_other_hierarchies_still_kill(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    killed: list[int] = []
+    monkeypatch.setattr("os.kill", lambda pid, _: killed.append(pid))
+    tree(tmp_path, "memory/swarm/abc", "unified/swarm/abc")
+    host = Hierarchies((("memory", tmp_path / "memory"),), tmp_path / "unified")
+    assert cgroups.is_empty(host, "/swarm", "abc") and cgroups.is_empty(host, "/swarm", "gone")
+    refuse(monkeypatch, errno.EACCES, tmp_path / "memory/swarm/abc/cgroup.procs")
+    assert not cgroups.is_empty(host, "/swarm", "abc")
+    with pytest.raises(PermissionError):
+        cgroups.processes(host, "/swarm", "abc")
+    (tmp_path / "unified/swarm/abc/cgroup.procs").write_text("17\n")
+    cgroups.kill(host, "/swarm", "abc")
+    assert killed == [17] and "processes may survive" in caplog.text
 
 
 def test_the_parent_goes_with_its_monitors_in_every_hierarchy_and_what_others_made_stays(tmp_path: Path) -> None:

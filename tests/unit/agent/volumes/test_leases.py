@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import fcntl
 import os
 import signal
@@ -23,6 +24,7 @@ from agent.host import processes
 from agent.runtime import cgroups
 from agent.volumes import guard
 from agent.volumes.leases import Leases
+from tests.support.cgroups import refuse
 
 
 class Node:
@@ -135,6 +137,7 @@ async def test_without_a_guard_the_agent_kills_the_container(
     monkeypatch.setattr(processes, "start", AsyncMock(side_effect=error))
     monkeypatch.setattr(guard, "now", lambda: node.now)
     monkeypatch.setattr(guard, "cgroups", host := Mock(freeze=AsyncMock()))
+    host.is_empty.return_value = False
     running = asyncio.create_task(node.leases.run())
     try:
         await node.answer(node.leases.request(), "v1")
@@ -152,11 +155,25 @@ async def test_the_guard_kills_a_container_that_starts_after_its_lease(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(guard, "cgroups", host := Mock(freeze=AsyncMock()))
-    host.processes.side_effect = [set(), {1}]
+    host.is_empty.side_effect = [True, False]
     host.kill.side_effect = lambda *_: guard.write(tmp_path, {})
     guard.write(tmp_path, {"c1": guard.Entry("/parent", 0.0)})
     await guard.guard(tmp_path)
     host.kill.assert_called_once_with(host.hierarchies(), "/parent", "c1")
+
+
+@pytest.mark.virtual_time
+async def test_the_guard_keeps_killing_a_container_whose_cgroup_cannot_be_read(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    group = tmp_path / "parent/c1"
+    group.mkdir(parents=True)
+    monkeypatch.setattr(cgroups, "hierarchies", lambda: cgroups.Hierarchies(unified=tmp_path))
+    refuse(monkeypatch, errno.EACCES, group / "cgroup.procs")
+    guard.write(tmp_path, {"c1": guard.Entry("/parent", 0.0)})
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(guard.guard(tmp_path, is_asked_to_stop=lambda: True), 10 * guard.PERIOD)
+    assert (group / "cgroup.kill").read_text() == "1"
 
 
 async def test_a_second_guard_exits(tmp_path: Path) -> None:
