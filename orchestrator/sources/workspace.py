@@ -14,31 +14,14 @@ from pathlib import Path
 
 from swarm.errors import ResourceExhausted
 from swarm.host.process import kill_group, start_helper
+from swarm.host.python import python
 
 from orchestrator.sources.confined import limits
 from orchestrator.sources.container import HOST_PATH, WORKSPACE_ON_HOST
 
 TIMEOUT = 60.0  # seconds to create one
 _BLOCK = 512  # bytes; the unit of `st_blocks`
-_OVERHEAD = 1.125  # ext4 needs room for its inodes
-
-# Only root may write to the top directory.
-# Otherwise a poll could replace `files` with a link, which the next sandbox would mount.
-_CREATE = """
-image=/proc/self/fd/$1 place=$2 user=$3 size=$4 image_size=$5 most_files=$6
-{
-    truncate --size "$image_size" "$image" &&
-    mkfs.ext4 -q -T default -b 4096 -i 4096 -I 256 -m 0 -O ^has_journal,^resize_inode "$image" &&
-    mount --no-mtab --no-canonicalize -t ext4 \
-        -o loop,nosuid,nodev,noatime,nobarrier,noinit_itable,discard,errors=remount-ro "$image" "$place"
-} >/dev/null 2>&1 || {
-    truncate --size 0 "$image"
-    mount --no-mtab -t tmpfs -o "nosuid,nodev,mode=755,size=$size,nr_inodes=$most_files" workspace "$place"
-}
-install --directory --owner "$user" --group "$user" "$place/files" "$place/cache"
-echo ready
-read -r line
-"""
+_MOUNTING = Path(__file__).with_name("confined") / "mounting.py"
 
 
 class Workspace:
@@ -68,10 +51,9 @@ class Workspace:
             raise ResourceExhausted(f"the leader cannot create a file system for the checkout: {reason}") from error
 
     async def _create(self) -> int:
-        size = limits.MAX_FILE_BYTES
-        words = (self.image, WORKSPACE_ON_HOST, limits.USER, size, int(size * _OVERHEAD), limits.MAX_FILES)
+        words = (_MOUNTING, self.image, WORKSPACE_ON_HOST, limits.USER, limits.MAX_FILE_BYTES, limits.MAX_FILES)
         process = await start_helper(
-            *("unshare", "--mount", "--propagation=slave", "sh", "-ec", _CREATE, "workspace", *map(str, words)),
+            *("unshare", "--mount", "--propagation=slave", *python("-I", "-S", *map(str, words))),
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.STDOUT,
