@@ -5,16 +5,14 @@ The /etc files are on disk, because containers may write to them, and /run is sm
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import shlex
-import threading
 from collections.abc import Callable, Iterable
-from concurrent.futures import Future
 from pathlib import Path
 from typing import TypeVar
 
 from swarm.errors import InvalidArgument
+from swarm.host.threads import in_own_thread
 from swarm.specs.syntax.fields import SLAVE
 
 from agent.containers.settings import ETC_FILES
@@ -87,19 +85,8 @@ async def examined(subject: str, examine: Callable[[], Result], timeout: float) 
     """Calls `examine` in a thread that can be abandoned: it hangs forever if its path is on a file server that is gone.
 
     Raises InvalidArgument."""
-    found: Future[Result] = Future()
-    found.set_running_or_notify_cancel()
-
-    def call() -> None:
-        try:
-            found.set_result(examine())
-        except Exception as error:  # noqa: BLE001 – the caller gets it
-            found.set_exception(error)
-
-    threading.Thread(target=call, daemon=True).start()
     try:
-        async with asyncio.timeout(timeout):
-            return await asyncio.wrap_future(found)
+        return await in_own_thread(examine, timeout)
     except TimeoutError as error:
         raise InvalidArgument(
             f"{subject} could not be checked within {timeout:g} s on this node; is its file server gone?"

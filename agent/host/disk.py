@@ -8,11 +8,13 @@ import os
 import shutil
 import tempfile
 from collections.abc import AsyncIterator, Coroutine, Sequence
+from itertools import zip_longest
 from pathlib import Path
 from typing import Any, TypeVar
 
 from swarm.errors import InternalError, ResourceExhausted, SwarmError, is_disk_full
-from swarm.host.process import run
+from swarm.host.process import CommandFailed, run
+from swarm.host.python import python
 from swarm.rpc.cancellation import carried_through, stopped
 
 from agent.host.mount_calls import last_error, libc
@@ -27,6 +29,7 @@ RESERVE = 0.02
 MAX_RESERVE = 1 << 30
 FILE_RESERVE, MAX_FILE_RESERVE = 0.01, 100_000  # the same for its inodes
 ROOM_CHECK_INTERVAL = 0.1  # seconds; a program can write a GiB in a second
+_TREES = python("-m", "agent.host.trees")
 _AT_FDCWD, _RENAME_EXCHANGE = -100, 2  # from linux/fcntl.h, linux/fs.h
 
 
@@ -86,18 +89,32 @@ async def tree_sizes(paths: Sequence[Path], *, timeout: float = SIZE_TIMEOUT) ->
     """Returns the bytes of the files below each path, without other file systems. A path that is gone has 0."""
     if not paths:
         return []
-    done = await run(["du", "-sbx", "--", *paths], timeout=timeout, check=False)
-    sizes = {path: int(size) for size, _, path in (line.partition("\t") for line in done.text.splitlines())}
-    return [sizes.get(str(path), 0) for path in paths]
+    done = await run([*_TREES, "sizes", *paths], timeout=timeout, check=False)
+    return [int(size) for _, size in zip_longest(paths, done.stdout.split(), fillvalue=b"0")]
+
+
+async def link_tree(source: Path, target: Path, *, timeout: float) -> None:
+    """Copies a tree with hard links in the place of its files. Raises SwarmError."""
+    await run([*_TREES, "link", source, target], timeout=timeout)
+
+
+async def chown_tree(root: Path, user: int, group: int, *, timeout: float) -> None:
+    """Gives a tree to an owner. It follows no symbolic link. Raises SwarmError."""
+    await run([*_TREES, "chown", root, str(user), str(group)], timeout=timeout)
+
+
+async def remove_deep_tree(directory: Path) -> None:
+    """Removes a tree whose directories are nested too deeply for Python's `rmtree`. Raises SwarmError."""
+    await run([*_TREES, "remove", directory], timeout=REMOVAL_TIMEOUT)
 
 
 async def remove_tree(directory: Path) -> None:
-    """Removes the directory as far as possible and raises no error. Falls back to `rm`, because Python's `rmtree`
-    fails if a program nested directories very deeply."""
+    """Removes the directory as far as possible. What cannot be removed is no error."""
     with contextlib.suppress(RecursionError):
         await asyncio.to_thread(shutil.rmtree, directory, True)
     if directory.exists():
-        await run(["rm", "-rf", "--", directory], timeout=REMOVAL_TIMEOUT, check=False)
+        with contextlib.suppress(CommandFailed):
+            await remove_deep_tree(directory)
 
 
 @contextlib.asynccontextmanager

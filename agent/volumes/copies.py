@@ -35,7 +35,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.copies_pb2 import CompleteCopiesRequest, CopyTransfer
 from swarm.v1.node_pb2 import StoredCopy
 
-from agent.host.disk import RESERVE, disk_error, exchange, remove_tree, reserve, tree_sizes
+from agent.host.disk import RESERVE, disk_error, exchange, link_tree, remove_tree, reserve, tree_sizes
 from agent.volumes.retention import SHRUNK, Earlier, kept
 
 if TYPE_CHECKING:
@@ -178,7 +178,7 @@ class CopyStore:
         try:
             if not (incoming / _ABOUT).exists():
                 if complete.exists():  # not rsync's --link-dest, which follows symbolic links out of the volume
-                    await run(["cp", "-alT", complete, incoming / _CONTENT], timeout=SYNC_TIMEOUT)
+                    await link_tree(complete, incoming / _CONTENT, timeout=SYNC_TIMEOUT)
                 await carried_through(asyncio.to_thread(write_about, incoming / _ABOUT, About(volume=volume)))
             with new.open("wb") as listing:
                 async for chunk in chunks:

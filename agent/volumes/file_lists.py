@@ -33,7 +33,7 @@ MAX_SHARES = 8
 SHARE_BYTES = 2 << 20  # of a list, about 30,000 files; less is not worth another process
 _CHUNK_BYTES = 1 << 20
 _LISTING = python("-m", "agent.volumes.listing")
-_NEW_RECORDS = 'sort -z -S 64M -T . -o "$2" "$2" && touch "$1" && comm -z -13 "$1" "$2" > "$3"'
+_NEW_RECORDS = 'sort -z -S 64M -T . -o "$2" "$2" && comm -z -13 "$1" "$2" > "$3"'
 _DIFFERENCES = r"""
 cut -z -d ' ' -f 2- "$1" > "$3.wanted" && find "$2" -type f -printf '%T@ %P\0' -o -printf '%y %P\0' > "$3.found" &&
 sort -z -S 64M -T . -o "$3.wanted" "$3.wanted" && sort -z -S 64M -T . -o "$3.found" "$3.found" &&
@@ -111,6 +111,7 @@ async def take_list(new: Path, last: Path, trees: Sequence[Path]) -> None:
     changes = new.with_suffix(".changed")
     words = "/bin/sh", "-c", _NEW_RECORDS, "sh", last.name, new.name, changes.name
     try:
+        await asyncio.to_thread(last.touch)
         await run(words, timeout=TIMEOUT, env={"LC_ALL": "C"}, cwd=new.parent)
         await asyncio.to_thread(_mark, changes, [tree.resolve() for tree in trees])
     except CommandFailed:

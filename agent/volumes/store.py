@@ -26,7 +26,6 @@ from google.protobuf.message import DecodeError
 from swarm.clock import timestamp
 from swarm.errors import DeadlineExceeded, FailedPrecondition, InUse, NotFound, ResourceExhausted
 from swarm.host import durable
-from swarm.host.process import run
 from swarm.names import FRESH_LABEL, SINGLE_WRITER_LABEL
 from swarm.pulse import Pulse
 from swarm.rpc.cancellation import carried_through
@@ -36,7 +35,7 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.volume_versions import is_left_behind, summary
 
-from agent.host.disk import exchange, remove_tree, scratch, tree_sizes
+from agent.host.disk import chown_tree, exchange, remove_tree, scratch, tree_sizes
 from agent.host.layout import Directories
 from agent.host.mounting import unmount
 from agent.volumes.copies import About, CopyStore
@@ -529,8 +528,8 @@ class VolumeStore(VolumeUses):
             content.mkdir(mode=0o755)
             if image is not None:
                 await fill(image, content)
-            if owner := owner_of(spec):  # -P follows none of the image's links; + means a number, not a name
-                await run(["chown", "-hRP", f"+{owner[0]}:+{owner[1]}", content], timeout=COPY_TIMEOUT)
+            if owner := owner_of(spec):
+                await chown_tree(content, *owner, timeout=COPY_TIMEOUT)
             if mode:
                 content.chmod(mode)
             if (image or owner or mode) and not spec.name.startswith("anonymous."):  # those do not outlive a boot

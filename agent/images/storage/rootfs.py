@@ -25,7 +25,7 @@ from swarm.host import durable
 from swarm.host.process import kill_group, run, start_helper
 
 from agent.host import mounting
-from agent.host.disk import REMOVAL_TIMEOUT
+from agent.host.disk import remove_deep_tree
 from agent.host.layout import Owner
 from agent.host.mounting import OverlayMounter, mount_error
 from agent.images.storage.layers import Layers, Record
@@ -131,7 +131,7 @@ class RootFilesystems:
         try:
             await asyncio.to_thread(_remove, place)
         except RecursionError:  # Python's rmtree fails if a container nested directories very deeply
-            await run(["rm", "-rf", place], timeout=REMOVAL_TIMEOUT)
+            await remove_deep_tree(place)
         except OSError as error:
             raise InternalError(f"the root filesystem {place} cannot be removed: {error}") from error
 

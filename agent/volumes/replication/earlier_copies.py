@@ -8,8 +8,8 @@ from pathlib import Path
 
 from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.errors import NotFound
-from swarm.host.process import run
 
+from agent.host.disk import link_tree
 from agent.volumes.mounting import COPY_TIMEOUT
 from agent.volumes.store import VolumeStore
 
@@ -33,5 +33,5 @@ async def earlier_copy(store: VolumeStore, name: str, at: Timestamp) -> AsyncIte
                 raise NotFound(
                     f"this node no longer has a copy of the volume {name} from {at.ToJsonString()} or before"
                 )
-            await run(["cp", "-alT", files, directory / "content"], timeout=COPY_TIMEOUT)
+            await link_tree(files, directory / "content", timeout=COPY_TIMEOUT)
         yield directory / "content"

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import errno
-import subprocess
 import sys
 from pathlib import Path
 from typing import Any
+
+from swarm.host.durable import syncfs
 
 from orchestrator.sources.confined import lfs
 from orchestrator.sources.confined.checkouts import Checkout, FetchFailed, empty
@@ -33,7 +34,9 @@ def update(job: dict[str, Any], credentials: Credentials, ref: str, head: str) -
         sys.exit(f"the leader cannot write the checkout to its disk: {error.strerror}")
     finally:
         # The workspace is a sparse file. Only a sync tells whether the disk below it has taken what was written.
-        if subprocess.run(["sync", "--file-system", FILES], capture_output=True, check=False).returncode:
+        try:
+            syncfs(Path(FILES))
+        except OSError:
             sys.exit("the leader cannot write the checkout to its disk; check whether that is full")
     return result
 

@@ -133,9 +133,28 @@ async def sync_trees(*roots: Path) -> None:
 
 async def sync_file_system(path: Path) -> None:
     """Syncs all that any program has written to the file system of `path`. Raises SwarmError."""
-    from swarm.host.process import run
+    from swarm.errors import DeadlineExceeded, InternalError
+    from swarm.host.threads import in_own_thread
 
-    await run(["sync", "--file-system", path], timeout=SYNC_TIMEOUT)
+    try:
+        await in_own_thread(lambda: syncfs(path), SYNC_TIMEOUT)
+    except TimeoutError as error:
+        raise DeadlineExceeded(f"the file system of {path} was not synced within {SYNC_TIMEOUT:g} s") from error
+    except (OSError, RuntimeError) as error:  # the latter if the host has no thread left
+        raise InternalError(f"the file system of {path} cannot be synced: {error}") from error
+
+
+def syncfs(path: Path) -> None:
+    """Like `sync_file_system`, but it blocks and raises OSError."""
+    import ctypes
+
+    _warn_if_on_loop()
+    descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
+    try:
+        if ctypes.CDLL(None, use_errno=True).syncfs(descriptor) != 0:
+            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    finally:
+        os.close(descriptor)
 
 
 def _sync_if_small(roots: Sequence[Path]) -> bool:

@@ -29,7 +29,6 @@ _PROGRAMS = {
     "interfaces.txt": ["ip address"],
     "routes.txt": ["ip route show table all", "ip rule"],
     "versions.txt": [
-        "uname -srvm",
         *(f"{name} --version" for name in ("crun", "runc", "conmon", "buildah", "nft")),
         "haproxy -v",
     ],
@@ -56,7 +55,8 @@ async def collect(state: Path, log_file: Path | None = None) -> dict[str, str]:
     parts = {
         name: "".join([await _output(one) for one in commands])[:MAX_BYTES] for name, commands in _PROGRAMS.items()
     }
-    parts["versions.txt"] = f"swarmctl {VERSION}\n{parts['versions.txt']}"
+    system, _, *kernel = os.uname()
+    parts["versions.txt"] = f"swarmctl {VERSION}\n{system} {' '.join(kernel)}\n{parts['versions.txt']}"
     files = {name: state / "logs" / name for name in _LOGS} | ({_LOGS[0]: log_file} if log_file else {})
     parts |= await asyncio.to_thread(lambda: {name: text for name, path in files.items() if (text := _tail(path))})
     with contextlib.suppress(SwarmError, ValueError):  # the host has no journal

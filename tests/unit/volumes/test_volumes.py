@@ -187,7 +187,7 @@ def test_a_volume_whose_files_cannot_be_counted_in_time_is_listed_and_removed(
     swarm: Swarm, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def too_slow(paths: list[Path]) -> list[int]:
-        raise DeadlineExceeded("`du` did not end within 60 s and was killed")
+        raise DeadlineExceeded("`agent.host.trees` did not end within 60 s and was killed")
 
     monkeypatch.setattr(store, "tree_sizes", too_slow)
     swarm.make("w1", "mail")

@@ -14,8 +14,9 @@ from contextlib import asynccontextmanager, nullcontext
 from pathlib import Path
 
 from swarm.errors import Conflict, InternalError
-from swarm.host import process
+from swarm.host import durable, process
 
+from agent.host import disk
 from agent.volumes import file_lists, listing
 from agent.volumes.replication import capture, patching, rsync
 
@@ -81,15 +82,17 @@ def programs(rng):
 
     async def run(words, run=process.run, **options):
         match words:
-            case ["cp", "-alT", source, target]:
-                shutil.copytree(source, target, copy_function=os.link, dirs_exist_ok=True)
-            case ["sync", *_]:
-                await step()
             case ["find", *_]:
                 pass  # it looks for large files, or counts blocks
             case _:
                 return await run(words, **options)
         return process.Completed(tuple(words), 0, b"", b"")
+
+    async def link_tree(source, target, *, timeout):
+        shutil.copytree(source, target, copy_function=os.link, dirs_exist_ok=True)
+
+    async def sync_file_system(path):
+        await step()
 
     async def apply_patches(copies, volume, target, patches):
         async for patch in patches:
@@ -99,6 +102,8 @@ def programs(rng):
     yield rsync.sender, lambda source, **options: nullcontext(Sender(step, source))
     yield rsync.receiver, lambda target, *, huge, partial: nullcontext(Receiver(step, target, partial))
     yield process.run, run
+    yield disk.link_tree, link_tree
+    yield durable.sync_file_system, sync_file_system
     yield patching.apply_patches, apply_patches
     yield from _lists(step)
 

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from swarm.errors import InternalError
 from swarm.host import durable
 from swarm.host.process import run
 
@@ -81,3 +82,9 @@ async def test_the_suite_notices_a_sync_in_a_coroutine_or_a_callback(tmp_path: P
     await asyncio.create_task(product["save"](tmp_path))
     assert len(syncs.found) == 2
     syncs.found.clear()
+
+
+async def test_a_file_system_that_cannot_be_synced_is_an_error(tmp_path: Path) -> None:
+    await durable.sync_file_system(tmp_path)
+    with pytest.raises(InternalError, match=r"cannot be synced: .*No such file"):
+        await durable.sync_file_system(tmp_path / "gone")
