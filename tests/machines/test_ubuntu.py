@@ -6,6 +6,10 @@ changes daily, and a Python 3.12.
 
 from __future__ import annotations
 
+import re
+
+import pytest
+
 from orchestrator.servers import package
 from tests.cluster.servers.test_setup import PASSWORD, on_terminal, refusal
 from tests.support.servers import Site, servers
@@ -14,6 +18,20 @@ from tests.support.waiting import eventually
 
 INIT = ["swarm", "init", "--ssh", "ann@server1", "--package", "ours.deb", "--dispatcher-heartbeat", "20s"]
 UPDATE_LIBRARY = 'library=$(realpath /usr/lib/*/libstdc++.so.6); cp "$library" "$library~"; mv "$library~" "$library"'
+REPOSITORY = """
+git config --global user.name Ann
+git config --global user.email ann@example.com
+git init --quiet --bare --initial-branch=main shop.git
+git clone --quiet shop.git shop
+"""
+COMPOSE = """
+services:
+  web:
+    image: web
+    command: [sh, -c, 'echo {release} >/www/index.html; exec httpd -f -h /www']
+    stop_signal: SIGKILL
+    ports: ["8081:80"]
+"""
 
 
 def bring_package(site: Site, python: str) -> None:
@@ -34,6 +52,26 @@ def set_up_and_serve(site: Site, *typed: tuple[str, str]) -> None:
     assert "Traceback" not in host.journal(10_000)
 
 
+def follow_and_release_a_push(site: Site) -> None:
+    laptop = site.laptop
+
+    def push(release: str) -> None:
+        laptop.put("shop/compose.yaml", COMPOSE.format(release=release))
+        laptop.run(f"cd shop; git add .; git commit -m {release}; git push origin HEAD:main")
+
+    def sync_and_expect(release: str) -> None:
+        laptop.run("swarmctl source sync shop", timeout=300)
+        eventually(lambda: laptop.run("curl -fsS -m 20 http://server1:8081/").stdout.strip() == release, timeout=120)
+
+    laptop.run(REPOSITORY)
+    push("one")
+    shown = laptop.run(f"swarmctl stack follow ann@{laptop.address}:shop.git shop 2>&1", timeout=300).stdout
+    laptop.put(".ssh/authorized_keys", re.findall(r"ssh-ed25519 \S+", shown)[0])
+    sync_and_expect("one")
+    push("two")
+    sync_and_expect("two")
+
+
 def test_ubuntu_24_04() -> None:
     with servers(["noble"]) as site:
         [host] = site.hosts
@@ -51,13 +89,15 @@ def test_ubuntu_24_04() -> None:
         assert daemon_after("rm /etc/needrestart/conf.d/swarmd.conf; needrestart -l") != daemon
 
 
-def test_ubuntu_26_04() -> None:
-    with servers(["resolute"]) as site:
+@pytest.mark.parametrize("system", ["resolute", "resolute-older"])
+def test_ubuntu_26_04(system: str) -> None:
+    with servers([system]) as site:
         [host] = site.hosts
-        host.run("sudo --version 2>&1 | grep sudo-rs; df --version | grep uutils")
+        host.run("sudo --version 2>&1 | grep sudo-rs && test /usr/bin/df -ef /usr/bin/coreutils")
         host.install("busybox-static")
         bring_package(site, "3.14")
         host.run("rm /etc/sudoers.d/ann; gpasswd --delete ann sudo; chpasswd", stdin=f"ann:{PASSWORD}\n")
         assert "ann may not run commands with sudo" in refusal(site.laptop, *INIT)
         host.run("gpasswd --add ann sudo")
         set_up_and_serve(site, ("Password for sudo", f"{PASSWORD}\n"))
+        follow_and_release_a_push(site)

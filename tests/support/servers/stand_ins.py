@@ -59,6 +59,19 @@ for program in /usr/lib/cargo/bin/coreutils/*; do
 done
 """
 
+# The older `env` forks instead of executing its command, so systemd would not become process 1.
+OLDER_COREUTILS = """
+echo 'deb http://deb.debian.org/debian trixie main' >/etc/apt/sources.list.d/debian.list
+apt-get -qq update
+cd /tmp
+apt-get -qq download rust-coreutils/trixie
+dpkg --extract rust-coreutils_*.deb older
+cp --remove-destination /usr/bin/coreutils /usr/bin/env
+mv older/usr/bin/coreutils /usr/bin/coreutils
+rm -r older rust-coreutils_*.deb /etc/apt/sources.list.d/debian.list
+apt-get -qq update
+"""
+
 
 def jammy() -> list[Path]:
     """Ubuntu 22.04. It is refused by its name, so it has nothing else."""
@@ -79,7 +92,12 @@ def resolute() -> list[Path]:
     return images.on_top("resolute", [sid], f"RELEASE=26.04{RESOLUTE}{NAME}")
 
 
-IMAGES = {"jammy": jammy, "noble": noble, "resolute": resolute}
+def resolute_older() -> list[Path]:
+    """The same with Rust's coreutils from Debian 13. Ubuntu's version lies between these and those of sid."""
+    return images.on_top("resolute-older", resolute(), OLDER_COREUTILS)
+
+
+IMAGES = {"jammy": jammy, "noble": noble, "resolute": resolute, "resolute-older": resolute_older}
 
 
 def _python_312() -> str:
