@@ -15,6 +15,7 @@ The agent mounts it itself, because buildah would need two slow calls for each c
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import shutil
 from collections.abc import AsyncGenerator
@@ -29,6 +30,8 @@ from agent.host.disk import remove_deep_tree
 from agent.host.layout import Owner
 from agent.host.mounting import OverlayMounter, mount_error
 from agent.images.storage.layers import Layers, Record
+
+log = logging.getLogger(__name__)
 
 COPY_TIMEOUT = 600.0
 _CHUNK_BYTES = 1 << 18
@@ -249,6 +252,11 @@ async def choose_driver(images: Path, probe: Path) -> str:
         # Overlays may still work. Without them every container would get a copy of its image.
         if isinstance(refusal, OSError) and (is_disk_full(refusal) or is_host_exhausted(refusal)):
             raise mount_error(refusal, place) from error
+        log.warning(
+            "each container gets a whole copy of its image, because %s cannot hold overlays; "
+            "if this host is itself a container, put /var/lib on a volume",
+            probe,
+        )
         return "vfs"
     else:
         return "overlay"
