@@ -5,6 +5,7 @@ Everything is installed in a chroot, at this machine's speed. `python -m tests.m
 
 from __future__ import annotations
 
+import hashlib
 from pathlib import Path
 
 from tests.support.servers import images
@@ -47,6 +48,22 @@ cp /etc/ssl/certs/ca-certificates.crt etc/ssl/certs
 [ ! -e /etc/pip.conf ] || cp /etc/pip.conf etc
 """
 
+# A Debian as small as Docker's image, with a clone after `./dev setup`. The test brings the clone's current files.
+CONTAINER = r"""
+mkdir srv
+export clone=root/project
+mmdebstrap --quiet --mode=root --variant=minbase --include=ca-certificates --dpkgopt=force-unsafe-io \
+    --customize-hook='git clone -q "$PROJECT" "$1/$clone"' \
+    --customize-hook='cd "$PROJECT" && git ls-files -z | tar -c --null -T - | tar -x --no-same-owner -C "$1/$clone"' \
+    --customize-hook='cp --parents -t "$1" /etc/ssl/certs/ca-certificates.crt $(find /etc -maxdepth 1 -name pip.conf)' \
+    --customize-hook='env -i PATH=/usr/sbin:/usr/bin chroot "$1" "/$clone/dev" setup' \
+    bookworm srv/container \
+    "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] http://deb.debian.org/debian bookworm main"
+cd "srv/container/$clone"
+git ls-files -z --cached --others --exclude-standard | xargs -0 rm -f
+"""
+SETUP_FILES = ("dev", "pyproject.toml", "tests/*.lock", "orchestrator/servers/package/*.lock")
+
 FLATTEN = """
 mkdir ../root
 mount -t overlay -o "ro,lowerdir=$1" overlay ../root
@@ -73,8 +90,18 @@ def installed(suite: str) -> Path:
 
 def for_labs(suite: str = "bookworm") -> Path:
     """The same for a Debian with the package of this checkout and `TOOLS`."""
-    tools = images.on_top(f"{suite}-tools", _with_kernel(suite, images.prepared(suite)), TOOLS)
-    return _disk(f"{suite}-labs-disk-installed", images.with_package(suite, tools))
+    return _disk(f"{suite}-labs-disk-installed", images.with_package(suite, _with_tools(suite)))
+
+
+def for_container() -> Path:
+    """The same for a Debian 12 with `TOOLS`, and with the files of `CONTAINER` in /srv/container."""
+    setup = [file.read_text() for pattern in SETUP_FILES for file in sorted(images.PROJECT.glob(pattern))]
+    container = images.layer("container", CONTAINER, hashlib.sha256(repr(setup).encode()).hexdigest())
+    return _disk("container-disk", [container, *_with_tools("bookworm")])
+
+
+def _with_tools(suite: str) -> list[Path]:
+    return images.on_top(f"{suite}-tools", _with_kernel(suite, images.prepared(suite)), TOOLS)
 
 
 def _with_kernel(suite: str, image: list[Path]) -> list[Path]:
@@ -91,6 +118,7 @@ def _disk(name: str, image: list[Path]) -> Path:
 
 if __name__ == "__main__":
     fresh()
+    for_container()
     for release in images.PYTHONS:
         for_labs(release)
         installed(release)
