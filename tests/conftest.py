@@ -27,6 +27,7 @@ def pytest_configure() -> None:
     os.environ["SWARM_IN_LAB"] = "1"  # nor a public ACME authority
     for name in ("SUDO_USER", "SUDO_UID"):  # or the product would add `sudo` to its advice
         os.environ.pop(name, None)
+    os.environ["TERM"] = "xterm"  # without a terminal, sudo sets one that has no colours
     rights.missing()  # before a test replaces programs
     os.fsync, os.fdatasync = syncs.watched(os.fsync), syncs.watched(os.fdatasync)
     with suppress(OSError):  # without the right to do that, the tests create no cgroups either

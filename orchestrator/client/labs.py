@@ -172,7 +172,7 @@ def _program() -> str:
     """How `sudo` finds this `swarmctl`. It ignores the user's PATH."""
     import shlex
 
-    own = Path(sys.executable).with_name("swarmctl")
+    own = Path(sys.executable).parent / "swarmctl"
     return (
         "swarmctl"
         if not own.exists() or own.resolve() in map(Path.resolve, _SYSTEM_PROGRAMS)

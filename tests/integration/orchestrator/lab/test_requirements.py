@@ -11,12 +11,14 @@ from pathlib import Path
 import pytest
 from swarm.errors import FailedPrecondition
 
+from orchestrator.lab import requirements
 from orchestrator.lab.requirements import check_kernel, check_programs
 
 
 @pytest.fixture
 def programs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A directory at the start of PATH."""
+    """A directory at the start of PATH. The cgroup controllers are not tried, because a container may lack them."""
+    monkeypatch.setattr(requirements, "FEATURES", [one for one in requirements.FEATURES if "cgroup" not in one.trial])
     monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
     return tmp_path
 
