@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 
 import pytest
 from swarm.errors import InvalidArgument, Unavailable
@@ -24,10 +24,9 @@ async def receiving(answer: str) -> AsyncIterator[tuple[str, list[str]]]:
         head = (await reader.readuntil(b"\r\n\r\n")).decode()
         length = next(int(line.split()[1]) for line in head.splitlines() if line.startswith("Content-Length"))
         requests.append(head + (await reader.readexactly(length)).decode())
-        writer.write(answer.encode())
-        await writer.drain()
-        if answer:
-            writer.close()
+        with closing(writer):  # from Python 3.12 on, a server waits for its connections
+            writer.write(answer.encode())
+            await (writer.drain() if answer else reader.read())
 
     server = await asyncio.start_server(serve, "127.0.0.1", 0)
     async with server:
