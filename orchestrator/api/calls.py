@@ -33,7 +33,7 @@ from orchestrator.api.nodes.agents import AgentChannel
 from orchestrator.api.nodes.reads import AgentReader, AskSessions, no_sessions
 from orchestrator.api.volumes.on_nodes import NodeVolumes
 from orchestrator.consensus import Consensus
-from orchestrator.releases.carrying import Carrier
+from orchestrator.delivery.releases.carrying import Carrier
 from orchestrator.services.gate import check_transaction
 from orchestrator.store import Change, Snapshot, Store, StoreObject, Transactions
 from orchestrator.store.threads import in_thread

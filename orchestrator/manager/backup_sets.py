@@ -21,7 +21,7 @@ from swarm.v1.types_pb2 import BackupSet, Node, Volume
 from orchestrator.api.nodes.agents import AgentChannel, call_agent
 from orchestrator.controllers.volumes.backup_sets import DueSet, has_sets
 from orchestrator.controllers.volumes.backups import repository_of
-from orchestrator.releases.contents import captured, drift, stack_of
+from orchestrator.delivery.releases.contents import captured, drift, stack_of
 from orchestrator.stacks.states import has_run
 from orchestrator.store import Snapshot, Store
 from orchestrator.store.tables import node_name

@@ -17,7 +17,7 @@ from swarm.v1.types_pb2 import Node, RouteCheck, VolumeSpec
 
 from orchestrator.api.nodes.agents import AgentChannel, call_agent
 from orchestrator.api.volumes.on_nodes import REMOVE_TIMEOUT
-from orchestrator.clones.keeping import ChooseImages, OnProgress
+from orchestrator.delivery.clones.keeping import ChooseImages, OnProgress
 from orchestrator.store.tables import node_name
 
 CALL_TIMEOUT = 30.0  # seconds

@@ -63,9 +63,14 @@ from orchestrator.api.traffic import read_traffic
 from orchestrator.api.users.login import LoginService
 from orchestrator.api.users.sessions import UsersService
 from orchestrator.api.users.site_logins import SiteLoginService
-from orchestrator.clones.keeping import CloneKeeper
 from orchestrator.consensus import Leadership, Member
 from orchestrator.controllers.loop import ControlLoop
+from orchestrator.delivery.clones.keeping import CloneKeeper
+from orchestrator.delivery.requests.approval import conclude
+from orchestrator.delivery.requests.keeping import keep_requests
+from orchestrator.delivery.sources.budget import Workspaces
+from orchestrator.delivery.sources.follower import SourceFollower
+from orchestrator.delivery.sources.workers import ConfinedWorkers
 from orchestrator.dispatcher.reads.service import SessionReads
 from orchestrator.dispatcher.service import DispatcherService
 from orchestrator.findings.observer import Observer
@@ -100,11 +105,6 @@ from orchestrator.queries.standby import may_serve_original
 from orchestrator.raft import RaftConfig, RaftNode
 from orchestrator.raft.admission import supported_level
 from orchestrator.raft.config import CompactionPolicy
-from orchestrator.requests.approval import conclude
-from orchestrator.requests.keeping import keep_requests
-from orchestrator.sources.budget import Workspaces
-from orchestrator.sources.follower import SourceFollower
-from orchestrator.sources.workers import ConfinedWorkers
 from orchestrator.store import Store, Transactions, collector, features
 from orchestrator.store.events import leader_event
 from orchestrator.store.faults import Faults

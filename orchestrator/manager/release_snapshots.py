@@ -21,10 +21,10 @@ from swarm.v1.node_pb2 import CloneVolumesRequest, CloneVolumesResponse
 from swarm.v1.stacks_pb2 import RELEASE_STATE_FAILED, Release
 from swarm.v1.types_pb2 import Node
 
-from orchestrator.clones.keeping import Nodes
+from orchestrator.delivery.clones.keeping import Nodes
+from orchestrator.delivery.releases.carrying import Carrier
+from orchestrator.delivery.releases.history import Commits, end, saved
 from orchestrator.objects.snapshots import are_snapshots_due, plan_snapshots
-from orchestrator.releases.carrying import Carrier
-from orchestrator.releases.history import Commits, end, saved
 from orchestrator.store import Snapshot, copy_of, kinds
 from orchestrator.store.jobs import Job, run_jobs
 from orchestrator.store.tables import node_name

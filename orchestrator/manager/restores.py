@@ -30,11 +30,11 @@ from orchestrator.api.calls import CONFLICTS
 from orchestrator.api.nodes.agents import AgentChannel, call_agent
 from orchestrator.api.restores import steps
 from orchestrator.controllers.volumes.backups import repository_of
+from orchestrator.delivery.releases.carrying import Carrier
+from orchestrator.delivery.releases.history import Commits
 from orchestrator.objects.backups import backed_up
 from orchestrator.queries.lookup import find_node
 from orchestrator.queries.restores import is_running
-from orchestrator.releases.carrying import Carrier
-from orchestrator.releases.history import Commits
 from orchestrator.store import Snapshot, kinds
 from orchestrator.store.jobs import Job, run_jobs
 from orchestrator.store.threads import in_thread

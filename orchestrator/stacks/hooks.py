@@ -1,4 +1,4 @@
-"""Orders the hooks of Helm by `depends_on`. `orchestrator.releases.hooks` decides which of them a release runs.
+"""Orders the hooks of Helm by `depends_on`. `orchestrator.delivery.releases.hooks` decides which of them a release runs.
 
 The order depends on the event: one job may run after an installation, and before each upgrade.
 """

@@ -29,7 +29,7 @@ from swarm.v1.stacks_pb2 import (
     StackRequest,
 )
 
-OPEN_STAGES = (  # of requests; `orchestrator.requests.states` moves those
+OPEN_STAGES = (  # of requests; `orchestrator.delivery.requests.states` moves those
     StackRequest.STAGE_QUEUED,
     StackRequest.STAGE_BUILDING,
     StackRequest.STAGE_REHEARSING,

@@ -20,9 +20,7 @@ class Shard:
     sources: str = ""  # patterns of the files that it tests most; without any, every change touches it
 
 
-_RELEASES = (
-    "orchestrator/stacks/* orchestrator/releases/* orchestrator/requests/* orchestrator/clones/* orchestrator/sources/*"
-)
+_RELEASES = "orchestrator/stacks/* orchestrator/delivery/*"
 _CORE = "orchestrator/controllers/* orchestrator/scheduler/* orchestrator/allocator/* orchestrator/services/*"
 _NODES = (
     "orchestrator/raft/* orchestrator/manager/* orchestrator/dispatcher/* orchestrator/identity/* agent/node/* "

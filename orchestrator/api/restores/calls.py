@@ -13,10 +13,10 @@ from swarm.v1.stacks_pb2 import Release, Stack, StackRestore
 from orchestrator.api.calls import Context, require_written
 from orchestrator.api.restores.plan import plan_restore
 from orchestrator.api.stacks.calls import StackCalls
+from orchestrator.delivery.releases.history import stack_changes
+from orchestrator.delivery.requests.rollbacks import roll_back
 from orchestrator.objects.volumes import services_using
 from orchestrator.queries.clones import stack_named
-from orchestrator.releases.history import stack_changes
-from orchestrator.requests.rollbacks import roll_back
 from orchestrator.store import Change, Snapshot, copy_of
 from orchestrator.store.threads import in_thread
 from orchestrator.teams.admission import owning_team

@@ -17,12 +17,12 @@ from swarm.v1.types_pb2 import NODE_STATE_DOWN, BackupSet, Node, Volume
 
 from orchestrator.controllers.volumes.backup_sets import volumes_with_backups
 from orchestrator.controllers.volumes.copies import can_receive, can_run, demands_on, rank
+from orchestrator.delivery.releases.contents import captured, drift, stack_of
 from orchestrator.objects.volumes import holders_of, services_using
 from orchestrator.queries.clones import stack_named
 from orchestrator.queries.lookup import find_node
 from orchestrator.queries.restores import is_half_restored
 from orchestrator.queries.stacks import services_of
-from orchestrator.releases.contents import captured, drift, stack_of
 from orchestrator.scheduler.volumes.contents import awaited_node
 from orchestrator.scheduler.volumes.placement import copies_of, is_lost, report_of, to_allow_users, users_of
 from orchestrator.scheduler.volumes.primaries import has_single_slot

@@ -18,11 +18,11 @@ from swarm.v1.types_pb2 import NODE_STATE_DOWN, Rewind, Service, Volume
 from orchestrator.api.restores.plan import differs, needs_promotion
 from orchestrator.api.volumes.moves import promote
 from orchestrator.controllers.modes.stopped import starts_at, with_stopped
+from orchestrator.delivery.releases.history import MAX_ERROR, Commits
+from orchestrator.delivery.requests.rollbacks import roll_back
 from orchestrator.objects.backups import rewound
 from orchestrator.objects.volumes import services_using
 from orchestrator.queries.stacks import services_of
-from orchestrator.releases.history import MAX_ERROR, Commits
-from orchestrator.requests.rollbacks import roll_back
 from orchestrator.scheduler.volumes.placement import copies_of
 from orchestrator.scheduler.volumes.remedies import volume_named
 from orchestrator.store import Change, Snapshot, Update, copy_of, merge_changes

@@ -39,14 +39,11 @@ from orchestrator.api.progress import shown_progress
 from orchestrator.api.services.calls import ServiceCalls
 from orchestrator.api.services.port_conflicts import check_ports_free, check_proxy_ports
 from orchestrator.api.stacks.checks import check_stack
-from orchestrator.clones.submission import as_deployed
 from orchestrator.controllers.progress import measure
 from orchestrator.controllers.volumes.backup_sets import volumes_with_backups
-from orchestrator.findings.volumes import interval_warnings
-from orchestrator.images.trust import added_to, has_rules
-from orchestrator.queries.clones import stack_named
-from orchestrator.releases import recipes, submission
-from orchestrator.releases.contents import (
+from orchestrator.delivery.clones.submission import as_deployed
+from orchestrator.delivery.releases import recipes, submission
+from orchestrator.delivery.releases.contents import (
     captured,
     current_objects,
     drift,
@@ -55,12 +52,15 @@ from orchestrator.releases.contents import (
     source_drift,
     stack_of,
 )
-from orchestrator.releases.history import forget_stack
-from orchestrator.releases.submission import Submitted
-from orchestrator.requests import submission as requests
-from orchestrator.requests.approval import approve
-from orchestrator.requests.history import described
-from orchestrator.requests.rollbacks import roll_back
+from orchestrator.delivery.releases.history import forget_stack
+from orchestrator.delivery.releases.submission import Submitted
+from orchestrator.delivery.requests import submission as requests
+from orchestrator.delivery.requests.approval import approve
+from orchestrator.delivery.requests.history import described
+from orchestrator.delivery.requests.rollbacks import roll_back
+from orchestrator.findings.volumes import interval_warnings
+from orchestrator.images.trust import added_to, has_rules
+from orchestrator.queries.clones import stack_named
 from orchestrator.services.databases import is_database
 from orchestrator.stacks.execution import NOTHING_DEPLOYED, refuse
 from orchestrator.stacks.messages import check_request

@@ -28,15 +28,15 @@ from swarm.v1.types_pb2 import LoginSpec, Service
 
 from orchestrator.api.credentials import own_auth
 from orchestrator.api.stacks.calls import StackCalls
+from orchestrator.delivery.releases import submission
+from orchestrator.delivery.releases.contents import captured, service_named
+from orchestrator.delivery.requests import submission as requests
+from orchestrator.delivery.requests.ledger import Ledger
+from orchestrator.delivery.requests.states import is_unsubmitted
 from orchestrator.images import tags
 from orchestrator.images.trust import default_registry
 from orchestrator.queries.requests import open_rehearsals
 from orchestrator.queries.standby import is_on_standby
-from orchestrator.releases import submission
-from orchestrator.releases.contents import captured, service_named
-from orchestrator.requests import submission as requests
-from orchestrator.requests.ledger import Ledger
-from orchestrator.requests.states import is_unsubmitted
 from orchestrator.stacks.states import is_finished
 from orchestrator.store import Change, Snapshot, Update, copy_of, kinds, merge_changes
 from orchestrator.store.jobs import Job, run_jobs

@@ -18,8 +18,8 @@ from swarm.v1.sources_pb2 import Source, SourceSpec
 from swarm.v1.teams_pb2 import Team, TeamSpec
 from swarm.v1.types_pb2 import Cluster
 
-from orchestrator.sources import repository
-from orchestrator.sources.workspace import Workspace
+from orchestrator.delivery.sources import repository
+from orchestrator.delivery.sources.workspace import Workspace
 from orchestrator.store import Create, Store
 from tests.integration.orchestrator.test_polling import within
 

@@ -19,11 +19,11 @@ from swarm.host.process import run
 from swarm.v1.sources_pb2 import Source, SourceSpec
 from swarm.v1.types_pb2 import Cluster
 
-from orchestrator.sources import workspace
-from orchestrator.sources.confined import limits
-from orchestrator.sources.container import WORKSPACE_ON_HOST
-from orchestrator.sources.repository import Polled, poll
-from orchestrator.sources.workspace import Workspace
+from orchestrator.delivery.sources import workspace
+from orchestrator.delivery.sources.confined import limits
+from orchestrator.delivery.sources.container import WORKSPACE_ON_HOST
+from orchestrator.delivery.sources.repository import Polled, poll
+from orchestrator.delivery.sources.workspace import Workspace
 from orchestrator.store import Create, Store
 from tests.support.gitea import PASSWORD, USER, Gitea, Repository, gitea
 

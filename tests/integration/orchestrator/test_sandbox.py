@@ -15,10 +15,10 @@ from pathlib import Path
 import pytest
 from swarm.errors import DeadlineExceeded, ResourceExhausted
 
-from orchestrator.sources import container, sandbox
-from orchestrator.sources.confined import limits
-from orchestrator.sources.sandbox import Mounted, Sandbox
-from orchestrator.sources.workspace import Workspace
+from orchestrator.delivery.sources import container, sandbox
+from orchestrator.delivery.sources.confined import limits
+from orchestrator.delivery.sources.sandbox import Mounted, Sandbox
+from orchestrator.delivery.sources.workspace import Workspace
 from tests.support.waiting import TIMEOUT, until
 
 pytestmark = [pytest.mark.root, pytest.mark.slow]

@@ -8,7 +8,7 @@ import pytest
 from swarm.clock import duration
 from swarm.errors import FailedPrecondition
 
-from orchestrator.clones.stages import checks_of
+from orchestrator.delivery.clones.stages import checks_of
 from orchestrator.stacks.handover import interim
 from tests.simulation.advice.cases import advised, follows, found, opened
 from tests.simulation.control_plane.repository import Repository

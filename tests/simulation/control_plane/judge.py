@@ -16,9 +16,9 @@ from swarm.clock import duration
 from swarm.v1.sources_pb2 import SourceDeployment as Deployment
 from swarm.v1.stacks_pb2 import Release, StackCopy
 
-from orchestrator.requests import submission
-from orchestrator.requests.approval import approve
-from orchestrator.requests.rollbacks import roll_back
+from orchestrator.delivery.requests import submission
+from orchestrator.delivery.requests.approval import approve
+from orchestrator.delivery.requests.rollbacks import roll_back
 from orchestrator.stacks.states import is_finished
 from orchestrator.store import Update, copy_of, kinds
 from tests.simulation.control_plane.leader import stop_leaders

@@ -20,7 +20,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.node_pb2 import CloneVolumesRequest, CloneVolumesResponse
 from swarm.v1.stacks_pb2 import ReleaseCheck, ReleasePolicy
 
-from orchestrator.clones.keeping import OnProgress
+from orchestrator.delivery.clones.keeping import OnProgress
 from orchestrator.stacks.model import Stack
 from orchestrator.store import Decision
 from tests.simulation.control_plane.databases import DataWorld, service

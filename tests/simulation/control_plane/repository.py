@@ -15,12 +15,12 @@ from swarm.v1.control_pb2 import DeployStackRequest
 from swarm.v1.sources_pb2 import Source, SourceDeployment, SourceSpec
 from swarm.v1.stacks_pb2 import Release, ReleasePolicy, StackRequest
 
-from orchestrator.clones.submission import as_deployed
-from orchestrator.releases.contents import service_named
-from orchestrator.requests import submission
-from orchestrator.sources.repository import Polled
-from orchestrator.sources.workers import OnLog
-from orchestrator.sources.workspace import Workspace
+from orchestrator.delivery.clones.submission import as_deployed
+from orchestrator.delivery.releases.contents import service_named
+from orchestrator.delivery.requests import submission
+from orchestrator.delivery.sources.repository import Polled
+from orchestrator.delivery.sources.workers import OnLog
+from orchestrator.delivery.sources.workspace import Workspace
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.plan import merged
 from orchestrator.store import Create, kinds

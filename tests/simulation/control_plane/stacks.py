@@ -8,10 +8,10 @@ from swarm.names import STACK_LABEL
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.releases import submission
-from orchestrator.releases.contents import service_named
-from orchestrator.releases.history import Commits
-from orchestrator.requests.rollbacks import roll_back
+from orchestrator.delivery.releases import submission
+from orchestrator.delivery.releases.contents import service_named
+from orchestrator.delivery.releases.history import Commits
+from orchestrator.delivery.requests.rollbacks import roll_back
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.plan import merged
 from orchestrator.stacks.states import is_finished

@@ -16,12 +16,12 @@ from swarm.v1.node_pb2 import CloneVolumesRequest, CloneVolumesResponse
 from swarm.v1.types_pb2 import Node, VolumeSpec
 
 from orchestrator.cli.commands.stack.files import reported_problems, stack_of_text, user_files
-from orchestrator.clones.keeping import OnProgress
-from orchestrator.clones.removal import next_changes, owns_volume
+from orchestrator.delivery.clones.keeping import OnProgress
+from orchestrator.delivery.clones.removal import next_changes, owns_volume
+from orchestrator.delivery.releases.history import forget_stack
 from orchestrator.objects.volumes import tasks_using
 from orchestrator.queries.clones import stack_named
 from orchestrator.queries.stacks import services_of
-from orchestrator.releases.history import forget_stack
 from orchestrator.stacks.compose.converting import converted
 from orchestrator.stacks.compose.loading import Workspace, load
 from orchestrator.stacks.compose.project_files import Deployed

@@ -17,12 +17,12 @@ from swarm.v1.control_pb2 import Backup, BackupRepository, DeployStackRequest
 from swarm.v1.node_pb2 import CloneVolumesRequest, CloneVolumesResponse
 from swarm.v1.teams_pb2 import Quota, Team, TeamSpec
 
-from orchestrator.clones import removal, submission
-from orchestrator.clones.keeping import ChooseImages, OnProgress
+from orchestrator.delivery.clones import removal, submission
+from orchestrator.delivery.clones.keeping import ChooseImages, OnProgress
+from orchestrator.delivery.releases.contents import current_objects, service_named
+from orchestrator.delivery.releases.history import forget_stack
+from orchestrator.delivery.requests import submission as requests
 from orchestrator.findings import clones as findings
-from orchestrator.releases.contents import current_objects, service_named
-from orchestrator.releases.history import forget_stack
-from orchestrator.requests import submission as requests
 from orchestrator.stacks.model import KINDS, Stack
 from orchestrator.stacks.plan import merged
 from orchestrator.stacks.states import has_served

@@ -12,8 +12,8 @@ from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import Rehearsal, RehearsalSpec
 
-from orchestrator.clones.rehearsals import waiting_for
-from orchestrator.releases.left_data import left_data
+from orchestrator.delivery.clones.rehearsals import waiting_for
+from orchestrator.delivery.releases.left_data import left_data
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_served
 from orchestrator.store import Create, Update, copy_of

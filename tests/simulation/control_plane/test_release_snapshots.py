@@ -11,8 +11,8 @@ from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 from swarm.v1.node_pb2 import CloneVolumesRequest, CloneVolumesResponse
 
-from orchestrator.clones.keeping import OnProgress
-from orchestrator.releases import submission
+from orchestrator.delivery.clones.keeping import OnProgress
+from orchestrator.delivery.releases import submission
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.plan import merged
 from orchestrator.stacks.states import has_served

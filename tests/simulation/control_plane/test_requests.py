@@ -15,15 +15,15 @@ from swarm.v1.stacks_pb2 import RehearsalSpec, Release, ReleaseCheck, ReleasePol
 from swarm.v1.teams_pb2 import Team, TeamSpec
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, NODE_STATE_READY, Node, RouteCheck
 
+from orchestrator.delivery.releases.contents import source_drift
+from orchestrator.delivery.requests import submission
+from orchestrator.delivery.requests.approval import approve
+from orchestrator.delivery.requests.history import described
+from orchestrator.delivery.requests.rollbacks import roll_back
+from orchestrator.delivery.sources import follower
 from orchestrator.findings.sources import source_findings
 from orchestrator.queries.clones import stack_named
-from orchestrator.releases.contents import source_drift
-from orchestrator.requests import submission
-from orchestrator.requests.approval import approve
-from orchestrator.requests.history import described
-from orchestrator.requests.rollbacks import roll_back
 from orchestrator.services.quotas import REHEARSAL_ROOM, check_quotas, team_usage
-from orchestrator.sources import follower
 from orchestrator.stacks.model import Stack
 from orchestrator.store import Create, Update, copy_of
 from orchestrator.wording.requests import stage_of

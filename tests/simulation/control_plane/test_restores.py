@@ -12,8 +12,8 @@ from swarm.v1.stacks_pb2 import StackRestore
 
 from orchestrator.api.restores import steps
 from orchestrator.api.restores.plan import plan_restore
+from orchestrator.delivery.releases.history import KEPT_RELEASES
 from orchestrator.queries.clones import stack_named
-from orchestrator.releases.history import KEPT_RELEASES
 from orchestrator.store import Create, Update, copy_of, kinds
 from tests.simulation.control_plane.stacks import OWN, StackWorld
 

@@ -10,10 +10,10 @@ import pytest
 from swarm.clock import duration
 from swarm.v1.sources_pb2 import Source
 
-from orchestrator.sources import budget
-from orchestrator.sources.repository import Polled
-from orchestrator.sources.workers import OnLog
-from orchestrator.sources.workspace import Workspace
+from orchestrator.delivery.sources import budget
+from orchestrator.delivery.sources.repository import Polled
+from orchestrator.delivery.sources.workers import OnLog
+from orchestrator.delivery.sources.workspace import Workspace
 from orchestrator.store import Create, kinds
 from tests.simulation.control_plane.test_requests import RequestWorld
 

@@ -9,8 +9,8 @@ from swarm.errors import FailedPrecondition
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.types_pb2 import MOUNT_TYPE_VOLUME, UPDATE_ORDER_START_FIRST
 
+from orchestrator.delivery.releases import draft, history
 from orchestrator.findings.services import service_findings
-from orchestrator.releases import draft, history
 from orchestrator.stacks.states import has_served, is_finished
 from orchestrator.store import Remove, kinds
 from tests.simulation.control_plane.stacks import FAULTS, StackWorld, shop, version_of

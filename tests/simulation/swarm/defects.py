@@ -11,11 +11,11 @@ from swarm.v1.stacks_pb2 import StackRequest
 from orchestrator.api.stacks import image_updates
 from orchestrator.cli.commands.stack import deploy
 from orchestrator.controllers.disruption import Disruptions
+from orchestrator.delivery.releases import crashes
+from orchestrator.delivery.releases.history import History
+from orchestrator.delivery.requests import approval, rollbacks, states, submission
 from orchestrator.objects import in_use
 from orchestrator.queries.requests import open_rehearsals
-from orchestrator.releases import crashes
-from orchestrator.releases.history import History
-from orchestrator.requests import approval, rollbacks, states, submission
 from tests.simulation.swarm import rules
 
 

@@ -12,8 +12,8 @@ from swarm.identity.peers import TlsMaterial
 from swarm.names import CLUSTER_PORT
 
 from orchestrator.client.target import Target
-from orchestrator.sources import workers
-from orchestrator.sources.repository import Polled
+from orchestrator.delivery.sources import workers
+from orchestrator.delivery.sources.repository import Polled
 from tests.simulation.swarm.commands import Command
 
 URL = "https://git.test/shop"

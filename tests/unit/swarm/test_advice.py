@@ -18,7 +18,15 @@ from orchestrator.wording.words import wrapped
 from tests import ROOT
 from tests.unit.orchestrator.cli.test_documents import parse
 
-ADVISING = ("findings", "controllers", "scheduler", "forecast", "requests", "releases", "sources")
+ADVISING = (
+    "findings",
+    "controllers",
+    "scheduler",
+    "forecast",
+    "delivery/requests",
+    "delivery/releases",
+    "delivery/sources",
+)
 WORDS = st.text("a1 ;'\"`$&|{}*\\\n", max_size=8)
 SAMPLES = {"--role {}": "--role admin", "[OPTIONS] ": "", "{}": "1", "?": ""}
 

@@ -9,7 +9,7 @@ from swarm.errors import FailedPrecondition
 from swarm.names import DATABASE_LABEL, STACK_LABEL
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.releases.left_data import left_data
+from orchestrator.delivery.releases.left_data import left_data
 from orchestrator.services.databases import is_other_version, may_have_written, opened_revision
 from orchestrator.services.single_writers import check_regained_volumes
 from orchestrator.stacks.model import Stack

@@ -18,10 +18,10 @@ from swarm.v1.routes_pb2 import Route
 from swarm.v1.stacks_pb2 import PRUNING_WHEN_SERVED, Release
 
 from orchestrator.api.services.requests import change_service
+from orchestrator.delivery.releases import draft, submission
+from orchestrator.delivery.releases import history as stack_history
+from orchestrator.delivery.releases.progression import advance
 from orchestrator.objects import plain
-from orchestrator.releases import draft, submission
-from orchestrator.releases import history as stack_history
-from orchestrator.releases.progression import advance
 from orchestrator.services.rollbacks import restored_spec
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_served

@@ -19,7 +19,7 @@ from orchestrator.cli import main
 from orchestrator.client.session import Session
 from orchestrator.client.target import Target
 from orchestrator.console.usage import read_history
-from orchestrator.releases.progression import advance
+from orchestrator.delivery.releases.progression import advance
 from orchestrator.store import Create, Update, copy_of, kinds
 from orchestrator.teams.sight import hides
 from tests.support.members import served_to_members, with_rights

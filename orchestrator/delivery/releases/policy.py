@@ -1,0 +1,50 @@
+"""Stores the release policy of a stack. A policy comes with its release, because its checks may need the new code."""
+
+from __future__ import annotations
+
+from swarm.clock import timestamp
+from swarm.ids import IdSource
+from swarm.v1 import stacks_pb2 as stacks
+
+from orchestrator.delivery.releases import submission
+from orchestrator.delivery.releases.history import preceded_by, stack_changes
+from orchestrator.delivery.releases.submission import Submitted
+from orchestrator.queries.clones import stack_named
+from orchestrator.stacks.model import Stack
+from orchestrator.store import Snapshot, copy_of
+
+
+def deploy_with_policy(
+    snapshot: Snapshot, stack: Stack, wanted: stacks.Release, now: float, ids: IdSource
+) -> Submitted:
+    """Like `submission.deploy`. The stack also gets `wanted.policy`, if that is set."""
+    stored = stack_named(snapshot, stack.name)
+    new, release = copy_of(stored), copy_of(wanted)
+    release.ClearField("policy")
+    if wanted.HasField("policy") and wanted.policy != stored.policy:
+        new.policy.CopyFrom(wanted.policy)
+        if cron := new.policy.prove_backups:
+            set_schedule(new, stacks.ScheduledRehearsal(cron=cron, spec=rehearsal_spec(new.policy)), wanted.team, now)
+        elif stored.policy.prove_backups:
+            new.ClearField("scheduled")
+        release.steps.append(f"{'Setting' if new.policy.ByteSize() else 'Removing'} the release policy")
+    changes = stack_changes(snapshot, stack.name, new, ids)
+    made = submission.deploy(snapshot.with_changes(changes), stack, release, now, ids=ids)
+    return made._replace(commits=preceded_by(changes, made.commits))
+
+
+def rehearsal_spec(policy: stacks.ReleasePolicy, flags: stacks.RehearsalSpec | None = None) -> stacks.RehearsalSpec:
+    """The policy supplies what the flags leave open."""
+    spec = stacks.RehearsalSpec()
+    spec.MergeFrom(flags or stacks.RehearsalSpec())
+    if not (spec.check_service or spec.checks):
+        spec.checks.extend(policy.checks)
+    if not spec.egress:
+        spec.egress.extend(policy.egress)
+    return spec
+
+
+def set_schedule(stack: stacks.Stack, asked: stacks.ScheduledRehearsal, team: str, now: float) -> None:
+    """The proof of backups gets the rights of the deployer's `team`."""
+    since = stack.scheduled.since if stack.scheduled.cron == asked.cron else timestamp(now)
+    stack.scheduled.CopyFrom(stacks.ScheduledRehearsal(cron=asked.cron, spec=asked.spec, since=since, team=team))
