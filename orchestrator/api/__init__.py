@@ -1,5 +1,6 @@
 """The managers' API. Every manager accepts all calls, and forwards them to the leader if necessary (`forwarding/`).
 
 `control` and `overview` are gRPC services. `services/`, `nodes/` and `volumes/` have the calls and decisions of their
-subjects; `generic` serves all other kinds. It may import every part of the manager except `dispatcher`, `web` and `manager`.
+subjects; `generic` serves all other kinds. It may import every part of the manager except `backups`, `dispatcher`,
+`web` and `manager`.
 """

@@ -63,6 +63,10 @@ from orchestrator.api.traffic import read_traffic
 from orchestrator.api.users.login import LoginService
 from orchestrator.api.users.sessions import UsersService
 from orchestrator.api.users.site_logins import SiteLoginService
+from orchestrator.backups.clone_agents import Agents
+from orchestrator.backups.release_snapshots import ReleaseSnapshots
+from orchestrator.backups.restores import StackRestores
+from orchestrator.backups.scheduled import ScheduledBackups
 from orchestrator.consensus import Leadership, Member
 from orchestrator.controllers.loop import ControlLoop
 from orchestrator.delivery.clones.keeping import CloneKeeper
@@ -85,7 +89,6 @@ from orchestrator.manager.autolock import AutoLock, NotLocked, announce_ready
 from orchestrator.manager.autoscaler import Autoscaler
 from orchestrator.manager.backups import Backups
 from orchestrator.manager.bootstrap import ClusterLost, commit_bootstrap, is_bootstrapping
-from orchestrator.manager.clone_agents import Agents
 from orchestrator.manager.comparison import ManagerStateService, StateComparer, ask_hashes
 from orchestrator.manager.images import AgentImages
 from orchestrator.manager.joining import Joining
@@ -94,10 +97,7 @@ from orchestrator.manager.keys import ManagerKeys
 from orchestrator.manager.leadership import LeaderWork
 from orchestrator.manager.options import RunOptions
 from orchestrator.manager.problems import publish_problems
-from orchestrator.manager.release_snapshots import ReleaseSnapshots
-from orchestrator.manager.restores import StackRestores
 from orchestrator.manager.roles import RoleKeeper
-from orchestrator.manager.scheduled_backups import ScheduledBackups
 from orchestrator.manager.serving import until_served
 from orchestrator.manager.upgrades import FeatureKeeper
 from orchestrator.notifications.notifier import Notifier

@@ -1,6 +1,6 @@
 """The snapshots of a stack's volumes before a one-way release: when they are due, and which nodes take them. Pure.
 
-A release asks for them when nothing else keeps it from writing. `manager.release_snapshots` takes them, or ends the release.
+A release asks for them when nothing else keeps it from writing. `backups.release_snapshots` takes them, or ends the release.
 """
 
 from __future__ import annotations

@@ -20,7 +20,7 @@ class Shard:
     sources: str = ""  # patterns of the files that it tests most; without any, every change touches it
 
 
-_RELEASES = "orchestrator/stacks/* orchestrator/delivery/*"
+_RELEASES = "orchestrator/stacks/* orchestrator/delivery/* orchestrator/backups/*"
 _CORE = "orchestrator/controllers/* orchestrator/scheduler/* orchestrator/allocator/* orchestrator/services/*"
 _NODES = (
     "orchestrator/raft/* orchestrator/manager/* orchestrator/dispatcher/* orchestrator/identity/* agent/node/* "
@@ -111,7 +111,7 @@ SHARDS = (
         "volumes",
         "cluster/test_volume* cluster/test_backups.py cluster/test_database* cluster/test_plugins.py "
         "cluster/test_power_cuts.py",
-        "agent/volumes/* agent/plugins/* orchestrator/*/volumes/*",
+        "agent/volumes/* agent/plugins/* orchestrator/*/volumes/* orchestrator/backups/*",
     ),
     Shard(
         "containers",

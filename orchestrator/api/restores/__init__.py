@@ -1,6 +1,6 @@
 """Restores a stack: all its volumes from their backups, and the release that belongs to them.
 
-The call only stores a plan (`plan`) in `Stack.restore`. The leader carries it out (`steps`, `orchestrator.manager.restores`).
+The call only stores a plan (`plan`) in `Stack.restore`. The leader carries it out (`steps`, `orchestrator.backups.restores`).
 So it depends on no client, and a new leader continues it.
 
     stage       what happens                                                after a failure

@@ -2,7 +2,7 @@
 
 The first backup is due at once, and so is one with new settings, so mistakes show early. If the swarm misses several planned
 times, it makes one backup for all. `backup_sets` groups the volumes.
-`orchestrator.manager.scheduled_backups` makes the backups.
+`orchestrator.backups.scheduled` makes the backups.
 
 The state must not be older than the data, or a restored database would meet an earlier password or image. So the state is also
 backed up after each release that serves, and after the backup of a volume if a setting has changed.

@@ -51,7 +51,7 @@ ChooseImages = Callable[[Iterable[node_pb2.ImageInfo]], Iterable[str]]  # return
 
 
 class Nodes(Protocol):
-    """See `orchestrator.manager.clone_agents`."""
+    """See `orchestrator.backups.clone_agents`."""
 
     async def clone(
         self, node: Node, request: node_pb2.CloneVolumesRequest, on_progress: OnProgress

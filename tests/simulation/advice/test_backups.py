@@ -14,9 +14,9 @@ from swarm.v1.control_pb2 import Backup, BackupRepository
 from swarm.v1.node_pb2 import BackUpTogetherResponse
 from swarm.v1.types_pb2 import Node
 
+from orchestrator.backups import scheduled
 from orchestrator.controllers.volumes.backups import RETRY
 from orchestrator.findings.backups import LATE
-from orchestrator.manager import scheduled_backups
 from tests.simulation.advice.cases import advised, follows, lose, opened
 from tests.simulation.advice.command_line import CommandLine
 from tests.simulation.control_plane.copying import EVERY, CopyingWorld
@@ -65,14 +65,12 @@ def world() -> BackupWorld:
 
 @pytest.fixture
 def terminal(world: BackupWorld, monkeypatch: pytest.MonkeyPatch) -> Iterator[CommandLine]:
-    monkeypatch.setattr(scheduled_backups, "Restic", partial(Restic, world))
+    monkeypatch.setattr(scheduled, "Restic", partial(Restic, world))
     Path("password").write_text("RESTIC_PASSWORD=x")
     with opened(world) as made:
         made.enter("swarmctl secret create vault password")
         api, saved = made.leader, partial(nullcontext, Path("snapshot"))
-        loop = scheduled_backups.ScheduledBackups(
-            world.store, api.transactions, api.service.agent_channel, saved, world.clock
-        )
+        loop = scheduled.ScheduledBackups(world.store, api.transactions, api.service.agent_channel, saved, world.clock)
         made.lead(loop.run())
         yield made
 

@@ -13,6 +13,7 @@ from typing import Any
 
 from swarm.errors import ResourceExhausted, Unavailable, kind_named
 
+from orchestrator.backups.release_snapshots import ReleaseSnapshots
 from orchestrator.delivery.clones.keeping import CloneKeeper, Nodes
 from orchestrator.delivery.releases.carrying import Carrier
 from orchestrator.delivery.requests.approval import conclude
@@ -20,7 +21,6 @@ from orchestrator.delivery.requests.keeping import keep_requests
 from orchestrator.delivery.sources.budget import Workspaces
 from orchestrator.delivery.sources.follower import SourceFollower
 from orchestrator.delivery.sources.workers import Workers
-from orchestrator.manager.release_snapshots import ReleaseSnapshots
 from orchestrator.store import Change
 from orchestrator.store.changes import to_action
 from orchestrator.store.transactions import MAX_ENTRY_BYTES

@@ -12,12 +12,12 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.site_certificates_pb2 import SiteCertificate
 
 from orchestrator.api.images.saving import ImageArchive
+from orchestrator.backups.scheduled import ScheduledBackups
 from orchestrator.controllers.volumes.backups import due_at, obstacle, subjects
 from orchestrator.findings.images import image_findings
 from orchestrator.https import orders
 from orchestrator.identity.membership import require_cluster
 from orchestrator.manager.offline import cut_changes
-from orchestrator.manager.scheduled_backups import ScheduledBackups
 from orchestrator.objects.backups import request_backup
 from orchestrator.queries.standby import may_serve_original
 from orchestrator.store import Create, Snapshot, Update, copy_of, kinds

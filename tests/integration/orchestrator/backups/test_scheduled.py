@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.manager.scheduled_backups import ScheduledBackups
+from orchestrator.backups.scheduled import ScheduledBackups
 from orchestrator.store import Create, Update, copy_of
 from tests.support.clock import ManualClock
 from tests.unit.orchestrator.dispatcher.worlds import World

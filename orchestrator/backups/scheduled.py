@@ -26,6 +26,7 @@ from swarm.v1.types_pb2 import NODE_STATE_READY, BackupPlan, BackupSet, BackupSt
 from swarm.volume_versions import of_latest
 
 from orchestrator.api.nodes.agents import AgentChannel, call_agent
+from orchestrator.backups.sets import Attempt, BackupSets
 from orchestrator.controllers.volumes.backup_sets import DueSet, due_sets
 from orchestrator.controllers.volumes.backups import (
     Subject,
@@ -36,7 +37,6 @@ from orchestrator.controllers.volumes.backups import (
     repository_of,
     secret_id,
 )
-from orchestrator.manager.backup_sets import Attempt, BackupSets
 from orchestrator.scheduler.volumes.contents import awaited_node, has_unknown_backups
 from orchestrator.store import Change, Snapshot, Store, Transactions, Update, copy_of, kinds
 
