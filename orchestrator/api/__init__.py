@@ -2,5 +2,5 @@
 
 `control` and `overview` are gRPC services. `services/`, `nodes/` and `volumes/` have the calls and decisions of their
 subjects; `generic` serves all other kinds. It may import every part of the manager except `backups`, `dispatcher`,
-`web` and `manager`.
+`prometheus` and `manager`.
 """

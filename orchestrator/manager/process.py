@@ -101,6 +101,8 @@ from orchestrator.manager.roles import RoleKeeper
 from orchestrator.manager.serving import until_served
 from orchestrator.manager.upgrades import FeatureKeeper
 from orchestrator.notifications.notifier import Notifier
+from orchestrator.prometheus.monitoring_port import MonitoringPort
+from orchestrator.prometheus.server import ManagerMetrics
 from orchestrator.queries.standby import may_serve_original
 from orchestrator.raft import RaftConfig, RaftNode
 from orchestrator.raft.admission import supported_level
@@ -109,8 +111,6 @@ from orchestrator.store import Store, Transactions, collector, features
 from orchestrator.store.events import leader_event
 from orchestrator.store.faults import Faults
 from orchestrator.teams.sight import hides
-from orchestrator.web.monitoring_port import MonitoringPort
-from orchestrator.web.server import ManagerMetrics
 
 log = logging.getLogger(__name__)
 

@@ -19,7 +19,7 @@ from swarm.rpc.servers import RpcServer
 from swarm.v1.monitoring_pb2_grpc import add_MetricsServicer_to_server
 
 from orchestrator.lab.monitoring import PROGRAM
-from orchestrator.web.monitoring_port import MonitoringPort
+from orchestrator.prometheus.monitoring_port import MonitoringPort
 from tests.integration.agent.proxy.support import reserved_port
 from tests.support.lab import TestLab
 from tests.support.programs import program

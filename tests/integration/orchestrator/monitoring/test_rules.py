@@ -15,13 +15,13 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.findings.services import service_findings
 from orchestrator.monitoring.panels.definitions import UPDATES
 from orchestrator.monitoring.settings import DASHBOARDS, RULES
+from orchestrator.prometheus.counters import TaskCounters
+from orchestrator.prometheus.metrics import manager_page
 from orchestrator.scheduler.volumes.primaries import waits_for
 from orchestrator.store import Create, Snapshot
-from orchestrator.web.counters import TaskCounters
-from orchestrator.web.metrics import manager_page
 from tests.support.metrics import PROMTOOL, samples
 from tests.unit.orchestrator.dispatcher.worlds import BACK, service, task
-from tests.unit.orchestrator.web.test_metrics import cluster
+from tests.unit.orchestrator.prometheus.test_metrics import cluster
 
 
 def promtool(*words: str) -> None:

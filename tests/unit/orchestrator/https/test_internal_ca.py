@@ -17,9 +17,9 @@ from orchestrator.findings.sites import site_findings
 from orchestrator.https import internal_ca, staging
 from orchestrator.https.issuers import INTERNAL, LETS_ENCRYPT, directory_of, issuer_of
 from orchestrator.identity.authority import DAY
+from orchestrator.prometheus.counters import TaskCounters
+from orchestrator.prometheus.metrics import manager_page
 from orchestrator.store import Create, Update, copy_of, kinds
-from orchestrator.web.counters import TaskCounters
-from orchestrator.web.metrics import manager_page
 from tests.support.waiting import until
 from tests.unit.orchestrator.api.support import CONTEXT, Api
 from tests.unit.orchestrator.https.support import Sites, shake_hands

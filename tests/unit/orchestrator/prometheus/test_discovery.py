@@ -8,8 +8,8 @@ from typing import Any
 from swarm.names import NODE_LEFT
 from swarm.v1 import types_pb2 as types
 
+from orchestrator.prometheus import discovery
 from orchestrator.store import Create
-from orchestrator.web import discovery
 from tests.unit.orchestrator.dispatcher.worlds import BACK, FRONT, World, node, service, task
 
 

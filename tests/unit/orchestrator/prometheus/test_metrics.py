@@ -11,9 +11,9 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.identity.authority import RootAuthority
+from orchestrator.prometheus.counters import TaskCounters
+from orchestrator.prometheus.metrics import manager_page
 from orchestrator.store import Change, Create, Remove, SetTaskStatus, Update, copy_of, kinds
-from orchestrator.web.counters import TaskCounters
-from orchestrator.web.metrics import manager_page
 from tests.support.metrics import check_format, samples
 from tests.unit.orchestrator.dispatcher.worlds import BACK, World, node, service, task
 

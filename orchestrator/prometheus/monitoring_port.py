@@ -22,9 +22,9 @@ from swarm.v1.monitoring_pb2_grpc import MetricsStub
 from swarm.v1.types_pb2 import MonitoringKeys, Node
 
 from orchestrator.api.nodes.agents import call_agent
+from orchestrator.prometheus import discovery
+from orchestrator.prometheus.server import discovery_page
 from orchestrator.store import Store, kinds
-from orchestrator.web import discovery
-from orchestrator.web.server import discovery_page
 
 SCRAPE_TIMEOUT = 9.0  # seconds; Prometheus waits for 10
 LIMITS = Limits(connections=256, response=SCRAPE_TIMEOUT + 1, idle=60.0)

@@ -13,10 +13,10 @@ from swarm.monitoring.exposition import load
 
 from orchestrator.consensus import Consensus
 from orchestrator.findings.observer import Observer
+from orchestrator.prometheus import discovery
+from orchestrator.prometheus.counters import TaskCounters
 from orchestrator.store import Store
 from orchestrator.store.threads import in_thread
-from orchestrator.web import discovery
-from orchestrator.web.counters import TaskCounters
 
 
 class ManagerMetrics:
@@ -50,7 +50,7 @@ class ManagerMetrics:
             await listener.stop()
 
     async def page(self, *, with_reasons: bool) -> bytes:
-        from orchestrator.web.metrics import manager_page
+        from orchestrator.prometheus.metrics import manager_page
 
         await load()
         findings = await self._observer.findings() if self._consensus.leadership().ready else ()

@@ -23,12 +23,12 @@ from swarm.v1.overview_pb2 import Finding
 from orchestrator.consensus import Consensus
 from orchestrator.controllers.progress import TaskCounts
 from orchestrator.https.state import certificate_states
+from orchestrator.prometheus.counters import TaskCounters
 from orchestrator.queries.clones import clone_owning
 from orchestrator.scheduler.volumes.placement import copies_of
 from orchestrator.store import Snapshot
 from orchestrator.store.kinds import KINDS, VOLUME
 from orchestrator.store.tables import node_name
-from orchestrator.web.counters import TaskCounters
 
 MAX_TEXT = 500  # characters of a label
 _NONE: Counter[types.TaskState.ValueType] = Counter()
