@@ -41,7 +41,7 @@ PLACEMENT_TIMEOUT = 60.0  # seconds for which a task may fit no node
 MAX_REASONS = 3  # a route may answer in turn with several statuses; each of them is reported once
 MAX_DURATION = 6 * 3600.0  # seconds
 
-# Gets a rehearsal that has taken its last stage, and stores it with what follows: see `orchestrator.delivery.requests.approval`.
+# Gets a rehearsal that has taken its last stage, and stores it with what follows: see `delivery.requests.approval`.
 Conclude = Callable[[Snapshot, Release, float, IdSource], Commits]
 
 _IF_INTENDED = "; if that status is intended, set `x-route-check: false`"

@@ -1,0 +1,1 @@
+"""Only for upgrades: each module starts the one with its name in `orchestrator.delivery.sources.confined`."""
