@@ -17,7 +17,7 @@ from orchestrator.api import views
 from orchestrator.api.calls import Calls, Context, require_written
 from orchestrator.api.services.port_conflicts import check_proxy_ports
 from orchestrator.api.site_calls import check_acme_change, check_address_change, check_console_change
-from orchestrator.findings.encryption import mesh_progress
+from orchestrator.findings.network.encryption import mesh_progress
 from orchestrator.identity import rotation, unlock_key
 from orchestrator.identity.authority import Subject, join_token
 from orchestrator.identity.certificates import (

@@ -42,11 +42,11 @@ from orchestrator.api.usage_history import read_node_usage, read_usage
 from orchestrator.consensus import Consensus, Member
 from orchestrator.controllers.progress import TaskCounts
 from orchestrator.findings import Observed, all_findings
-from orchestrator.findings.backups import backup_ages
+from orchestrator.findings.cluster.leaderless import missing_tasks
+from orchestrator.findings.cluster.managers import voters
 from orchestrator.findings.finding import STEP
-from orchestrator.findings.leaderless import missing_tasks
-from orchestrator.findings.managers import voters
 from orchestrator.findings.observer import Observer
+from orchestrator.findings.storage.backups import backup_ages
 from orchestrator.findings.teams import seen_findings
 from orchestrator.forecast.maintenance import maintenance_of
 from orchestrator.identity.membership import require_cluster

@@ -1,8 +1,10 @@
 """All problems of the swarm: the one list for `swarmctl status`, the console, `watch`, metrics and notifications.
 
 Each finding says what is wrong, where, since when, how urgent it is, and what to do. Pure functions of a snapshot and of
-what the leading manager observes (`Observed`). One module for each subject: managers, nodes, paths, encryption, services,
-images, volumes, and the swarm itself. May import `controllers`, `identity` and the layers below them.
+what the leading manager observes (`Observed`). May import `controllers`, `identity` and the layers below them.
+
+Begin with `all_findings` below, which runs each check. The checks are grouped by subject: `cluster/`, `network/`, `routes/`,
+`workloads/`, `storage/` and `stacks/`. `finding` has the fields and kinds, and `teams` decides which members see a finding.
 """
 
 from __future__ import annotations
@@ -11,36 +13,36 @@ from collections.abc import Callable, Iterable
 
 from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.findings.backups import backup_findings, restore_findings, set_findings
-from orchestrator.findings.clones import clone_findings, without_alerts_of_clones
-from orchestrator.findings.data import anonymous_data_findings
-from orchestrator.findings.encryption import encryption_findings
-from orchestrator.findings.faults import fault_findings, state_findings, unchecked_findings
+from orchestrator.findings.cluster.faults import fault_findings, state_findings, unchecked_findings
+from orchestrator.findings.cluster.fitness import fitness_findings
+from orchestrator.findings.cluster.leaderless import leaderless_findings
+from orchestrator.findings.cluster.limits import limit_findings
+from orchestrator.findings.cluster.managers import manager_findings
+from orchestrator.findings.cluster.nodes import node_findings
+from orchestrator.findings.cluster.swarm import swarm_findings
 from orchestrator.findings.finding import STEP, Observed, most_urgent_first
-from orchestrator.findings.fitness import fitness_findings
-from orchestrator.findings.floating import floating_findings
-from orchestrator.findings.images import image_findings
-from orchestrator.findings.leaderless import leaderless_findings
-from orchestrator.findings.limits import limit_findings
-from orchestrator.findings.listeners import listener_findings
-from orchestrator.findings.managers import manager_findings
-from orchestrator.findings.memory import memory_findings
-from orchestrator.findings.nodes import node_findings
-from orchestrator.findings.paths import path_findings, reported_paths
-from orchestrator.findings.plugins import plugin_findings
-from orchestrator.findings.proxies import proxy_findings, record_findings
-from orchestrator.findings.releases import release_findings
-from orchestrator.findings.services import service_findings
-from orchestrator.findings.sites import site_findings
-from orchestrator.findings.sources import source_findings
-from orchestrator.findings.subnets import subnet_findings
-from orchestrator.findings.swarm import swarm_findings
-from orchestrator.findings.team_limits import team_limit_findings
+from orchestrator.findings.network.encryption import encryption_findings
+from orchestrator.findings.network.paths import path_findings, reported_paths
+from orchestrator.findings.network.subnets import subnet_findings
+from orchestrator.findings.routes.floating import floating_findings
+from orchestrator.findings.routes.proxies import proxy_findings, record_findings
+from orchestrator.findings.routes.sites import site_findings
+from orchestrator.findings.routes.traffic import traffic_findings
+from orchestrator.findings.stacks.clones import clone_findings, without_alerts_of_clones
+from orchestrator.findings.stacks.releases import release_findings
+from orchestrator.findings.stacks.sources import source_findings
+from orchestrator.findings.stacks.unfinished import unfinished_findings
+from orchestrator.findings.storage.backups import backup_findings, restore_findings, set_findings
+from orchestrator.findings.storage.data import anonymous_data_findings
+from orchestrator.findings.storage.plugins import plugin_findings
+from orchestrator.findings.storage.volumes import volume_findings
 from orchestrator.findings.teams import with_teams
-from orchestrator.findings.traffic import traffic_findings
-from orchestrator.findings.trust import trust_findings
-from orchestrator.findings.unfinished import unfinished_findings
-from orchestrator.findings.volumes import volume_findings
+from orchestrator.findings.workloads.images import image_findings
+from orchestrator.findings.workloads.listeners import listener_findings
+from orchestrator.findings.workloads.memory import memory_findings
+from orchestrator.findings.workloads.services import service_findings
+from orchestrator.findings.workloads.team_limits import team_limit_findings
+from orchestrator.findings.workloads.trust import trust_findings
 from orchestrator.store import Snapshot
 
 __all__ = ["Observed", "all_findings"]

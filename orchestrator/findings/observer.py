@@ -18,9 +18,9 @@ from swarm.v1.types_pb2 import HostProblem
 
 from orchestrator.consensus import Consensus, Member
 from orchestrator.findings import Observed, all_findings
+from orchestrator.findings.cluster.nodes import losses
 from orchestrator.findings.finding import Compared, Failing
-from orchestrator.findings.nodes import losses
-from orchestrator.findings.traffic import SHORT_WINDOW, failing_services, has_errors, newest_sufficient
+from orchestrator.findings.routes.traffic import SHORT_WINDOW, failing_services, has_errors, newest_sufficient
 from orchestrator.store import Snapshot, Store
 from orchestrator.store.faults import STRICT, Faults
 from orchestrator.store.threads import in_thread

@@ -10,8 +10,8 @@ from swarm.identity.peers import Peer, Role
 from swarm.names import DISK_FULL
 from swarm.v1.overview_pb2 import Finding
 
+from orchestrator.findings.cluster.nodes import node_state
 from orchestrator.findings.finding import CRITICAL, NOTE, most_urgent_first
-from orchestrator.findings.nodes import node_state
 from orchestrator.store import Snapshot
 from orchestrator.store.states import is_wanted
 from orchestrator.store.tables import node_name

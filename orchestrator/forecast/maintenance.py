@@ -15,7 +15,7 @@ from orchestrator.consensus import ConsensusStatus
 from orchestrator.controllers.disruption import holding_on
 from orchestrator.controllers.progress import TaskCounts
 from orchestrator.controllers.volumes.copies import can_receive
-from orchestrator.findings.managers import lost_managers, voters
+from orchestrator.findings.cluster.managers import lost_managers, voters
 from orchestrator.forecast.report import loss_of
 from orchestrator.images import catalog
 from orchestrator.images.holders import missing_holders

@@ -11,7 +11,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Effect, Forecast
 
 from orchestrator.consensus import ConsensusStatus
-from orchestrator.findings.managers import lost_managers, voters
+from orchestrator.findings.cluster.managers import lost_managers, voters
 from orchestrator.forecast.domains import domain_effects
 from orchestrator.forecast.playing import Play, marked_down
 from orchestrator.forecast.services import service_effects

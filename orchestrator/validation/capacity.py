@@ -1,4 +1,4 @@
-"""How many objects of some kinds a swarm may have. `status` warns before a limit is reached (`findings.limits`)."""
+"""How many objects of some kinds a swarm may have. `status` warns before a limit is reached (`findings.cluster.limits`)."""
 
 MAX_LOGINS = 128
 MAX_PLUGINS = 16

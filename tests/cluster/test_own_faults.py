@@ -23,7 +23,7 @@ def inject():
     while not hasattr(sys.modules.get("orchestrator.manager.process"), "Manager"):
         time.sleep(0.05)
     from orchestrator.controllers import core
-    from orchestrator.findings import services
+    from orchestrator.findings.workloads import services
     from orchestrator.manager import comparison
     from orchestrator.store import Store
 

@@ -17,7 +17,7 @@ from swarm.v1.acme_pb2 import AcmeResult, Issued
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.site_certificates_pb2 import SiteCertificate, SiteProblem
 
-from orchestrator.findings.sites import site_findings
+from orchestrator.findings.routes.sites import site_findings
 from orchestrator.https import orders
 from orchestrator.https.issuers import INTERNAL, LETS_ENCRYPT, directory_of
 from orchestrator.https.orders import DAY, HOUR, MINUTE, WEEK

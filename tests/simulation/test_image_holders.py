@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from orchestrator.findings.images import image_findings
+from orchestrator.findings.workloads.images import image_findings
 from orchestrator.images import catalog
 from orchestrator.images.holders import FETCH_TIMEOUT, MAX_HOLDERS, ImageHolders
 from orchestrator.store import Remove, kinds

@@ -11,7 +11,7 @@ from swarm.v1 import system_pb2 as system
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import Node
 
-from orchestrator.findings.paths import MESH, MESH_MTU, MTU_ADVICE, Path
+from orchestrator.findings.network.paths import MESH, MESH_MTU, MTU_ADVICE, Path
 from orchestrator.store.tables import node_name
 
 MAX_SKEW = 1.0  # seconds

@@ -13,7 +13,7 @@ from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.api.nodes.agents import call_agents
-from orchestrator.findings.paths import PROXY, PUBLISHED, Path
+from orchestrator.findings.network.paths import PROXY, PUBLISHED, Path
 from orchestrator.queries.routes import all_routed
 from orchestrator.store import Snapshot
 

@@ -39,10 +39,10 @@ from orchestrator.api.nodes.diagnosis import (
 from orchestrator.api.nodes.parts import Part, Question
 from orchestrator.api.nodes.paths import closed_paths
 from orchestrator.api.nodes.reads import AgentReader, AskSessions, no_sessions
-from orchestrator.findings.encryption import inability
-from orchestrator.findings.fitness import unfit_finding
-from orchestrator.findings.managers import has_expired, way_back
-from orchestrator.findings.paths import MESH_PORTS, has_ipv6_tunnel, has_keys, path_findings, tunnel_address
+from orchestrator.findings.cluster.fitness import unfit_finding
+from orchestrator.findings.cluster.managers import has_expired, way_back
+from orchestrator.findings.network.encryption import inability
+from orchestrator.findings.network.paths import MESH_PORTS, has_ipv6_tunnel, has_keys, path_findings, tunnel_address
 from orchestrator.queries.lookup import find_node
 from orchestrator.store import Snapshot, Store
 from orchestrator.store.tables import node_name

@@ -8,7 +8,7 @@ from swarm.log_lines import Line
 from swarm.v1.node_pb2 import AccessFilter
 
 from orchestrator.api.services.logs import LogStream, NodeLogs
-from orchestrator.findings.proxies import proxy_nodes
+from orchestrator.findings.routes.proxies import proxy_nodes
 from orchestrator.queries.lookup import find_service
 from orchestrator.queries.routes import all_routed
 from orchestrator.store import Snapshot

@@ -37,7 +37,7 @@ from orchestrator.api.volumes import moves as moving
 from orchestrator.controllers.moves import begin_moves
 from orchestrator.controllers.progress import TaskCounts, measure, measure_canary
 from orchestrator.controllers.stall_reason import SLOW
-from orchestrator.findings.proxies import missing_proxies
+from orchestrator.findings.routes.proxies import missing_proxies
 from orchestrator.identity.membership import require_cluster
 from orchestrator.images.catalog import similar_name, takes_names
 from orchestrator.images.publishing import publish

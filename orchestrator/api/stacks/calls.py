@@ -58,7 +58,7 @@ from orchestrator.delivery.requests import submission as requests
 from orchestrator.delivery.requests.approval import approve
 from orchestrator.delivery.requests.history import described
 from orchestrator.delivery.requests.rollbacks import roll_back
-from orchestrator.findings.volumes import interval_warnings
+from orchestrator.findings.storage.volumes import interval_warnings
 from orchestrator.images.trust import added_to, has_rules
 from orchestrator.queries.clones import stack_named
 from orchestrator.services.databases import is_database

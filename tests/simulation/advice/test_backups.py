@@ -16,7 +16,7 @@ from swarm.v1.types_pb2 import Node
 
 from orchestrator.backups import scheduled
 from orchestrator.controllers.volumes.backups import RETRY
-from orchestrator.findings.backups import LATE
+from orchestrator.findings.storage.backups import LATE
 from tests.simulation.advice.cases import advised, follows, lose, opened
 from tests.simulation.advice.command_line import CommandLine
 from tests.simulation.control_plane.copying import EVERY, CopyingWorld

@@ -45,7 +45,9 @@ def test_each_kind_is_run_or_says_why_not() -> None:
     assert run.isdisjoint(excused)
     listed = [each.split(":") for each in (*run, *excused)]
     assert {kind for _, kind in listed} - {"*"} == set(get_args(Kind))
-    with_open_kinds = {path.stem for path in ROOT.glob("orchestrator/findings/*.py") if "OpenKind(" in path.read_text()}
+    with_open_kinds = {
+        path.stem for path in ROOT.glob("orchestrator/findings/**/*.py") if "OpenKind(" in path.read_text()
+    }
     assert {module for module, kind in listed if kind == "*"} == with_open_kinds
 
 

@@ -17,7 +17,7 @@ from swarm.v1.sources_pb2 import Source
 from swarm.v1.trust_pb2 import TrustRule
 
 from orchestrator.client.session import Session
-from orchestrator.findings import limits
+from orchestrator.findings.cluster import limits
 from orchestrator.identity.rotation import RotationKeeper
 from orchestrator.images import publishing
 from orchestrator.store import Create, Update, copy_of

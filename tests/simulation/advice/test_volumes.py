@@ -10,7 +10,7 @@ from swarm.names import superseded_volume
 from swarm.v1 import types_pb2 as types
 from swarm.v1.node_pb2 import RemoveNodeVolumeRequest
 
-from orchestrator.findings.volumes import interval_warnings
+from orchestrator.findings.storage.volumes import interval_warnings
 from orchestrator.store import Create, Update, copy_of
 from tests.simulation.advice.cases import (
     HOSTILE,

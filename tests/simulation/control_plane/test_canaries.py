@@ -20,7 +20,7 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.controllers.progress import TaskCounts, measure_canary
-from orchestrator.findings.services import service_findings
+from orchestrator.findings.workloads.services import service_findings
 from tests.simulation.control_plane.releases import ReleaseWorld, routed_spec
 from tests.simulation.control_plane.test_scenarios import current_images, image, status
 from tests.simulation.control_plane.test_seeds import SEEDS

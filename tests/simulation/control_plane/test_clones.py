@@ -22,7 +22,7 @@ from orchestrator.delivery.clones.keeping import ChooseImages, OnProgress
 from orchestrator.delivery.releases.contents import current_objects, service_named
 from orchestrator.delivery.releases.history import forget_stack
 from orchestrator.delivery.requests import submission as requests
-from orchestrator.findings import clones as findings
+from orchestrator.findings.stacks import clones as findings
 from orchestrator.stacks.model import KINDS, Stack
 from orchestrator.stacks.plan import merged
 from orchestrator.stacks.states import has_served

@@ -7,9 +7,9 @@ from swarm.clock import timestamp
 from swarm.names import DISK_FILLING, DISK_FULL
 from swarm.v1 import stacks_pb2 as stacks
 
-from orchestrator.findings.clones import without_alerts_of_clones
-from orchestrator.findings.releases import release_findings
-from orchestrator.findings.services import service_findings
+from orchestrator.findings.stacks.clones import without_alerts_of_clones
+from orchestrator.findings.stacks.releases import release_findings
+from orchestrator.findings.workloads.services import service_findings
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_served
 from orchestrator.store import Update, copy_of

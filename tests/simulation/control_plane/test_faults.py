@@ -11,7 +11,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.allocator.step import _Allocation
 from orchestrator.controllers import core
 from orchestrator.controllers.volumes import primaries
-from orchestrator.findings.faults import fault_findings
+from orchestrator.findings.cluster.faults import fault_findings
 from orchestrator.queries import pods
 from orchestrator.scheduler import node_cache
 from orchestrator.scheduler.step import _Group

@@ -13,8 +13,8 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.teams_pb2 import Team, TeamSpec
 
 from orchestrator.delivery.releases import carrying
-from orchestrator.findings.releases import release_findings
-from orchestrator.findings.services import service_findings
+from orchestrator.findings.stacks.releases import release_findings
+from orchestrator.findings.workloads.services import service_findings
 from orchestrator.services.databases import has_opened_data, is_database, role_of
 from orchestrator.services.upgrades import with_data_settings
 from orchestrator.stacks.states import has_served, is_finished

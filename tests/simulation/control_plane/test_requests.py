@@ -21,7 +21,7 @@ from orchestrator.delivery.requests.approval import approve
 from orchestrator.delivery.requests.history import described
 from orchestrator.delivery.requests.rollbacks import roll_back
 from orchestrator.delivery.sources import follower
-from orchestrator.findings.sources import source_findings
+from orchestrator.findings.stacks.sources import source_findings
 from orchestrator.queries.clones import stack_named
 from orchestrator.services.quotas import REHEARSAL_ROOM, check_quotas, team_usage
 from orchestrator.stacks.model import Stack

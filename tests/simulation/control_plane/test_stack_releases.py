@@ -10,7 +10,7 @@ from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.types_pb2 import MOUNT_TYPE_VOLUME, UPDATE_ORDER_START_FIRST
 
 from orchestrator.delivery.releases import draft, history
-from orchestrator.findings.services import service_findings
+from orchestrator.findings.workloads.services import service_findings
 from orchestrator.stacks.states import has_served, is_finished
 from orchestrator.store import Remove, kinds
 from tests.simulation.control_plane.stacks import FAULTS, StackWorld, shop, version_of

@@ -22,8 +22,8 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.api.services.requests import stop_or_start
-from orchestrator.findings.services import service_findings
-from orchestrator.findings.unfinished import unfinished_findings
+from orchestrator.findings.stacks.unfinished import unfinished_findings
+from orchestrator.findings.workloads.services import service_findings
 from orchestrator.identity.membership import require_cluster
 from orchestrator.objects import plain
 from orchestrator.scheduler.volumes.primaries import data_on

@@ -14,7 +14,7 @@ from swarm.v1.types_pb2 import MOUNT_TYPE_VOLUME, Volume, VolumeCopy
 
 from orchestrator.api.forecasts import scenarios
 from orchestrator.api.volumes import moves
-from orchestrator.findings.volumes import MENTIONED_FOR, volume_findings
+from orchestrator.findings.storage.volumes import MENTIONED_FOR, volume_findings
 from orchestrator.forecast.report import forecast, summary
 from orchestrator.scheduler.volumes.remedies import volume_named
 from orchestrator.store import Update, copy_of

@@ -39,8 +39,8 @@ from swarm.v1.types_pb2 import (
 from agent.volumes.copies import About, copied_to
 from orchestrator.controllers.volumes.backups import obstacle
 from orchestrator.dispatcher.leader.nodes import NodeIntents, Ready
-from orchestrator.findings.services import service_findings
-from orchestrator.findings.volumes import volume_findings
+from orchestrator.findings.storage.volumes import volume_findings
+from orchestrator.findings.workloads.services import service_findings
 from orchestrator.manager.offline import Cut, cut_changes
 from orchestrator.scheduler.volumes.contents import has_unknown_backups
 from orchestrator.store import Create, Store, Update, copy_of, kinds

@@ -9,7 +9,7 @@ from swarm.specs.storage.backups import check_plan, credentials, set_keep
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.controllers.volumes.backups import RETRY, due_at
-from orchestrator.findings.backups import LATE, backup_findings
+from orchestrator.findings.storage.backups import LATE, backup_findings
 from orchestrator.objects.backups import check_secret_update
 from orchestrator.objects.plain import PLAIN
 from orchestrator.store import Create, Snapshot, kinds

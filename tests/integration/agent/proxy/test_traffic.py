@@ -25,15 +25,15 @@ from agent.proxy import process
 from agent.proxy.traffic.access_log import AccessLines, AccessLog
 from agent.proxy.traffic.counters import Series, increase
 from agent.proxy.traffic.meter import Meter
-from orchestrator.findings.traffic import failing_services
+from orchestrator.findings.routes.traffic import failing_services
 from tests.integration.agent.proxy.support import Node, reserved_port, service, snapshot, task
 from tests.integration.orchestrator.monitoring.test_rules import promtool
 from tests.support.clock import ManualClock
 from tests.support.metrics import check_format, samples
 from tests.support.prometheus import grafana_queries
 from tests.support.waiting import eventually
+from tests.unit.orchestrator.findings.routes.test_traffic import running
 from tests.unit.orchestrator.findings.test_findings import NOW
-from tests.unit.orchestrator.findings.test_traffic import running
 
 pytestmark = pytest.mark.root
 

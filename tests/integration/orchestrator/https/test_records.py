@@ -24,7 +24,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.site_certificates_pb2 import SiteProblem
 
 from orchestrator.findings import Observed
-from orchestrator.findings.proxies import record_findings
+from orchestrator.findings.routes.proxies import record_findings
 from orchestrator.https.records import AGREEING, RecordKeeper
 from orchestrator.store import Create, Remove, Update, copy_of, kinds
 from tests.support.waiting import eventually, until

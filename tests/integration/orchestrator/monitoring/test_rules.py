@@ -12,7 +12,7 @@ import pytest
 from swarm.monitoring import table
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.findings.services import service_findings
+from orchestrator.findings.workloads.services import service_findings
 from orchestrator.monitoring.panels.definitions import UPDATES
 from orchestrator.monitoring.settings import DASHBOARDS, RULES
 from orchestrator.prometheus.counters import TaskCounters

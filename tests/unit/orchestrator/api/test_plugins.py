@@ -22,7 +22,7 @@ from swarm.v1.trust_pb2 import Verification
 
 from orchestrator.cli import main
 from orchestrator.docker.plugins import read_config, shown_plugin
-from orchestrator.findings.trust import trust_findings
+from orchestrator.findings.workloads.trust import trust_findings
 from orchestrator.store import kinds
 from tests.support.plugins import CONFIG
 from tests.unit.agent.images.signatures.signing import Key

@@ -15,10 +15,10 @@ from swarm.v1.overview_pb2 import Finding
 from agent.runtime.observation import MONITOR_LOST
 from orchestrator.consensus import ConsensusStatus, Member, MemberStatus
 from orchestrator.findings import Observed, all_findings
-from orchestrator.findings.memory import memory_findings
-from orchestrator.findings.nodes import losses
-from orchestrator.findings.services import service_findings
-from orchestrator.findings.volumes import volume_findings
+from orchestrator.findings.cluster.nodes import losses
+from orchestrator.findings.storage.volumes import volume_findings
+from orchestrator.findings.workloads.memory import memory_findings
+from orchestrator.findings.workloads.services import service_findings
 from orchestrator.scheduler.volumes.primaries import waits_for, why_missing
 from orchestrator.scheduler.volumes.remedies import why_undecided
 from orchestrator.store import Create, Snapshot

@@ -13,7 +13,7 @@ from swarm.v1.acme_pb2 import AcmeJob, AcmeResult
 from swarm.v1.routes_pb2 import AcmeSpec, Route, RouteSecret
 from swarm.v1.types_pb2 import Service, ServiceSpec
 
-from orchestrator.findings.sites import site_findings
+from orchestrator.findings.routes.sites import site_findings
 from orchestrator.https import internal_ca, staging
 from orchestrator.https.issuers import INTERNAL, LETS_ENCRYPT, directory_of, issuer_of
 from orchestrator.identity.authority import DAY

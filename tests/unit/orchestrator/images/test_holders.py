@@ -10,8 +10,8 @@ from swarm.feature_levels import LIMITED_GARBAGE
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.api.nodes.changes import lost_with
-from orchestrator.findings.images import image_findings
-from orchestrator.findings.limits import NEAR
+from orchestrator.findings.cluster.limits import NEAR
+from orchestrator.findings.workloads.images import image_findings
 from orchestrator.images import catalog, holders, publishing
 from orchestrator.images.holders import DEPLOY_TIMEOUT, FETCH_TIMEOUT, REMOVAL_DELAY, SETTLE_DELAY
 from orchestrator.store import Remove, Update, copy_of, features, kinds

@@ -11,7 +11,7 @@ from swarm.errors import Unavailable
 from swarm.v1.raft_pb2 import HashStateRequest, StateHashes
 
 from orchestrator.consensus import Member
-from orchestrator.findings.faults import MISSES_FOR_WARNING, state_findings
+from orchestrator.findings.cluster.faults import MISSES_FOR_WARNING, state_findings
 from orchestrator.findings.finding import Observed
 from orchestrator.manager.comparison import ManagerStateService, StateComparer
 from orchestrator.store import Create, Store

@@ -14,7 +14,7 @@ from swarm.v1.site_certificates_pb2 import SiteCertificate
 from orchestrator.api.images.saving import ImageArchive
 from orchestrator.backups.scheduled import ScheduledBackups
 from orchestrator.controllers.volumes.backups import due_at, obstacle, subjects
-from orchestrator.findings.images import image_findings
+from orchestrator.findings.workloads.images import image_findings
 from orchestrator.https import orders
 from orchestrator.identity.membership import require_cluster
 from orchestrator.manager.offline import cut_changes

@@ -17,7 +17,7 @@ from swarm.v1.teams_pb2 import Team, TeamSpec
 
 from agent.images.build.run.settings import step_settings
 from orchestrator.controllers.core import ControlCore
-from orchestrator.findings.team_limits import team_limit_findings
+from orchestrator.findings.workloads.team_limits import team_limit_findings
 from orchestrator.store import Create, Snapshot, Update, copy_of, features
 from orchestrator.store.snapshot import apply_changes
 from orchestrator.teams.builds import admitted_request

@@ -19,7 +19,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli import main
 from orchestrator.controllers.reaper import reap_versions
-from orchestrator.findings.proxies import proxy_findings
+from orchestrator.findings.routes.proxies import proxy_findings
 from orchestrator.services.changes import create_service
 from orchestrator.services.rollbacks import restored_spec
 from orchestrator.store import Create, Update, copy_of, features, kinds

@@ -13,7 +13,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.api.volumes import moves
 from orchestrator.controllers.volumes.copies import choose_copies
 from orchestrator.controllers.volumes.primaries import decide_primary
-from orchestrator.findings.volumes import volume_findings
+from orchestrator.findings.storage.volumes import volume_findings
 from orchestrator.objects import volumes as declarations
 from orchestrator.scheduler.volumes.admission import admit
 from orchestrator.scheduler.volumes.primaries import primary_of

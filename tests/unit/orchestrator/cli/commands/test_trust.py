@@ -14,7 +14,7 @@ from swarm.specs.images.trust import rule_for, signer_of_key
 from swarm.v1 import control_pb2 as control
 from swarm.v1.trust_pb2 import TrustRuleSpec, Verification
 
-from orchestrator.findings.trust import trust_findings
+from orchestrator.findings.workloads.trust import trust_findings
 from orchestrator.store import kinds
 from tests.support.waiting import eventually
 from tests.unit.agent.images.signatures.signing import Key

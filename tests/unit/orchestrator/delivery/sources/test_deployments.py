@@ -26,7 +26,7 @@ from orchestrator.delivery.requests.states import RULES, move
 from orchestrator.delivery.requests.submission import submitted
 from orchestrator.delivery.sources import deployments
 from orchestrator.delivery.sources.repository import Polled
-from orchestrator.findings.sources import source_findings
+from orchestrator.findings.stacks.sources import source_findings
 from orchestrator.queries.clones import stack_named
 from orchestrator.queries.requests import keeps_requests
 from orchestrator.store import Change, Create, Store, Update, copy_of, kinds

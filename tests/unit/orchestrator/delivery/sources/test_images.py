@@ -16,7 +16,7 @@ from orchestrator.cli.commands.source import managing
 from orchestrator.console.pages.source import source_parts
 from orchestrator.delivery.releases import candidates
 from orchestrator.delivery.requests.ledger import Ledger
-from orchestrator.findings.sources import source_findings
+from orchestrator.findings.stacks.sources import source_findings
 from orchestrator.stacks.states import is_finished
 from orchestrator.store import SetTaskStatus, Update, copy_of, kinds
 from tests.support.supervision import StrictSupervisor

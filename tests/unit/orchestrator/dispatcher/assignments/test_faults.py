@@ -9,7 +9,7 @@ from swarm.v1.types_pb2 import Volume
 
 from orchestrator.dispatcher.assignments import proxies, task_records, tracker, volumes
 from orchestrator.dispatcher.assignments.tracker import Mirrors
-from orchestrator.findings.faults import fault_findings
+from orchestrator.findings.cluster.faults import fault_findings
 from orchestrator.store import Create, kinds
 from orchestrator.store.faults import Faults
 from tests.simulation.control_plane.test_faults import raising

@@ -20,7 +20,7 @@ from agent.proxy.snapshot import ProxySnapshot
 from orchestrator.dispatcher.assignments import wire
 from orchestrator.dispatcher.assignments.mirror_diff import MirrorDiff
 from orchestrator.dispatcher.assignments.tracker import Mirrors
-from orchestrator.findings.proxies import proxy_findings
+from orchestrator.findings.routes.proxies import proxy_findings
 from orchestrator.store import Change, Create, Remove, Snapshot, Update, copy_of, features, kinds
 from tests.unit.orchestrator.dispatcher.assignments.test_tracker import complete
 from tests.unit.orchestrator.dispatcher.worlds import BACK, INGRESS, World, node, revision, service, task

@@ -6,8 +6,8 @@ from swarm.clock import duration, timestamp
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.findings.backups import backup_findings
-from orchestrator.findings.volumes import volume_findings
+from orchestrator.findings.storage.backups import backup_findings
+from orchestrator.findings.storage.volumes import volume_findings
 from orchestrator.store import Create, Snapshot
 
 NOW = 1_700_000_000.0

@@ -12,7 +12,7 @@ from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import NODE_STATE_READY, Cluster, HostFault, Node, Unfitness
 
 from orchestrator.findings.finding import CRITICAL, WARNING, Kind, finding
-from orchestrator.findings.paths import MESH_PORTS
+from orchestrator.findings.network.paths import MESH_PORTS
 from orchestrator.store import Snapshot
 from orchestrator.store.tables import node_name
 

@@ -15,7 +15,7 @@ from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.allocator.networks import DEFAULT_POOLS, DEFAULT_PREFIX_LENGTH
 from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, Observed, OpenKind, finding
-from orchestrator.findings.subnets import to_replace
+from orchestrator.findings.network.subnets import to_replace
 from orchestrator.identity import rotation
 from orchestrator.store import Snapshot
 from orchestrator.store.tables import node_name

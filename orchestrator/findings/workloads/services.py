@@ -21,9 +21,9 @@ from orchestrator.controllers.progress import Counts, TaskCounts
 from orchestrator.controllers.runs import is_skipped
 from orchestrator.controllers.stall_reason import is_of_earlier_run, stall_reason
 from orchestrator.findings.finding import CRITICAL, NOTE, STEP, WARNING, finding
-from orchestrator.findings.outages import start_timeout, unready_task, why_down
-from orchestrator.findings.releases import crashing_finding, paused_advice
-from orchestrator.findings.volumes import copy_that_takes_over, has_conflict, other_contents
+from orchestrator.findings.stacks.releases import crashing_finding, paused_advice
+from orchestrator.findings.storage.volumes import copy_that_takes_over, has_conflict, other_contents
+from orchestrator.findings.workloads.outages import start_timeout, unready_task, why_down
 from orchestrator.queries.advice import origin_of, reference
 from orchestrator.queries.update_status import IN_PROGRESS, cause_of, is_paused, reason_of, was_rolled_back
 from orchestrator.scheduler.volumes import placement

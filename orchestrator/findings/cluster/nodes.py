@@ -13,8 +13,8 @@ from swarm.task_causes import has_left, has_only_lost_tunnels, is_out_of_service
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
+from orchestrator.findings.cluster.managers import lost_managers, to_give_up, way_back
 from orchestrator.findings.finding import CRITICAL, NOTE, STEP, WARNING, Kind, Observed, OpenKind, finding
-from orchestrator.findings.managers import lost_managers, to_give_up, way_back
 from orchestrator.queries.advice import reference
 from orchestrator.store import Snapshot, kinds
 from orchestrator.store.history import History

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.findings.subnets import subnet_findings
+from orchestrator.findings.network.subnets import subnet_findings
 from orchestrator.store import Create, Snapshot
 from tests.unit.orchestrator.dispatcher.worlds import node, task
 

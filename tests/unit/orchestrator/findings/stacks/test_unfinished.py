@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from orchestrator.findings.unfinished import unfinished_findings
+from orchestrator.findings.stacks.unfinished import unfinished_findings
 from orchestrator.stacks.handover import interim
 from tests.unit.orchestrator.api.volumes.test_moves import service, world
 

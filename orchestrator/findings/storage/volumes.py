@@ -20,8 +20,8 @@ from swarm.volume_versions import Relation, compare
 
 from orchestrator.controllers.volumes.copies import awaited_until, can_receive
 from orchestrator.controllers.volumes.primaries import successor_copy
-from orchestrator.findings.data import return_to_snapshots
 from orchestrator.findings.finding import CRITICAL, NOTE, STEP, WARNING, Kind, finding
+from orchestrator.findings.storage.data import return_to_snapshots
 from orchestrator.queries.advice import origin_of, reference
 from orchestrator.scheduler.volumes.contents import candidates, conflict_on, on_node
 from orchestrator.scheduler.volumes.placement import (

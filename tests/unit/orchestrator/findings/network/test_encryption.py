@@ -12,8 +12,8 @@ from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.api.nodes import system as service
-from orchestrator.findings.encryption import STEP_TIMEOUT, encryption_findings, mesh_progress
-from orchestrator.findings.paths import path_findings, reported_paths
+from orchestrator.findings.network.encryption import STEP_TIMEOUT, encryption_findings, mesh_progress
+from orchestrator.findings.network.paths import path_findings, reported_paths
 from tests.unit.orchestrator.findings.test_findings import NOW, kinds, node, swarm
 
 STEADY = 4

@@ -11,7 +11,7 @@ from swarm.specs.https.proxies import check_proxy_spec, parse_floating_address
 from swarm.v1 import types_pb2 as types
 from swarm.v1.routes_pb2 import ProxySpec
 
-from orchestrator.findings.floating import floating_findings
+from orchestrator.findings.routes.floating import floating_findings
 from orchestrator.queries.floating import election_of
 from orchestrator.store import Create, Snapshot, features
 

@@ -11,7 +11,7 @@ from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import Image, ImageVariant
 
 from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, finding
-from orchestrator.findings.outages import STALLED_AFTER
+from orchestrator.findings.workloads.outages import STALLED_AFTER
 from orchestrator.images import catalog
 from orchestrator.images.holders import can_hold
 from orchestrator.store import Snapshot

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.findings.data import anonymous_data_findings
+from orchestrator.findings.storage.data import anonymous_data_findings
 from tests.unit.orchestrator.findings.test_findings import service, swarm, task, three
 
 

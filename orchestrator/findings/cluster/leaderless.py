@@ -14,7 +14,7 @@ from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.controllers.progress import TaskCounts
 from orchestrator.findings.finding import CRITICAL, WARNING, Answers, finding
-from orchestrator.findings.proxies import proxy_nodes, unserved_routes
+from orchestrator.findings.routes.proxies import proxy_nodes, unserved_routes
 from orchestrator.store import Snapshot
 from orchestrator.store.states import is_live
 

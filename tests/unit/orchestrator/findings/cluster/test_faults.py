@@ -12,7 +12,8 @@ from swarm.v1 import types_pb2 as types
 from orchestrator import findings
 from orchestrator.api import overview
 from orchestrator.controllers.progress import TaskCounts
-from orchestrator.findings import nodes, volumes
+from orchestrator.findings.cluster import nodes
+from orchestrator.findings.storage import volumes
 from orchestrator.findings.teams import member_of
 from orchestrator.store.faults import STRICT, Faults
 from tests.simulation.control_plane.test_faults import raising

@@ -13,8 +13,8 @@ from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import Service, Task
 
 from orchestrator.controllers.runs import running_task
-from orchestrator.findings.data import way_back
 from orchestrator.findings.finding import NOTE, WARNING, finding
+from orchestrator.findings.storage.data import way_back
 from orchestrator.queries.advice import origin_of
 from orchestrator.services.changes import roll_back_service
 from orchestrator.services.databases import endangers_data

@@ -10,7 +10,7 @@ from swarm.v1.overview_pb2 import Finding
 from agent.session.mirror import Mirror
 from agent.tasks.closed_ports import GRACE_PERIOD, ClosedPorts
 from orchestrator.dispatcher.assignments.endpoints import service_endpoints_of
-from orchestrator.findings.listeners import listener_findings
+from orchestrator.findings.workloads.listeners import listener_findings
 from tests.support.clock import ManualClock
 from tests.unit.orchestrator.findings.test_findings import NOW, node, service, swarm, task
 

@@ -15,7 +15,7 @@ from swarm.v1.traffic_pb2 import Responses, ServiceTraffic, Traffic
 from orchestrator.consensus import Leadership
 from orchestrator.findings.finding import Failing
 from orchestrator.findings.observer import Observer
-from orchestrator.findings.traffic import failing_services, traffic_findings
+from orchestrator.findings.routes.traffic import failing_services, traffic_findings
 from orchestrator.store import Snapshot, Store
 from tests.support.clock import ManualClock
 from tests.unit.orchestrator.findings.test_findings import NOW, service, swarm, task

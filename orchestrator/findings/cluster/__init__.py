@@ -1,0 +1,1 @@
+"""Findings about managers, nodes and the swarm as a whole. Begin with `managers` and `nodes`."""

@@ -1,0 +1,1 @@
+"""Findings about services, their tasks and their images. Begin with `services`."""
