@@ -1,7 +1,7 @@
 """The states of a release, and who may change them. Only the leader writes them.
 
     from               to           by                         when
-    –                  PENDING      `releases.submission`      a user deploys or rolls back
+    –                  PENDING      `releases.beginning`       a user deploys or rolls back
     –                  PENDING      `releases.rollbacks`       another release becomes ROLLED_BACK
     –                  SERVED       `releases.history`         it adopts what other commands made
     PENDING            UPDATING     `releases.progression`     all its objects are written

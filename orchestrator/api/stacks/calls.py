@@ -41,8 +41,9 @@ from orchestrator.api.services.port_conflicts import check_ports_free, check_pro
 from orchestrator.api.stacks.checks import check_stack
 from orchestrator.controllers.progress import measure
 from orchestrator.controllers.volumes.backup_sets import volumes_with_backups
-from orchestrator.delivery.clones.submission import as_deployed
-from orchestrator.delivery.releases import recipes, submission
+from orchestrator.delivery.clones.settings import as_deployed
+from orchestrator.delivery.releases import beginning, recipes
+from orchestrator.delivery.releases.beginning import Submitted
 from orchestrator.delivery.releases.contents import (
     captured,
     current_objects,
@@ -53,9 +54,8 @@ from orchestrator.delivery.releases.contents import (
     stack_of,
 )
 from orchestrator.delivery.releases.history import forget_stack
-from orchestrator.delivery.releases.submission import Submitted
-from orchestrator.delivery.requests import submission as requests
 from orchestrator.delivery.requests.approval import approve
+from orchestrator.delivery.requests.deploying import abandon, deploy
 from orchestrator.delivery.requests.history import described
 from orchestrator.delivery.requests.rollbacks import roll_back
 from orchestrator.findings.storage.volumes import interval_warnings
@@ -127,7 +127,7 @@ class StackCalls(ServiceCalls):
         trigger = (
             stacks.StackRequest.TRIGGER_PUSH if current_peer().followed_stack else stacks.StackRequest.TRIGGER_DEPLOY
         )
-        decide = partial(requests.deploy, stack=stack, wanted=wanted, request=request, trigger=trigger)
+        decide = partial(deploy, stack=stack, wanted=wanted, request=request, trigger=trigger)
         return await self._submit(request.request_id, decide)
 
     async def AbandonDeployment(
@@ -135,9 +135,7 @@ class StackCalls(ServiceCalls):
     ) -> control.AbandonDeploymentResponse:
         check_text("reason", request.reason, maximum=MAX_NAME, empty=False)
         wanted, now = stacks.Release(actor=current_call().actor), self.clock.wall()
-        decide = partial(
-            requests.abandon, name=request.name, reason=request.reason, now=now, ids=self.ids, wanted=wanted
-        )
+        decide = partial(abandon, name=request.name, reason=request.reason, now=now, ids=self.ids, wanted=wanted)
         await self._write(stacks.Stack, request.request_id, decide)
         return control.AbandonDeploymentResponse()
 
@@ -319,7 +317,7 @@ def _find(snapshot: Snapshot, name: str, number: int, *, is_rehearsal: bool = Fa
 
 def _check_request(snapshot: Snapshot, request: control.DeployStackRequest, stack: Stack) -> None:
     check_text("name", request.name, maximum=MAX_NAME, empty=False)
-    submission.check_size(snapshot, stack)
+    beginning.check_size(snapshot, stack)
     if not _COMMIT.fullmatch(request.commit):
         raise InvalidArgument(f"commit: {request.commit[:80]!r} is not the hash of a Git commit")
     if not set(request.resolve_image.values()) <= {"always", "changed", "never"}:

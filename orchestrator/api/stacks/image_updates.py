@@ -28,9 +28,9 @@ from swarm.v1.types_pb2 import LoginSpec, Service
 
 from orchestrator.api.credentials import own_auth
 from orchestrator.api.stacks.calls import StackCalls
-from orchestrator.delivery.releases import submission
+from orchestrator.delivery.releases import beginning
 from orchestrator.delivery.releases.contents import captured, service_named
-from orchestrator.delivery.requests import submission as requests
+from orchestrator.delivery.requests import deploying
 from orchestrator.delivery.requests.ledger import Ledger
 from orchestrator.delivery.requests.states import is_unsubmitted
 from orchestrator.images import tags
@@ -147,15 +147,15 @@ class ImageUpdates(StackCalls):
             actor=Actor(user=IMAGES_PREFIX + name, role="user" if team else "admin"),
         )
 
-        def decide(current: Snapshot, *, now: float, ids: IdSource) -> submission.Submitted:
+        def decide(current: Snapshot, *, now: float, ids: IdSource) -> beginning.Submitted:
             changed = noted(current)
             is_same = captured(current, name) == before and not _has_other_request(current, name)
             if changed is None or not is_same or team_of(current, changed) != team:
                 raise FailedPrecondition("the stack was changed meanwhile; the next poll tries again")
-            submission.check_size(current, stack)
+            beginning.check_size(current, stack)
             rehearses = source.spec.rehearse and has_defaults(current.cluster, REQUESTS)  # it once meant only commits
             options = DeployStackRequest(name=name, rehearse=RehearsalSpec() if rehearses else None)
-            made = requests.deploy(
+            made = deploying.deploy(
                 current, stack, wanted, now, request=options, ids=ids, trigger=StackRequest.TRIGGER_IMAGE
             )
             for each in changed.status.images:

@@ -1,5 +1,5 @@
 """Clones of stacks, stacks that expire, and rehearsals. All state is stored, so any leader continues the work.
 
-`submission` takes a deployment with these options, and `volumes` plans what a clone gets. `rehearsals`, `removal` and
-`images` decide the next steps. `keeping` takes them on the leader. `orchestrator.stacks.isolation` has the rules.
+`settings` checks and stores these options of a deployment, and `volumes` plans what a clone gets. `rehearsals`,
+`removal` and `images` decide the next steps. `keeping` takes them on the leader. `orchestrator.stacks.isolation` has the rules.
 """

@@ -22,11 +22,11 @@ from orchestrator.controllers.stall_reason import stall_reason
 from orchestrator.delivery.clones import proofs, reports, stages
 from orchestrator.delivery.clones.answers import unready, verdicts, works
 from orchestrator.delivery.clones.volumes import check_unused_name, plan_volumes
-from orchestrator.delivery.releases import candidates, submission
+from orchestrator.delivery.releases import beginning, candidates
+from orchestrator.delivery.releases.beginning import Submitted
 from orchestrator.delivery.releases.contents import service_named
 from orchestrator.delivery.releases.history import Commits, History, end, preceded_by
 from orchestrator.delivery.releases.left_data import left_data
-from orchestrator.delivery.releases.submission import Submitted
 from orchestrator.queries.clones import is_filled, stack_named
 from orchestrator.queries.requests import keeps_requests
 from orchestrator.queries.stacks import services_of
@@ -77,7 +77,7 @@ def begin(snapshot: Snapshot, stack: Stack, wanted: Release, now: float, ids: Id
     if clone.from_backups:
         proofs.check_restorable(snapshot, clone, previous.services)
         if not state.is_scheduled and features.level_of(snapshot.cluster) >= REQUESTS:
-            trial = submission.deploy(snapshot, stack, candidates.options_of(made), now, ids=ids)
+            trial = beginning.deploy(snapshot, stack, candidates.options_of(made), now, ids=ids)
             state.is_unchanged = not trial.is_new
         if any(spec.clone.restore.args for spec in previous.services):
             state.stage, clone.egress[:] = Rehearsal.STAGE_RESTORE, [ANYWHERE]

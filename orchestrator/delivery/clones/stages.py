@@ -29,10 +29,10 @@ from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import Rehearsal, Release
 
-from orchestrator.delivery.releases import submission
+from orchestrator.delivery.releases import beginning
+from orchestrator.delivery.releases.beginning import Submitted
 from orchestrator.delivery.releases.contents import by_name, captured, current_objects, service_named, stack_of
 from orchestrator.delivery.releases.history import History
-from orchestrator.delivery.releases.submission import Submitted
 from orchestrator.queries.clones import stack_named
 from orchestrator.stacks.isolation import isolated, own_name
 from orchestrator.stacks.model import Stack
@@ -123,12 +123,10 @@ def submit(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) ->
     if state.stage == Rehearsal.STAGE_ROLLBACK:
         first = copy_of(_release(snapshot, state.copy, state.first or 1))
         first.state = stacks.RELEASE_STATE_SERVED  # its tasks may have kept crashing during the migration
-        return submission.roll_back(
-            History(snapshot.with_changes([Update(first)]), state.copy, ids), first, wanted, now
-        )
+        return beginning.roll_back(History(snapshot.with_changes([Update(first)]), state.copy, ids), first, wanted, now)
     if state.stage in CHECKS:
         jobs = _jobs(snapshot, rehearsal, by_name(captured(snapshot, state.copy), "service"), wanted)
-        return submission.deploy(snapshot, Stack(state.copy, services=jobs), wanted, now, ids=ids)
+        return beginning.deploy(snapshot, Stack(state.copy, services=jobs), wanted, now, ids=ids)
     if state.stage == Rehearsal.STAGE_NEW:
         original, wanted.pruning = stack_of(snapshot, rehearsal), rehearsal.pruning
     else:
@@ -146,7 +144,7 @@ def submit(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) ->
     else:
         for spec in original.services:
             _add_logins(snapshot, rehearsal, spec.name, own_name(state.copy, rehearsal.stack, spec.name), wanted)
-    return submission.deploy(snapshot, stack, wanted, now, ids=ids)
+    return beginning.deploy(snapshot, stack, wanted, now, ids=ids)
 
 
 def for_clone(snapshot: Snapshot, stack: Stack, name: str, clone: stacks.StackCopy) -> tuple[Stack, list[str]]:

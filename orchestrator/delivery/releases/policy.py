@@ -6,9 +6,9 @@ from swarm.clock import timestamp
 from swarm.ids import IdSource
 from swarm.v1 import stacks_pb2 as stacks
 
-from orchestrator.delivery.releases import submission
+from orchestrator.delivery.releases import beginning
+from orchestrator.delivery.releases.beginning import Submitted
 from orchestrator.delivery.releases.history import preceded_by, stack_changes
-from orchestrator.delivery.releases.submission import Submitted
 from orchestrator.queries.clones import stack_named
 from orchestrator.stacks.model import Stack
 from orchestrator.store import Snapshot, copy_of
@@ -17,7 +17,7 @@ from orchestrator.store import Snapshot, copy_of
 def deploy_with_policy(
     snapshot: Snapshot, stack: Stack, wanted: stacks.Release, now: float, ids: IdSource
 ) -> Submitted:
-    """Like `submission.deploy`. The stack also gets `wanted.policy`, if that is set."""
+    """Like `beginning.deploy`. The stack also gets `wanted.policy`, if that is set."""
     stored = stack_named(snapshot, stack.name)
     new, release = copy_of(stored), copy_of(wanted)
     release.ClearField("policy")
@@ -29,7 +29,7 @@ def deploy_with_policy(
             new.ClearField("scheduled")
         release.steps.append(f"{'Setting' if new.policy.ByteSize() else 'Removing'} the release policy")
     changes = stack_changes(snapshot, stack.name, new, ids)
-    made = submission.deploy(snapshot.with_changes(changes), stack, release, now, ids=ids)
+    made = beginning.deploy(snapshot.with_changes(changes), stack, release, now, ids=ids)
     return made._replace(commits=preceded_by(changes, made.commits))
 
 

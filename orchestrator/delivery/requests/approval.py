@@ -14,10 +14,10 @@ from swarm.v1.stacks_pb2 import Rehearsal, Release, StackRequest
 
 from orchestrator.delivery.clones import rehearsals
 from orchestrator.delivery.releases import candidates
+from orchestrator.delivery.releases.beginning import Submitted
 from orchestrator.delivery.releases.contents import stack_of
 from orchestrator.delivery.releases.history import MAX_ERROR, Commits, preceded_by
 from orchestrator.delivery.releases.policy import deploy_with_policy
-from orchestrator.delivery.releases.submission import Submitted
 from orchestrator.delivery.requests import older_formats
 from orchestrator.delivery.requests.bases import changed_since, rebase
 from orchestrator.delivery.requests.ledger import Ledger

@@ -14,14 +14,14 @@ from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.stacks_pb2 import Release, StackRequest
 from swarm.v1.types_pb2 import ServiceSpec
 
-from orchestrator.delivery.releases import submission
+from orchestrator.delivery.releases import beginning
+from orchestrator.delivery.releases.beginning import Submitted
 from orchestrator.delivery.releases.contents import captured
 from orchestrator.delivery.releases.history import History
-from orchestrator.delivery.releases.submission import Submitted
+from orchestrator.delivery.requests.deploying import submitted
 from orchestrator.delivery.requests.ledger import Ledger
 from orchestrator.delivery.requests.pushes import note_rollback
 from orchestrator.delivery.requests.states import is_unsubmitted, record_of, with_shared_outcome
-from orchestrator.delivery.requests.submission import submitted
 from orchestrator.queries.clones import stack_named
 from orchestrator.queries.requests import keeps_requests, open_rehearsals
 from orchestrator.stacks.model import Stack
@@ -50,7 +50,7 @@ def roll_back(
     crosses_one_way: bool = False,
 ) -> Submitted:
     """Returns to release `number`, or with 0 to the last one that served. `wanted` says who asks. Raises SwarmError."""
-    submission.check_size(snapshot, Stack(name))
+    beginning.check_size(snapshot, Stack(name))
     if stack_named(snapshot, name).removing:
         raise FailedPrecondition(f'stack "{name}" is being removed; deploy it again when it is gone')
     ledger, history, wanted = Ledger(snapshot, name), History(snapshot, name, ids), copy_of(wanted)
@@ -78,7 +78,7 @@ def roll_back(
                 )
                 raise FailedPrecondition(f"{risk}; {advice}")
             wanted.warnings.append(risk)
-        made = submission.roll_back(history, target, wanted, now, dry_run=dry_run)
+        made = beginning.roll_back(history, target, wanted, now, dry_run=dry_run)
     if ledger.source.id and (target or (has_work and not has_rules)):
         note_rollback(ledger.source, (target or history.last).number)
         made.release.warnings.append("a rollback pauses following; to continue: " + swarmctl("source resume {}", name))

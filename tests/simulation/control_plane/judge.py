@@ -16,7 +16,7 @@ from swarm.clock import duration
 from swarm.v1.sources_pb2 import SourceDeployment as Deployment
 from swarm.v1.stacks_pb2 import Release, StackCopy
 
-from orchestrator.delivery.requests import submission
+from orchestrator.delivery.requests import deploying
 from orchestrator.delivery.requests.approval import approve
 from orchestrator.delivery.requests.rollbacks import roll_back
 from orchestrator.stacks.states import is_finished
@@ -130,7 +130,7 @@ class Judge:
         push = Push(Deployment.State.Name(found.state), found.error, bool(found.rehearsal_id), bool(found.release))
         self.report.trials += rules.rehearsed(replace(push, **known))
 
-    def _request(self, decide: Callable[..., submission.Submitted], number: int) -> None:
+    def _request(self, decide: Callable[..., deploying.Submitted], number: int) -> None:
         world = self.world
         world._write(decide(world.snapshot, "shop", number, world.now, ids=world.new_id, wanted=Release()).commits)
         world.run(5)

@@ -15,9 +15,9 @@ from swarm.v1.control_pb2 import DeployStackRequest
 from swarm.v1.sources_pb2 import Source, SourceDeployment, SourceSpec
 from swarm.v1.stacks_pb2 import Release, ReleasePolicy, StackRequest
 
-from orchestrator.delivery.clones.submission import as_deployed
+from orchestrator.delivery.clones.settings import as_deployed
 from orchestrator.delivery.releases.contents import service_named
-from orchestrator.delivery.requests import submission
+from orchestrator.delivery.requests import deploying
 from orchestrator.delivery.sources.repository import Polled
 from orchestrator.delivery.sources.workers import OnLog
 from orchestrator.delivery.sources.workspace import Workspace
@@ -81,7 +81,7 @@ class Repository:
             if stored := service_named(snapshot, spec.name):
                 spec.CopyFrom(merged(spec, stored.spec))
         wanted = Release(commit=request.commit, pruning=request.pruning, actor=Actor(user=user_of(source)))
-        made = submission.deploy(
+        made = deploying.deploy(
             snapshot, stack, wanted, world.now, request=request, ids=world.new_id, trigger=StackRequest.TRIGGER_PUSH
         )
         for changes in made.commits:

@@ -8,7 +8,7 @@ from swarm.names import STACK_LABEL
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.delivery.releases import submission
+from orchestrator.delivery.releases import beginning
 from orchestrator.delivery.releases.contents import service_named
 from orchestrator.delivery.releases.history import Commits
 from orchestrator.delivery.requests.rollbacks import roll_back
@@ -81,7 +81,7 @@ class StackWorld(ReleaseWorld):
             if stored := service_named(self.snapshot, spec.name):
                 spec.CopyFrom(merged(spec, stored.spec))
         wanted = stacks.Release(pruning=stacks.PRUNING_WHEN_SERVED if prune else None)
-        submitted = submission.deploy(self.snapshot, stack, wanted, self.now, ids=self.new_id)
+        submitted = beginning.deploy(self.snapshot, stack, wanted, self.now, ids=self.new_id)
         self._write(submitted.commits)
         return submitted.release
 

@@ -17,11 +17,11 @@ from swarm.v1.control_pb2 import Backup, BackupRepository, DeployStackRequest
 from swarm.v1.node_pb2 import CloneVolumesRequest, CloneVolumesResponse
 from swarm.v1.teams_pb2 import Quota, Team, TeamSpec
 
-from orchestrator.delivery.clones import removal, submission
+from orchestrator.delivery.clones import removal, settings
 from orchestrator.delivery.clones.keeping import ChooseImages, OnProgress
 from orchestrator.delivery.releases.contents import current_objects, service_named
 from orchestrator.delivery.releases.history import forget_stack
-from orchestrator.delivery.requests import submission as requests
+from orchestrator.delivery.requests import deploying
 from orchestrator.findings.stacks import clones as findings
 from orchestrator.stacks.model import KINDS, Stack
 from orchestrator.stacks.plan import merged
@@ -66,12 +66,12 @@ class CloneWorld(PodWorld):
 
     def submit(self, stack: Stack, name: str = "shop", **options: Any) -> stacks.Release:
         request, stack.name = DeployStackRequest(name=name, **options), name
-        stack, _ = submission.as_deployed(self.snapshot, request, stack)
+        stack, _ = settings.as_deployed(self.snapshot, request, stack)
         for spec in stack.services:
             if stored := service_named(self.snapshot, spec.name):
                 spec.CopyFrom(merged(spec, stored.spec))  # as the API does
         wanted = stacks.Release(team=self.team, actor={"user": self.user})
-        made = requests.deploy(self.snapshot, stack, wanted, self.now, request=request, ids=self.new_id)
+        made = deploying.deploy(self.snapshot, stack, wanted, self.now, request=request, ids=self.new_id)
         for changes in made.commits:
             self._api(changes)
             self.deliver()

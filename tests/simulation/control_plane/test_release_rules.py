@@ -13,9 +13,9 @@ from swarm.v1.stacks_pb2 import RehearsalSpec, Release, ReleasePolicy
 from swarm.v1.teams_pb2 import Team, TeamSpec
 
 from orchestrator.delivery.requests.approval import approve
+from orchestrator.delivery.requests.deploying import abandon, deploy
 from orchestrator.delivery.requests.history import described
 from orchestrator.delivery.requests.rollbacks import roll_back
-from orchestrator.delivery.requests.submission import abandon, deploy
 from orchestrator.queries.clones import stack_named
 from orchestrator.services.changes import roll_back_service
 from orchestrator.stacks.model import Stack

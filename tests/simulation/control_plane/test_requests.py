@@ -16,7 +16,7 @@ from swarm.v1.teams_pb2 import Team, TeamSpec
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, NODE_STATE_READY, Node, RouteCheck
 
 from orchestrator.delivery.releases.contents import source_drift
-from orchestrator.delivery.requests import submission
+from orchestrator.delivery.requests import deploying
 from orchestrator.delivery.requests.approval import approve
 from orchestrator.delivery.requests.history import described
 from orchestrator.delivery.requests.rollbacks import roll_back
@@ -42,7 +42,7 @@ def files(version: str, policy: ReleasePolicy | None = POLICY, volume: str = "sh
 
 
 class RequestWorld(CloneWorld):
-    def ask(self, decide: Callable[..., submission.Submitted], number: int = 0, **options: bool) -> Release:
+    def ask(self, decide: Callable[..., deploying.Submitted], number: int = 0, **options: bool) -> Release:
         wanted = Release(actor={"user": self.user})
         made = decide(self.snapshot, "shop", number, self.now, ids=self.new_id, wanted=wanted, **options)
         for changes in made.commits:
@@ -204,7 +204,7 @@ def test_a_rollback_undoes_what_was_released_after_a_failed_request(world: Reque
     for stack in (files("B"), files("C", ReleasePolicy())):
         git.push(stack)
         world.until_quiet()
-    world._api(submission.abandon(world.snapshot, "shop", "a typo", world.now, ids=world.new_id, wanted=Release()))
+    world._api(deploying.abandon(world.snapshot, "shop", "a typo", world.now, ids=world.new_id, wanted=Release()))
     world.until_quiet()
     world.ask(approve, 2)
     assert world.production() == {"C"}

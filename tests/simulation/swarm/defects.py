@@ -13,7 +13,7 @@ from orchestrator.cli.commands.stack import deploy
 from orchestrator.controllers.disruption import Disruptions
 from orchestrator.delivery.releases import crashes
 from orchestrator.delivery.releases.history import History
-from orchestrator.delivery.requests import approval, rollbacks, states, submission
+from orchestrator.delivery.requests import approval, deploying, rollbacks, states
 from orchestrator.objects import in_use
 from orchestrator.queries.requests import open_rehearsals
 from tests.simulation.swarm import rules
@@ -61,11 +61,11 @@ DEFECTS = {
     "one-way-is-forgotten": Defect(rules.WAY_BACK, 12, [(History, "one_way_since", _returning(None))]),
     "secret-of-update-is-removed": Defect(rules.WAY_BACK, 15, [(in_use, "_is_updating", _NEVER)]),
     "older-request-undoes-repair": Defect(
-        rules.NOTHING_OLDER, 10, [(module, "changed_since", _NOTHING) for module in (approval, submission)]
+        rules.NOTHING_OLDER, 10, [(module, "changed_since", _NOTHING) for module in (approval, deploying)]
     ),
     "manual-change-is-not-named": Defect(rules.NOTHING_OLDER, 3, [(deploy, "undone_changes", _NOTHING)]),
     "unstated-replicas-are-reset": Defect(
-        rules.NOTHING_OLDER, 43, [(module, "keep_replicas", _NOTHING) for module in (deploy, submission)]
+        rules.NOTHING_OLDER, 43, [(module, "keep_replicas", _NOTHING) for module in (deploy, deploying)]
     ),
     "rehearsals-never-end": Defect(rules.BUDGET, 12, [(states, "RULES", states.RULES | _ENDLESS)]),
     "approval-stops-image-polls": Defect(

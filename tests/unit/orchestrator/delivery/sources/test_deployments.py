@@ -17,13 +17,13 @@ from swarm.v1.sources_pb2 import Source, SourceSpec
 from swarm.v1.sources_pb2 import SourceDeployment as Deployment
 from swarm.v1.types_pb2 import Cluster
 
+from orchestrator.delivery.releases.beginning import Submitted
 from orchestrator.delivery.releases.history import forget_stack, reap
-from orchestrator.delivery.releases.submission import Submitted
+from orchestrator.delivery.requests.deploying import submitted
 from orchestrator.delivery.requests.history import described
 from orchestrator.delivery.requests.ledger import Ledger
 from orchestrator.delivery.requests.pushes import note_rollback
 from orchestrator.delivery.requests.states import RULES, move
-from orchestrator.delivery.requests.submission import submitted
 from orchestrator.delivery.sources import deployments
 from orchestrator.delivery.sources.repository import Polled
 from orchestrator.findings.stacks.sources import source_findings

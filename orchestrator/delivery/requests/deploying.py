@@ -13,12 +13,12 @@ from swarm.v1.control_pb2 import DeployStackRequest
 from swarm.v1.stacks_pb2 import Author, Rehearsal, Release, StackRequest
 
 from orchestrator.delivery.clones import rehearsals
-from orchestrator.delivery.clones.submission import is_in_use, lasting_settings, with_policy
+from orchestrator.delivery.clones.settings import is_in_use, lasting_settings, with_policy
 from orchestrator.delivery.releases import candidates
+from orchestrator.delivery.releases.beginning import Submitted
 from orchestrator.delivery.releases.history import History, preceded_by
 from orchestrator.delivery.releases.left_data import left_data
 from orchestrator.delivery.releases.policy import deploy_with_policy
-from orchestrator.delivery.releases.submission import Submitted
 from orchestrator.delivery.requests.approval import hold, newer_changes
 from orchestrator.delivery.requests.bases import changed_since, rebase
 from orchestrator.delivery.requests.ledger import Ledger
@@ -42,7 +42,7 @@ def deploy(
     ids: IdSource,
     trigger: StackRequest.Trigger.ValueType = StackRequest.TRIGGER_DEPLOY,
 ) -> Submitted:
-    """For a stack from `clones.submission.as_deployed`. The result may be a rehearsal. Raises SwarmError.
+    """For a stack from `clones.settings.as_deployed`. The result may be a rehearsal. Raises SwarmError.
 
     An image update names the request that it retries in `wanted.request`."""
     ledger, wanted = Ledger(snapshot, stack.name), copy_of(wanted)
