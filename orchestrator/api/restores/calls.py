@@ -8,12 +8,13 @@ from swarm.audit.calls import current_call
 from swarm.identity.authorization import is_member
 from swarm.rpc.servers import current_peer
 from swarm.v1.control_pb2 import RestoreStackRequest
-from swarm.v1.stacks_pb2 import Release, Stack, StackRestore
+from swarm.v1.stacks_pb2 import Stack, StackRestore
 
 from orchestrator.api.calls import Context, require_written
 from orchestrator.api.restores.plan import plan_restore
 from orchestrator.api.stacks.calls import StackCalls
 from orchestrator.delivery.releases.history import stack_changes
+from orchestrator.delivery.releases.options import ReleaseOptions
 from orchestrator.delivery.requests.rollbacks import roll_back
 from orchestrator.objects.volumes import services_using
 from orchestrator.queries.clones import stack_named
@@ -36,9 +37,9 @@ class RestoreCalls(StackCalls):
                 for user in services_using(snapshot).get(each.name, ()):
                     owning_team(snapshot, {restore.team}, "service", user)
         if restore.release:  # a refusal of the rollback must not come when the volumes are replaced
-            wanted = Release(team=restore.team, actor=restore.actor)
+            options = ReleaseOptions(team=restore.team, actor=restore.actor)
             trial = partial(roll_back, name=name, number=restore.release, now=self.clock.wall(), ids=self.ids)
-            await in_thread(snapshot, partial(trial, wanted=wanted, dry_run=True))
+            await in_thread(snapshot, partial(trial, options=options, dry_run=True))
         if request.dry_run:
             return restore
         restore.id = self.ids()

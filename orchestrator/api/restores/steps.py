@@ -19,6 +19,7 @@ from orchestrator.api.restores.plan import differs, needs_promotion
 from orchestrator.api.volumes.moves import promote
 from orchestrator.controllers.modes.stopped import starts_at, with_stopped
 from orchestrator.delivery.releases.history import MAX_ERROR, Commits
+from orchestrator.delivery.releases.options import ReleaseOptions
 from orchestrator.delivery.requests.rollbacks import roll_back
 from orchestrator.objects.backups import rewound
 from orchestrator.objects.volumes import services_using
@@ -114,8 +115,8 @@ def return_to_release(snapshot: Snapshot, stack: Stack, now: float, ids: IdSourc
     target = next((each for each in snapshot.releases.named(name) if each.number == restore.release), None)
     if target is None or any(_rollbacks(snapshot, stack)) or not differs(snapshot, target):
         return []
-    wanted = Release(actor=restore.actor, team=restore.team)
-    return roll_back(snapshot, name, target.number, now, ids=ids, wanted=wanted, crosses_one_way=True).commits
+    options = ReleaseOptions(actor=restore.actor, team=restore.team)
+    return roll_back(snapshot, name, target.number, now, ids=ids, options=options, crosses_one_way=True).commits
 
 
 def is_written(snapshot: Snapshot, stack: Stack) -> bool:

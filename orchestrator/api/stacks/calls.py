@@ -6,6 +6,7 @@ import asyncio
 import re
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 
 from swarm.audit.calls import current_call
@@ -54,6 +55,7 @@ from orchestrator.delivery.releases.contents import (
     stack_of,
 )
 from orchestrator.delivery.releases.history import forget_stack
+from orchestrator.delivery.releases.options import ReleaseOptions
 from orchestrator.delivery.requests.approval import approve
 from orchestrator.delivery.requests.deploying import abandon, deploy
 from orchestrator.delivery.requests.history import described
@@ -116,7 +118,7 @@ class StackCalls(ServiceCalls):
         if any(spec.routes for spec in stack.services):
             with suppress(InUse):  # by a service that the release changes; `CheckStack` has refused the other cases
                 warnings += await self._proxy_warnings(snapshot)
-        wanted = stacks.Release(
+        options = ReleaseOptions(
             commit=request.commit,
             logins=request.logins,
             pruning=request.pruning,
@@ -127,15 +129,15 @@ class StackCalls(ServiceCalls):
         trigger = (
             stacks.StackRequest.TRIGGER_PUSH if current_peer().followed_stack else stacks.StackRequest.TRIGGER_DEPLOY
         )
-        decide = partial(deploy, stack=stack, wanted=wanted, request=request, trigger=trigger)
+        decide = partial(deploy, stack=stack, options=options, request=request, trigger=trigger)
         return await self._submit(request.request_id, decide)
 
     async def AbandonDeployment(
         self, request: control.AbandonDeploymentRequest, context: Context
     ) -> control.AbandonDeploymentResponse:
         check_text("reason", request.reason, maximum=MAX_NAME, empty=False)
-        wanted, now = stacks.Release(actor=current_call().actor), self.clock.wall()
-        decide = partial(abandon, name=request.name, reason=request.reason, now=now, ids=self.ids, wanted=wanted)
+        options, now = ReleaseOptions(actor=current_call().actor), self.clock.wall()
+        decide = partial(abandon, name=request.name, reason=request.reason, now=now, ids=self.ids, options=options)
         await self._write(stacks.Stack, request.request_id, decide)
         return control.AbandonDeploymentResponse()
 
@@ -150,9 +152,13 @@ class StackCalls(ServiceCalls):
 
     async def RollBackStack(self, request: control.RollBackStackRequest, context: Context) -> control.ReleaseProgress:
         snapshot = await self._read()
-        wanted = stacks.Release(team=self._acting_team(request.name), actor=current_call().actor)
+        options = ReleaseOptions(team=self._acting_team(request.name), actor=current_call().actor)
         decide = partial(
-            roll_back, name=request.name, number=request.number, wanted=wanted, crosses_one_way=request.crosses_one_way
+            roll_back,
+            name=request.name,
+            number=request.number,
+            options=options,
+            crosses_one_way=request.crosses_one_way,
         )
         if request.dry_run:
             made = await in_thread(snapshot, partial(decide, now=self.clock.wall(), ids=self.ids, dry_run=True))
@@ -160,15 +166,17 @@ class StackCalls(ServiceCalls):
         if has_rules(snapshot) and not self._submitted_by(request.request_id):
             trial = await in_thread(snapshot, partial(decide, now=self.clock.wall(), ids=self.ids))
             if trial.is_new:
+                warnings: list[str] = []
                 for spec in trial.release.contents.services:
                     added = added_to(service_named(snapshot, spec.name), spec.task)
-                    wanted.warnings.extend(await self._admit_images(added))
+                    warnings += await self._admit_images(added)
+                decide = partial(decide, options=replace(options, warnings=warnings))
         return await self._submit(request.request_id, decide)
 
     async def ApproveStack(self, request: control.ApproveStackRequest, context: Context) -> control.ReleaseProgress:
         await self._read()
-        wanted = stacks.Release(team=self._acting_team(request.name), actor=current_call().actor)
-        decide = partial(approve, name=request.name, number=request.number, wanted=wanted)
+        options = ReleaseOptions(team=self._acting_team(request.name), actor=current_call().actor)
+        decide = partial(approve, name=request.name, number=request.number, options=options)
         progress = await self._submit(request.request_id, decide)
         current_call().is_recorded = False  # the record of its release does not show that it was an approval
         return progress

@@ -30,6 +30,7 @@ from orchestrator.api.credentials import own_auth
 from orchestrator.api.stacks.calls import StackCalls
 from orchestrator.delivery.releases import beginning
 from orchestrator.delivery.releases.contents import captured, service_named
+from orchestrator.delivery.releases.options import ReleaseOptions
 from orchestrator.delivery.requests import deploying
 from orchestrator.delivery.requests.ledger import Ledger
 from orchestrator.delivery.requests.states import is_unsubmitted
@@ -139,12 +140,13 @@ class ImageUpdates(StackCalls):
             request = UpdateServiceRequest(spec=spec)
             warnings += await self._pin(request, service_named(snapshot, spec.name), has_digest=True)
             spec.CopyFrom(request.spec)
-        wanted = Release(
+        actor = Actor(user=IMAGES_PREFIX + name, role="user" if team else "admin")
+        options = ReleaseOptions(
             commit=_last_release(snapshot, source).commit,
             request=image.request,
-            warnings=dict.fromkeys(warnings),
+            warnings=list(dict.fromkeys(warnings)),
             team=team.name if team else "",
-            actor=Actor(user=IMAGES_PREFIX + name, role="user" if team else "admin"),
+            actor=actor,
         )
 
         def decide(current: Snapshot, *, now: float, ids: IdSource) -> beginning.Submitted:
@@ -154,9 +156,9 @@ class ImageUpdates(StackCalls):
                 raise FailedPrecondition("the stack was changed meanwhile; the next poll tries again")
             beginning.check_size(current, stack)
             rehearses = source.spec.rehearse and has_defaults(current.cluster, REQUESTS)  # it once meant only commits
-            options = DeployStackRequest(name=name, rehearse=RehearsalSpec() if rehearses else None)
+            asked = DeployStackRequest(name=name, rehearse=RehearsalSpec() if rehearses else None)
             made = deploying.deploy(
-                current, stack, wanted, now, request=options, ids=ids, trigger=StackRequest.TRIGGER_IMAGE
+                current, stack, options, now, request=asked, ids=ids, trigger=StackRequest.TRIGGER_IMAGE
             )
             for each in changed.status.images:
                 if each.name == image.name:
@@ -168,7 +170,7 @@ class ImageUpdates(StackCalls):
             # The leader's loops derive the source's deployments again, if the request has changed them.
             return made._replace(commits=[*made.commits[:-1], merge_changes([*made.commits[-1], Update(changed)])])
 
-        with acting_for(wanted.actor):
+        with acting_for(actor):
             await carried_through(self._submit(self.ids(), decide))  # its own writes end this job
 
 

@@ -27,6 +27,7 @@ from orchestrator.delivery.releases.beginning import Submitted
 from orchestrator.delivery.releases.contents import service_named
 from orchestrator.delivery.releases.history import Commits, History, end, preceded_by
 from orchestrator.delivery.releases.left_data import left_data
+from orchestrator.delivery.releases.options import ReleaseOptions
 from orchestrator.queries.clones import is_filled, stack_named
 from orchestrator.queries.requests import keeps_requests
 from orchestrator.queries.stacks import services_of
@@ -51,9 +52,9 @@ _AS_BEFORE = (
 )
 
 
-def begin(snapshot: Snapshot, stack: Stack, wanted: Release, now: float, ids: IdSource) -> Submitted:
-    """`wanted` has the options of the release, and `rehearsal.spec`. Raises SwarmError."""
-    history, made = History(snapshot, stack.name, ids), candidates.numbered(snapshot, stack.name, wanted, ids)
+def begin(snapshot: Snapshot, stack: Stack, options: ReleaseOptions, now: float, ids: IdSource) -> Submitted:
+    """Creates the clone, and begins the first stage. `options` must have `rehearsal.spec`. Raises SwarmError."""
+    history, made = History(snapshot, stack.name, ids), candidates.numbered(snapshot, stack.name, options, ids)
     history.adopt(now)
     if not (served := history.ran):  # the last one has the data, even if it keeps crashing
         raise FailedPrecondition(f'no release of stack "{stack.name}" has served; deploy without a rehearsal first')
@@ -125,15 +126,15 @@ def planned_at(stack: stacks.Stack) -> float | None:
 
 def begin_scheduled(snapshot: Snapshot, stack: stacks.Stack, now: float, ids: IdSource) -> Commits:
     """One that cannot begin has failed."""
-    name, changed, wanted = stack.spec.name, copy_of(stack), Release(team=stack.scheduled.team)
+    name, changed = stack.spec.name, copy_of(stack)
     changed.scheduled.since.CopyFrom(timestamp(now))
-    state = wanted.rehearsal
-    state.spec.CopyFrom(stack.scheduled.spec)
+    state = Rehearsal(spec=stack.scheduled.spec)
     state.is_scheduled = state.spec.only = state.spec.from_backups = True
+    options = ReleaseOptions(team=stack.scheduled.team, rehearsal=state)
     try:
-        commits = begin(snapshot.with_changes([Update(changed)]), Stack(name), wanted, now, ids).commits
+        commits = begin(snapshot.with_changes([Update(changed)]), Stack(name), options, now, ids).commits
     except SwarmError as error:
-        failed = candidates.numbered(snapshot, name, wanted, ids)
+        failed = candidates.numbered(snapshot, name, options, ids)
         end(failed, stacks.RELEASE_STATE_FAILED, error)
         commits = [candidates.added(snapshot, failed)]
     return preceded_by([Update(changed)], commits)

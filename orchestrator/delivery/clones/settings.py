@@ -5,6 +5,7 @@ from __future__ import annotations
 import posixpath
 from collections.abc import Iterator, Sequence
 from copy import deepcopy
+from dataclasses import replace
 
 from swarm.clock import seconds_of, timestamp
 from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, PermissionDenied
@@ -24,6 +25,7 @@ from orchestrator.delivery.clones.volumes import check_unused_name, plan_volumes
 from orchestrator.delivery.releases import recipes
 from orchestrator.delivery.releases.contents import current_objects
 from orchestrator.delivery.releases.history import History, stack_changes
+from orchestrator.delivery.releases.options import ReleaseOptions
 from orchestrator.delivery.releases.policy import rehearsal_spec, set_schedule
 from orchestrator.queries.clones import stack_named
 from orchestrator.queries.stacks import services_of
@@ -86,9 +88,9 @@ def is_in_use(snapshot: Snapshot, name: str, now: float, ids: IdSource) -> bool:
 
 
 def lasting_settings(
-    snapshot: Snapshot, request: DeployStackRequest, stack: Stack, wanted: stacks.Release, now: float, *, ids: IdSource
-) -> list[Change]:
-    """Stores the options that last. Adds lines and warnings to `wanted`. Raises SwarmError."""
+    snapshot: Snapshot, request: DeployStackRequest, stack: Stack, options: ReleaseOptions, now: float, *, ids: IdSource
+) -> tuple[list[Change], ReleaseOptions]:
+    """Stores the settings that outlast a release. Also returns `options` with more lines and warnings. Raises SwarmError."""
     _check_options(snapshot, request, stack)
     name, stored = stack.name, stack_named(snapshot, stack.name)
     new = copy_of(stored)
@@ -96,9 +98,11 @@ def lasting_settings(
     if request.HasField("copy") and not stored.HasField("copy"):
         asked = request.copy
         new.copy.CopyFrom(stacks.StackCopy(source=asked.source, from_backups=asked.from_backups, egress=asked.egress))
-        wanted.warnings.extend(plan_volumes(snapshot, name, new.copy, stack.services, is_member=bool(wanted.team)))
+        warnings = plan_volumes(snapshot, name, new.copy, stack.services, is_member=bool(options.team))
+        options = replace(options, warnings=[*options.warnings, *warnings])
     elif request.HasField("copy"):
-        wanted.steps.append(f"Stack {name} keeps its data; for new data, remove it first")
+        line = f"Stack {name} keeps its data; for new data, remove it first"
+        options = replace(options, steps=[*options.steps, line])
     if request.HasField("expires"):
         new.expires_at.CopyFrom(timestamp(now + seconds_of(request.expires)))
     if new.HasField("copy") or new.HasField("expires_at"):
@@ -107,10 +111,10 @@ def lasting_settings(
     if request.HasField("scheduled") and new.policy.prove_backups:
         new.policy.prove_backups = ""  # until the files are deployed without the flag
     if request.scheduled.cron:
-        set_schedule(new, request.scheduled, wanted.team, now)
+        set_schedule(new, request.scheduled, options.team, now)
     elif request.HasField("scheduled"):
         new.ClearField("scheduled")
-    return stack_changes(snapshot, name, new, ids)
+    return stack_changes(snapshot, name, new, ids), options
 
 
 def _check_options(snapshot: Snapshot, request: DeployStackRequest, stack: Stack) -> None:

@@ -33,6 +33,7 @@ from orchestrator.delivery.releases import beginning
 from orchestrator.delivery.releases.beginning import Submitted
 from orchestrator.delivery.releases.contents import by_name, captured, current_objects, service_named, stack_of
 from orchestrator.delivery.releases.history import History
+from orchestrator.delivery.releases.options import ReleaseOptions
 from orchestrator.queries.clones import stack_named
 from orchestrator.stacks.isolation import isolated, own_name
 from orchestrator.stacks.model import Stack
@@ -119,32 +120,39 @@ def _job_name(rehearsal: Release, service: str) -> str:
 def submit(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) -> Submitted:
     """Begins the clone's release for the current stage. Raises SwarmError."""
     state, clone = rehearsal.rehearsal, stack_named(snapshot, rehearsal.rehearsal.copy).copy
-    wanted = Release(commit=rehearsal.commit, team=rehearsal.team, actor=rehearsal.actor)
+    options = ReleaseOptions(commit=rehearsal.commit, team=rehearsal.team, actor=rehearsal.actor)
     if state.stage == Rehearsal.STAGE_ROLLBACK:
         first = copy_of(_release(snapshot, state.copy, state.first or 1))
         first.state = stacks.RELEASE_STATE_SERVED  # its tasks may have kept crashing during the migration
-        return beginning.roll_back(History(snapshot.with_changes([Update(first)]), state.copy, ids), first, wanted, now)
+        return beginning.roll_back(
+            History(snapshot.with_changes([Update(first)]), state.copy, ids), first, options, now
+        )
     if state.stage in CHECKS:
-        jobs = _jobs(snapshot, rehearsal, by_name(captured(snapshot, state.copy), "service"), wanted)
-        return beginning.deploy(snapshot, Stack(state.copy, services=jobs), wanted, now, ids=ids)
+        jobs, logins = _jobs(snapshot, rehearsal, by_name(captured(snapshot, state.copy), "service"))
+        options = replace(options, logins=logins)
+        return beginning.deploy(snapshot, Stack(state.copy, services=jobs), options, now, ids=ids)
     if state.stage == Rehearsal.STAGE_NEW:
-        original, wanted.pruning = stack_of(snapshot, rehearsal), rehearsal.pruning
+        original, options = stack_of(snapshot, rehearsal), replace(options, pruning=rehearsal.pruning)
     else:
         original = History(snapshot, rehearsal.stack, ids).as_served(previous_release(snapshot, rehearsal))
-        wanted.pruning = stacks.PRUNING_WHEN_WRITTEN  # of the restore's jobs and network
-        wanted.restores = 0 if state.spec.from_backups else 1  # a rollback runs no job
+        options = replace(
+            options,
+            pruning=stacks.PRUNING_WHEN_WRITTEN,  # of the restore's jobs and network
+            restores=0 if state.spec.from_backups else 1,  # a rollback runs no job
+        )
     stack, _ = for_clone(snapshot, original, state.copy, clone)
     if state.stage == Rehearsal.STAGE_RESTORE:
         network = types.NetworkSpec(name=f"{state.copy}_swarm-restore", labels={STACK_LABEL: state.copy})
-        jobs = _jobs(snapshot, rehearsal, by_name(stack, "service"), wanted)
+        jobs, logins = _jobs(snapshot, rehearsal, by_name(stack, "service"))
         for job in jobs:
             del job.task.networks[:], job.task.pre_start[:]  # only the command may use the open egress
             job.task.networks.add(network=network.name)
         stack = replace(stack, networks=[network], services=jobs)
     else:
+        logins = []
         for spec in original.services:
-            _add_logins(snapshot, rehearsal, spec.name, own_name(state.copy, rehearsal.stack, spec.name), wanted)
-    return beginning.deploy(snapshot, stack, wanted, now, ids=ids)
+            logins += _logins(snapshot, rehearsal, spec.name, own_name(state.copy, rehearsal.stack, spec.name))
+    return beginning.deploy(snapshot, stack, replace(options, logins=logins), now, ids=ids)
 
 
 def for_clone(snapshot: Snapshot, stack: Stack, name: str, clone: stacks.StackCopy) -> tuple[Stack, list[str]]:
@@ -177,10 +185,10 @@ def _room_for(snapshot: Snapshot, spec: types.ServiceSpec) -> int:
 
 
 def _jobs(
-    snapshot: Snapshot, rehearsal: Release, specs: Mapping[str, types.ServiceSpec], wanted: Release
-) -> list[types.ServiceSpec]:
-    """They run the stage's commands with the clone's `specs`. Adds their logins to `wanted`."""
-    state, jobs = rehearsal.rehearsal, []
+    snapshot: Snapshot, rehearsal: Release, specs: Mapping[str, types.ServiceSpec]
+) -> tuple[list[types.ServiceSpec], list[stacks.ReleaseLogin]]:
+    """Returns the jobs that run the stage's commands with the clone's `specs`, and their registry logins."""
+    state, jobs, logins = rehearsal.rehearsal, [], []
     for service, command in commands(snapshot, rehearsal, state.stage).items():
         original = f"{rehearsal.stack}_{service}"
         spec = specs.get(own_name(state.copy, rehearsal.stack, original))
@@ -194,17 +202,16 @@ def _jobs(
         for check in state.spec.checks:
             if check.service == service and state.stage in CHECKS:
                 check_author(snapshot, rehearsal.stack, check, job)
-        _add_logins(snapshot, rehearsal, original, job.name, wanted)
+        logins += _logins(snapshot, rehearsal, original, job.name)
         jobs.append(job)
-    return jobs
+    return jobs, logins
 
 
-def _add_logins(snapshot: Snapshot, rehearsal: Release, original: str, name: str, wanted: Release) -> None:
-    """The clone's service `name` gets the registry logins of its original."""
+def _logins(snapshot: Snapshot, rehearsal: Release, original: str, name: str) -> list[stacks.ReleaseLogin]:
+    """Returns the registry logins of the service `original`, for the clone's service `name`."""
     stored = snapshot.table(kinds.SERVICE_LOGINS).get((service_named(snapshot, original) or types.Service()).id)
     given = [each.login for each in rehearsal.logins if each.service == original]
-    for login in (*(stored.logins if stored else ()), *given):
-        wanted.logins.add(service=name, login=login)
+    return [stacks.ReleaseLogin(service=name, login=login) for login in (*(stored.logins if stored else ()), *given)]
 
 
 def awaited(snapshot: Snapshot, rehearsal: Release) -> Release:

@@ -17,6 +17,7 @@ from orchestrator.delivery.releases.contents import captured, current_objects, d
 from orchestrator.delivery.releases.draft import Draft, StillHeld
 from orchestrator.delivery.releases.history import Commits, History
 from orchestrator.delivery.releases.hooks import event_of, replaces_tasks, with_hooks
+from orchestrator.delivery.releases.options import ReleaseOptions
 from orchestrator.delivery.releases.rollbacks import return_to
 from orchestrator.delivery.releases.scope import changed_by
 from orchestrator.stacks.execution import NOTHING_DEPLOYED, refuse
@@ -36,27 +37,29 @@ class Submitted(NamedTuple):
     is_new: bool = True
 
 
-def deploy(snapshot: Snapshot, stack: Stack, wanted: Release, now: float, *, ids: IdSource) -> Submitted:
-    """`stack` has valid specs with pinned images. `wanted` has the options. Raises SwarmError."""
+def deploy(snapshot: Snapshot, stack: Stack, options: ReleaseOptions, now: float, *, ids: IdSource) -> Submitted:
+    """Begins a release of `stack`, which has valid specs with pinned images. Raises SwarmError."""
     history = History(snapshot, stack.name, ids)
     history.adopt(now)
     stack = _with_retries(snapshot, stack)
-    if any(map(is_hook, stack.services)) and not wanted.restores:
-        stack = _with_hooks(history, stack, wanted, now)
-    trial = _try(snapshot, stack, wanted, now, ids)
+    if any(map(is_hook, stack.services)) and not options.restores:
+        stack = _with_hooks(history, stack, options, now)
+    trial = _try(snapshot, stack, options.new_release(), now, ids)
     if trial.is_whole and not trial.pruned and history.releases and _repeats_last(history, trial.draft, stack):
         shown = trial.draft.release
         shown.stack, shown.number, shown.state = stack.name, history.last.number, history.last.state
         shown.pruning = history.last.pruning
         return Submitted(history.commits(trial.draft.changes), shown, is_new=False)
-    release = history.add(copy_of(wanted), stack)
+    release = history.add(options.new_release(), stack)
     release.source = stacks.RELEASE_SOURCE_DEPLOY
     return Submitted(history.commits(), release)
 
 
-def roll_back(history: History, target: Release, wanted: Release, now: float, *, dry_run: bool = False) -> Submitted:
-    """`wanted` says who asks. After a dry run, the release has the lines and warnings that it would get. Raises SwarmError."""
-    snapshot, release = history.snapshot, return_to(history, target, wanted)
+def roll_back(
+    history: History, target: Release, options: ReleaseOptions, now: float, *, dry_run: bool = False
+) -> Submitted:
+    """Begins a return to `target`. A dry run only gives the lines and warnings that it would get. Raises SwarmError."""
+    snapshot, release = history.snapshot, return_to(history, target, options)
     trial = _try(snapshot, stack_of(history.snapshot, release), release, now, history.ids)
     if not dry_run:
         return Submitted(history.commits(), release)
@@ -83,11 +86,11 @@ def _with_retries(snapshot: Snapshot, stack: Stack) -> Stack:
     return stack
 
 
-def _with_hooks(history: History, stack: Stack, wanted: Release, now: float) -> Stack:
+def _with_hooks(history: History, stack: Stack, options: ReleaseOptions, now: float) -> Stack:
     """A deployment that replaces no tasks runs no hooks, and leaves their order as it is."""
     snapshot, same = history.snapshot, deepcopy(stack)
     keep_order(same, current_objects(snapshot))
-    trial = _try(snapshot, same, wanted, now, history.ids)
+    trial = _try(snapshot, same, options.new_release(), now, history.ids)
     if trial.is_whole and not any(replaces_tasks(snapshot, trial.draft.snapshot, spec.name) for spec in stack.services):
         return same
     return with_hooks(stack, event_of(snapshot, history.name, history.releases))

@@ -8,14 +8,15 @@ from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.stacks_pb2 import Release
 
 from orchestrator.delivery.releases.history import end
+from orchestrator.delivery.releases.options import ReleaseOptions
 from orchestrator.stacks.states import has_outcome, is_waiting, shrink
-from orchestrator.store import Change, Create, Remove, Snapshot, copy_of, kinds
+from orchestrator.store import Change, Create, Remove, Snapshot, kinds
 
 KEPT = 5  # finished rehearsals of each stack, besides the last scheduled one
 
 
-def numbered(snapshot: Snapshot, name: str, wanted: Release, ids: IdSource) -> Release:
-    made = copy_of(wanted)
+def numbered(snapshot: Snapshot, name: str, options: ReleaseOptions, ids: IdSource) -> Release:
+    made = options.new_release()
     made.id, made.stack, made.state = ids(), name, stacks.RELEASE_STATE_PENDING
     made.source = stacks.RELEASE_SOURCE_DEPLOY
     made.number = 1 + max((each.number for each in snapshot.releases.rehearsals_of(name)), default=0)
@@ -29,9 +30,9 @@ def added(snapshot: Snapshot, rehearsal: Release) -> list[Change]:
     return [Create(rehearsal), *(Remove(kinds.RELEASE, each.id) for each in finished[:-KEPT] if each not in scheduled)]
 
 
-def options_of(rehearsal: Release) -> Release:
-    """What its request has asked for."""
-    return Release(
+def options_of(rehearsal: Release) -> ReleaseOptions:
+    """Returns what its request has asked for."""
+    return ReleaseOptions(
         commit=rehearsal.commit,
         logins=rehearsal.logins,
         pruning=rehearsal.pruning,

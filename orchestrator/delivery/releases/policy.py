@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from swarm.clock import timestamp
 from swarm.ids import IdSource
 from swarm.v1 import stacks_pb2 as stacks
@@ -9,27 +11,28 @@ from swarm.v1 import stacks_pb2 as stacks
 from orchestrator.delivery.releases import beginning
 from orchestrator.delivery.releases.beginning import Submitted
 from orchestrator.delivery.releases.history import preceded_by, stack_changes
+from orchestrator.delivery.releases.options import ReleaseOptions
 from orchestrator.queries.clones import stack_named
 from orchestrator.stacks.model import Stack
 from orchestrator.store import Snapshot, copy_of
 
 
 def deploy_with_policy(
-    snapshot: Snapshot, stack: Stack, wanted: stacks.Release, now: float, ids: IdSource
+    snapshot: Snapshot, stack: Stack, options: ReleaseOptions, now: float, ids: IdSource
 ) -> Submitted:
-    """Like `beginning.deploy`. The stack also gets `wanted.policy`, if that is set."""
+    """Like `beginning.deploy`. The stack also gets `options.policy`, if that is set."""
     stored = stack_named(snapshot, stack.name)
-    new, release = copy_of(stored), copy_of(wanted)
-    release.ClearField("policy")
-    if wanted.HasField("policy") and wanted.policy != stored.policy:
-        new.policy.CopyFrom(wanted.policy)
+    new, steps = copy_of(stored), list(options.steps)
+    if options.policy is not None and options.policy != stored.policy:
+        new.policy.CopyFrom(options.policy)
         if cron := new.policy.prove_backups:
-            set_schedule(new, stacks.ScheduledRehearsal(cron=cron, spec=rehearsal_spec(new.policy)), wanted.team, now)
+            set_schedule(new, stacks.ScheduledRehearsal(cron=cron, spec=rehearsal_spec(new.policy)), options.team, now)
         elif stored.policy.prove_backups:
             new.ClearField("scheduled")
-        release.steps.append(f"{'Setting' if new.policy.ByteSize() else 'Removing'} the release policy")
+        steps.append(f"{'Setting' if new.policy.ByteSize() else 'Removing'} the release policy")
     changes = stack_changes(snapshot, stack.name, new, ids)
-    made = beginning.deploy(snapshot.with_changes(changes), stack, release, now, ids=ids)
+    options = replace(options, policy=None, steps=steps)
+    made = beginning.deploy(snapshot.with_changes(changes), stack, options, now, ids=ids)
     return made._replace(commits=preceded_by(changes, made.commits))
 
 

@@ -16,6 +16,7 @@ from orchestrator.delivery.releases.contents import by_name, captured, current_o
 from orchestrator.delivery.releases.data import downgrade_warnings, fallback_of, with_version
 from orchestrator.delivery.releases.history import History, end
 from orchestrator.delivery.releases.left_data import left_data
+from orchestrator.delivery.releases.options import ReleaseOptions
 from orchestrator.delivery.releases.scope import keep_objects, named_by, spare, taken_from
 from orchestrator.queries.stacks import services_of
 from orchestrator.services.verdicts import last_served
@@ -30,8 +31,8 @@ MAX_NAMED = 3  # routes in a warning
 _SETTLED = (stacks.RELEASE_STATE_SERVED, stacks.RELEASE_STATE_FAILED, stacks.RELEASE_STATE_PAUSED)  # their changes stay
 
 
-def return_to(history: History, target: Release, wanted: Release) -> Release:
-    """The whole stack returns, because a user asks for it. `wanted` says who."""
+def return_to(history: History, target: Release, options: ReleaseOptions) -> Release:
+    """Adds the release that returns the whole stack to `target`, because a user asks for it."""
     stack = history.as_served(target)
     own = {spec.name for spec in (*stack.secrets, *stack.configs)}
     kept = {key for revision in history.snapshot.revisions for key in kinds.named_by(revision.spec.task)}
@@ -39,7 +40,7 @@ def return_to(history: History, target: Release, wanted: Release) -> Release:
         for kind, reference in kinds.references(spec.task):
             if reference.name not in own or (kind, reference.id) not in kept:
                 reference.id = ""  # the newest version: external secrets may have been rotated since
-    release = _going_back(target, wanted, stacks.RELEASE_SOURCE_ROLLBACK)
+    release = _going_back(target, options, stacks.RELEASE_SOURCE_ROLLBACK)
     release.warnings.extend(downgrade_warnings(history.snapshot, stack))
     return _add(history, release, stack, spared=())
 
@@ -134,14 +135,14 @@ def _keep_objects_of_others(history: History, failed: Release, stack: Stack) -> 
             stack.external += [(kind, obj.spec.name) for obj in older]
 
 
-def _asked_by(release: Release) -> Release:
-    return Release(team=release.team, actor=release.actor)
+def _asked_by(release: Release) -> ReleaseOptions:
+    return ReleaseOptions(team=release.team, actor=release.actor)
 
 
-def _going_back(target: Release, wanted: Release, source: stacks.ReleaseSource.ValueType) -> Release:
+def _going_back(target: Release, options: ReleaseOptions, source: stacks.ReleaseSource.ValueType) -> Release:
     restores = target.number if target.kept and has_served(target) else target.restores or target.number
     release = Release(source=source, restores=restores, commit=target.commit, pruning=stacks.PRUNING_WHEN_SERVED)
-    release.MergeFrom(wanted)
+    release.MergeFrom(options.new_release())
     return release
 
 

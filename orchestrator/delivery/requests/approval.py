@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 from swarm.advice import swarmctl
 from swarm.errors import Conflict, DeadlineExceeded, FailedPrecondition, PermissionDenied, SwarmError
@@ -17,6 +18,7 @@ from orchestrator.delivery.releases import candidates
 from orchestrator.delivery.releases.beginning import Submitted
 from orchestrator.delivery.releases.contents import stack_of
 from orchestrator.delivery.releases.history import MAX_ERROR, Commits, preceded_by
+from orchestrator.delivery.releases.options import ReleaseOptions
 from orchestrator.delivery.releases.policy import deploy_with_policy
 from orchestrator.delivery.requests import older_formats
 from orchestrator.delivery.requests.bases import changed_since, rebase
@@ -44,7 +46,9 @@ def conclude(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) 
     return ledger.commits(ids, preceded_by([Update(rehearsal)], commits))
 
 
-def approve(snapshot: Snapshot, name: str, number: int, now: float, *, ids: IdSource, wanted: Release) -> Submitted:
+def approve(
+    snapshot: Snapshot, name: str, number: int, now: float, *, ids: IdSource, options: ReleaseOptions
+) -> Submitted:
     """Accepts only what the request waits for, so it may wait again. The result is a rehearsal. Raises SwarmError."""
     ledger = Ledger(snapshot, name)
     request = ledger.get(number)
@@ -54,14 +58,13 @@ def approve(snapshot: Snapshot, name: str, number: int, now: float, *, ids: IdSo
             f"see `{swarmctl('stack history --requests {}', name)}`"
         )
     held = copy_of(snapshot.releases[request.rehearsal_id])
-    line, held.team = f"{wanted.actor.user or 'A user'} has approved request {number}", wanted.team or held.team
+    line, held.team = f"{options.user or 'A user'} has approved request {number}", options.team or held.team
     commits: Commits = []
     try:
         if not (held.rehearsal.is_skipped or held.rehearsal.stage):  # its rehearsal is still to come
-            again = candidates.options_of(held)
-            again.rehearsal.spec.CopyFrom(held.rehearsal.spec)
-            again.rehearsal.spec.leaves_data = True
-            again.steps.append(line)
+            rehearsal = Rehearsal(spec=held.rehearsal.spec)
+            rehearsal.spec.leaves_data = True
+            again = replace(candidates.options_of(held), rehearsal=rehearsal, steps=[line])
             made = rehearsals.begin(snapshot, stack_of(snapshot, held), again, now, ids)
             ledger.supersede(lambda each: each.id == held.id, line)
             request.rehearsal_id = made.release.id
@@ -103,9 +106,9 @@ def _release(ledger: Ledger, record: Release, risks: list[str], now: float, ids:
         if risks := [*risks, *newer_changes(snapshot, request, changed)]:
             hold(snapshot, request, record, risks)
             return []
-        wanted = candidates.options_of(record)
-        wanted.one_way = state.way_back == Rehearsal.WAY_BACK_FAILS and has_defaults(snapshot.cluster, RELEASE_RULES)
-        begun = deploy_with_policy(snapshot, stack, wanted, now, ids)
+        one_way = state.way_back == Rehearsal.WAY_BACK_FAILS and has_defaults(snapshot.cluster, RELEASE_RULES)
+        options = replace(candidates.options_of(record), one_way=one_way)
+        begun = deploy_with_policy(snapshot, stack, options, now, ids)
         commits, state.released_as = begun.commits, begun.release.number
     record.state, record.error, record.error_kind = stacks.RELEASE_STATE_SERVED, "", ""
     shrink(record)

@@ -1,4 +1,4 @@
-"""Begins the requests that deploy. In each function, `wanted` says who asks, and has the options of the release."""
+"""Begins the requests that deploy. Pure."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ from orchestrator.delivery.releases import candidates
 from orchestrator.delivery.releases.beginning import Submitted
 from orchestrator.delivery.releases.history import History, preceded_by
 from orchestrator.delivery.releases.left_data import left_data
+from orchestrator.delivery.releases.options import ReleaseOptions
 from orchestrator.delivery.releases.policy import deploy_with_policy
 from orchestrator.delivery.requests.approval import hold, newer_changes
 from orchestrator.delivery.requests.bases import changed_since, rebase
@@ -29,38 +30,38 @@ from orchestrator.queries.requests import keeps_requests
 from orchestrator.queries.stacks import services_of
 from orchestrator.stacks.model import CurrentObjects, Stack
 from orchestrator.stacks.replicas import keep_replicas
-from orchestrator.store import Change, Snapshot, copy_of, features
+from orchestrator.store import Change, Snapshot, features
 
 
 def deploy(
     snapshot: Snapshot,
     stack: Stack,
-    wanted: Release,
+    options: ReleaseOptions,
     now: float,
     *,
     request: DeployStackRequest,
     ids: IdSource,
     trigger: StackRequest.Trigger.ValueType = StackRequest.TRIGGER_DEPLOY,
 ) -> Submitted:
-    """For a stack from `clones.settings.as_deployed`. The result may be a rehearsal. Raises SwarmError.
+    """Submits a stack from `clones.settings.as_deployed`. The result may be a rehearsal. Raises SwarmError.
 
-    An image update names the request that it retries in `wanted.request`."""
-    ledger, wanted = Ledger(snapshot, stack.name), copy_of(wanted)
+    An image update names the request that it retries in `options.request`."""
+    ledger = Ledger(snapshot, stack.name)
     if request.uncounted:
         stack = replace(stack, services=deepcopy(stack.services), uncounted=request.uncounted)
         keep_replicas(stack, CurrentObjects(services=services_of(snapshot, stack.name)))
-    entry = _entry(ledger, trigger, wanted, now)
-    options = with_policy(snapshot, _with_authors(snapshot, request, entry.author))
-    changes = lasting_settings(snapshot, options, stack, wanted, now, ids=ids)
-    is_request = not options.rehearse.only
-    wanted.request = entry.number if is_request and keeps_requests(snapshot) else 0
-    if is_request and options.HasField("policy"):
-        wanted.policy.CopyFrom(options.policy)
-    made = _begin(snapshot.with_changes(changes), entry, stack, wanted, now, options=options, ids=ids)
+    entry = _entry(ledger, trigger, options, now)
+    request = with_policy(snapshot, _with_authors(snapshot, request, entry.author))
+    changes, options = lasting_settings(snapshot, request, stack, options, now, ids=ids)
+    is_request = not request.rehearse.only
+    options = replace(options, request=entry.number if is_request and keeps_requests(snapshot) else 0)
+    if is_request and request.HasField("policy"):
+        options = replace(options, policy=request.policy)
+    made = _begin(snapshot.with_changes(changes), entry, stack, options, now, request=request, ids=ids)
     made = made._replace(commits=preceded_by(changes, made.commits))
     if not is_request:
         return made
-    _supersede(ledger, entry, {spec.name for spec in stack.services}, prune=bool(wanted.pruning))
+    _supersede(ledger, entry, {spec.name for spec in stack.services}, prune=bool(options.pruning))
     return submitted(ledger, entry, made, ids)
 
 
@@ -77,33 +78,33 @@ def _begin(
     snapshot: Snapshot,
     entry: StackRequest,
     stack: Stack,
-    wanted: Release,
+    options: ReleaseOptions,
     now: float,
     *,
-    options: DeployStackRequest,
+    request: DeployStackRequest,
     ids: IdSource,
 ) -> Submitted:
     """The request waits for approval, or its rehearsal begins, or its release."""
-    name, prune, asks_rehearsal = stack.name, bool(wanted.pruning), options.HasField("rehearse")
-    made = deploy_with_policy(snapshot, stack, wanted, now, ids)
+    name, prune, asks_rehearsal = stack.name, bool(options.pruning), request.HasField("rehearse")
+    made = deploy_with_policy(snapshot, stack, options, now, ids)
     risks, may_wait = [], entry.trigger in UNATTENDED and keeps_requests(snapshot)
     if may_wait and stack_named(snapshot, name).policy.rehearse and not asks_rehearsal:
         risks.append("it turns rehearsals off, because its files lack `x-release.rehearse` or misspell it")
-    if not (made.is_new or risks or options.rehearse.only):
+    if not (made.is_new or risks or request.rehearse.only):
         return made
     rehearses = asks_rehearsal and is_in_use(snapshot, name, now, ids)
-    wanted.rehearsal.CopyFrom(Rehearsal(spec=options.rehearse, is_skipped=not rehearses))
+    options = replace(options, rehearsal=Rehearsal(spec=request.rehearse, is_skipped=not rehearses))
     if may_wait and (rehearses or risks or has_defaults(snapshot.cluster, REQUESTS)):
         risks += left_data(snapshot, stack, prune=prune)
     if risks := [*risks, *newer_changes(snapshot, entry, changed_since(snapshot, entry, stack, prune=prune))]:
-        history, held = History(snapshot, name, ids), candidates.numbered(snapshot, name, wanted, ids)
+        history, held = History(snapshot, name, ids), candidates.numbered(snapshot, name, options, ids)
         history.adopt(now)
         history.set_contents(held, stack)
         hold(snapshot, entry, held, risks)
         return Submitted(history.commits(candidates.added(snapshot, held)), held)
     if rehearses:
-        return rehearsals.begin(snapshot, stack, wanted, now, ids)
-    if options.rehearse.only:
+        return rehearsals.begin(snapshot, stack, options, now, ids)
+    if request.rehearse.only:
         raise FailedPrecondition(f'stack "{name}" does not run yet, so there is nothing to rehearse on')
     if asks_rehearsal:
         made.release.warnings.append(f"stack {name} has not run yet, so there was nothing to rehearse on")
@@ -121,18 +122,22 @@ def submitted(ledger: Ledger, request: StackRequest, made: Submitted, ids: IdSou
     return made._replace(commits=ledger.commits(ids, made.commits))
 
 
-def abandon(snapshot: Snapshot, name: str, reason: str, now: float, *, ids: IdSource, wanted: Release) -> list[Change]:
+def abandon(
+    snapshot: Snapshot, name: str, reason: str, now: float, *, ids: IdSource, options: ReleaseOptions
+) -> list[Change]:
     """Records a deployment that was never accepted. It supersedes nothing, and creates no stack."""
     ledger = Ledger(snapshot, name)
-    move(ledger.add(StackRequest.TRIGGER_DEPLOY, wanted, now), StackRequest.CAUSE_REFUSED, reason)
+    move(ledger.add(StackRequest.TRIGGER_DEPLOY, options, now), StackRequest.CAUSE_REFUSED, reason)
     return [*chain(*ledger.commits(ids))] if snapshot.releases.named(name) else []
 
 
-def _entry(ledger: Ledger, trigger: StackRequest.Trigger.ValueType, wanted: Release, now: float) -> StackRequest:
+def _entry(
+    ledger: Ledger, trigger: StackRequest.Trigger.ValueType, options: ReleaseOptions, now: float
+) -> StackRequest:
     if trigger == StackRequest.TRIGGER_PUSH:
         return ledger.push
-    if not (failed := ledger.get(wanted.request)).HasField("retry_at"):
-        return ledger.add(trigger, wanted, now)
+    if not (failed := ledger.get(options.request)).HasField("retry_at"):
+        return ledger.add(trigger, options, now)
     move(failed, StackRequest.CAUSE_ATTEMPT_BEGAN)
     rebase(ledger.snapshot, ledger.name, failed)  # an image update begins with the stack as it is now
     return failed

@@ -13,6 +13,7 @@ from swarm.v1.stacks_pb2 import Author, Release, StackRequest
 
 from orchestrator.delivery.releases import candidates
 from orchestrator.delivery.releases.history import Commits, saved, stack_changes
+from orchestrator.delivery.releases.options import ReleaseOptions
 from orchestrator.delivery.requests import older_formats, pushes
 from orchestrator.delivery.requests.bases import rebase
 from orchestrator.delivery.requests.states import follow, is_unsubmitted, move
@@ -46,11 +47,11 @@ class Ledger:
         """Empty if there is none."""
         return next((each for each in self.requests if each.number == number), StackRequest())
 
-    def add(self, trigger: StackRequest.Trigger.ValueType, wanted: Release, now: float) -> StackRequest:
-        """`wanted` says who asks."""
-        made = StackRequest(trigger=trigger, created_at=timestamp(now), user=wanted.actor.user, commit=wanted.commit)
+    def add(self, trigger: StackRequest.Trigger.ValueType, options: ReleaseOptions, now: float) -> StackRequest:
+        """Adds a request, and begins its first attempt."""
+        made = StackRequest(trigger=trigger, created_at=timestamp(now), user=options.user, commit=options.commit)
         made.number = 1 + max((each.number for each in self.requests), default=0)
-        made.author.MergeFrom(Author(team=wanted.team, is_push=trigger == StackRequest.TRIGGER_PUSH))
+        made.author.MergeFrom(Author(team=options.team, is_push=trigger == StackRequest.TRIGGER_PUSH))
         move(made, StackRequest.CAUSE_ATTEMPT_BEGAN)
         rebase(self.snapshot, self.name, made)
         self.requests.append(made)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from copy import deepcopy
+from dataclasses import replace
 
 from swarm.advice import swarmctl
 from swarm.clock import seconds_of
@@ -18,6 +19,7 @@ from orchestrator.delivery.releases import beginning
 from orchestrator.delivery.releases.beginning import Submitted
 from orchestrator.delivery.releases.contents import captured
 from orchestrator.delivery.releases.history import History
+from orchestrator.delivery.releases.options import ReleaseOptions
 from orchestrator.delivery.requests.deploying import submitted
 from orchestrator.delivery.requests.ledger import Ledger
 from orchestrator.delivery.requests.pushes import note_rollback
@@ -45,26 +47,26 @@ def roll_back(
     now: float,
     *,
     ids: IdSource,
-    wanted: Release,
+    options: ReleaseOptions,
     dry_run: bool = False,
     crosses_one_way: bool = False,
 ) -> Submitted:
-    """Returns to release `number`, or with 0 to the last one that served. `wanted` says who asks. Raises SwarmError."""
+    """Returns to release `number`, or with 0 to the last one that served. Raises SwarmError."""
     beginning.check_size(snapshot, Stack(name))
     if stack_named(snapshot, name).removing:
         raise FailedPrecondition(f'stack "{name}" is being removed; deploy it again when it is gone')
-    ledger, history, wanted = Ledger(snapshot, name), History(snapshot, name, ids), copy_of(wanted)
+    ledger, history = Ledger(snapshot, name), History(snapshot, name, ids)
     if number or not (history.releases and has_failed(history.last)):
         history.adopt(now)
     if not history.releases:
         raise NotFound(f"nothing found in stack: {name}")
-    has_rules, user = has_defaults(snapshot.cluster, RELEASE_RULES), wanted.actor.user
+    has_rules, user = has_defaults(snapshot.cluster, RELEASE_RULES), options.user
     is_disarmed = not number and (_follows_own_failure if has_rules else _follows_any_failure)(ledger, history, user)
     target = _numbered(history, number) if number else None if is_disarmed else _previous(history)
 
     has_work = is_unsubmitted(ledger.push) or bool(open_rehearsals(snapshot, name))
-    request = ledger.add(StackRequest.TRIGGER_ROLLBACK, wanted, now)
-    wanted.request = request.number if keeps_requests(snapshot) else 0
+    request = ledger.add(StackRequest.TRIGGER_ROLLBACK, options, now)
+    options = replace(options, request=request.number if keeps_requests(snapshot) else 0)
     # With the rules, other requests continue, and then wait because their base has changed.
     ledger.supersede(lambda each: not has_rules or (is_disarmed and each.actor.user == user), ledger.began(request))
     if target is None:
@@ -77,8 +79,8 @@ def roll_back(
                     f"deploy a fix, or return to its snapshots as `{swarmctl('status')}` says; --yes keeps today's data"
                 )
                 raise FailedPrecondition(f"{risk}; {advice}")
-            wanted.warnings.append(risk)
-        made = beginning.roll_back(history, target, wanted, now, dry_run=dry_run)
+            options = replace(options, warnings=[*options.warnings, risk])
+        made = beginning.roll_back(history, target, options, now, dry_run=dry_run)
     if ledger.source.id and (target or (has_work and not has_rules)):
         note_rollback(ledger.source, (target or history.last).number)
         made.release.warnings.append("a rollback pauses following; to continue: " + swarmctl("source resume {}", name))

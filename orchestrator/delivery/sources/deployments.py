@@ -15,10 +15,11 @@ from swarm.errors import InvalidArgument, Unavailable
 from swarm.v1.audit_pb2 import Actor
 from swarm.v1.sources_pb2 import Source, SourceSpec
 from swarm.v1.sources_pb2 import SourceDeployment as Deployment
-from swarm.v1.stacks_pb2 import Release, StackRequest
+from swarm.v1.stacks_pb2 import StackRequest
 from swarm.v1.teams_pb2 import Team
 
 from orchestrator.delivery.releases.history import MAX_ERROR
+from orchestrator.delivery.releases.options import ReleaseOptions
 from orchestrator.delivery.requests.ledger import Ledger
 from orchestrator.delivery.requests.states import is_unsubmitted, move
 from orchestrator.delivery.sources.repository import Polled
@@ -67,8 +68,8 @@ def note_poll(ledger: Ledger, polled: Polled, new_id: str, now: float) -> None:
         outdated = {each.rehearsal_id for each in status.deployments if each.inputs != inputs}
         ledger.supersede(lambda each: each.id in outdated, f"commit {polled.commit[:7]} was pushed")
         team = (ledger.snapshot.teams.get(source.team_id) or Team()).spec.name
-        wanted = Release(commit=polled.commit, team=team, actor=Actor(user=user_of(source)))
-        request = ledger.add(StackRequest.TRIGGER_PUSH, wanted, now)
+        options = ReleaseOptions(commit=polled.commit, team=team, actor=Actor(user=user_of(source)))
+        request = ledger.add(StackRequest.TRIGGER_PUSH, options, now)
     new = Deployment(id=new_id, request=request.number, commit=polled.commit, inputs=inputs, subject=polled.subject)
     new.state, new.generation, new.after_index = Deployment.QUEUED, source.spec.generation, ledger.snapshot.index
     new.started_at.CopyFrom(request.created_at)

@@ -14,8 +14,9 @@ from itertools import islice
 
 from swarm.clock import duration
 from swarm.v1.sources_pb2 import SourceDeployment as Deployment
-from swarm.v1.stacks_pb2 import Release, StackCopy
+from swarm.v1.stacks_pb2 import StackCopy
 
+from orchestrator.delivery.releases.options import ReleaseOptions
 from orchestrator.delivery.requests import deploying
 from orchestrator.delivery.requests.approval import approve
 from orchestrator.delivery.requests.rollbacks import roll_back
@@ -132,7 +133,9 @@ class Judge:
 
     def _request(self, decide: Callable[..., deploying.Submitted], number: int) -> None:
         world = self.world
-        world._write(decide(world.snapshot, "shop", number, world.now, ids=world.new_id, wanted=Release()).commits)
+        world._write(
+            decide(world.snapshot, "shop", number, world.now, ids=world.new_id, options=ReleaseOptions()).commits
+        )
         world.run(5)
 
     def _inject(self, round_: Round, fault: Fault) -> None:

@@ -13,10 +13,11 @@ from swarm.identity.peers import Peer, Role
 from swarm.v1.audit_pb2 import Actor
 from swarm.v1.control_pb2 import DeployStackRequest
 from swarm.v1.sources_pb2 import Source, SourceDeployment, SourceSpec
-from swarm.v1.stacks_pb2 import Release, ReleasePolicy, StackRequest
+from swarm.v1.stacks_pb2 import ReleasePolicy, StackRequest
 
 from orchestrator.delivery.clones.settings import as_deployed
 from orchestrator.delivery.releases.contents import service_named
+from orchestrator.delivery.releases.options import ReleaseOptions
 from orchestrator.delivery.requests import deploying
 from orchestrator.delivery.sources.repository import Polled
 from orchestrator.delivery.sources.workers import OnLog
@@ -80,9 +81,9 @@ class Repository:
         for spec in stack.services:
             if stored := service_named(snapshot, spec.name):
                 spec.CopyFrom(merged(spec, stored.spec))
-        wanted = Release(commit=request.commit, pruning=request.pruning, actor=Actor(user=user_of(source)))
+        options = ReleaseOptions(commit=request.commit, pruning=request.pruning, actor=Actor(user=user_of(source)))
         made = deploying.deploy(
-            snapshot, stack, wanted, world.now, request=request, ids=world.new_id, trigger=StackRequest.TRIGGER_PUSH
+            snapshot, stack, options, world.now, request=request, ids=world.new_id, trigger=StackRequest.TRIGGER_PUSH
         )
         for changes in made.commits:
             await world.leader.commit(changes)

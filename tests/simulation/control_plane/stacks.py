@@ -11,6 +11,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.delivery.releases import beginning
 from orchestrator.delivery.releases.contents import service_named
 from orchestrator.delivery.releases.history import Commits
+from orchestrator.delivery.releases.options import ReleaseOptions
 from orchestrator.delivery.requests.rollbacks import roll_back
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.plan import merged
@@ -80,14 +81,14 @@ class StackWorld(ReleaseWorld):
         for spec in stack.services:
             if stored := service_named(self.snapshot, spec.name):
                 spec.CopyFrom(merged(spec, stored.spec))
-        wanted = stacks.Release(pruning=stacks.PRUNING_WHEN_SERVED if prune else None)
-        submitted = beginning.deploy(self.snapshot, stack, wanted, self.now, ids=self.new_id)
+        options = ReleaseOptions(pruning=stacks.PRUNING_WHEN_SERVED if prune else None)
+        submitted = beginning.deploy(self.snapshot, stack, options, self.now, ids=self.new_id)
         self._write(submitted.commits)
         return submitted.release
 
     def roll_back_stack(self, number: int = 0) -> None:
         self._write(
-            roll_back(self.snapshot, "shop", number, self.now, ids=self.new_id, wanted=stacks.Release()).commits
+            roll_back(self.snapshot, "shop", number, self.now, ids=self.new_id, options=ReleaseOptions()).commits
         )
 
     def finish(self) -> None:

@@ -13,6 +13,7 @@ from swarm.errors import AlreadyExists, FailedPrecondition, ResourceExhausted, S
 from swarm.names import HOOK_LABEL
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
+from swarm.v1.audit_pb2 import Actor
 from swarm.v1.control_pb2 import Backup, BackupRepository, DeployStackRequest
 from swarm.v1.node_pb2 import CloneVolumesRequest, CloneVolumesResponse
 from swarm.v1.teams_pb2 import Quota, Team, TeamSpec
@@ -21,6 +22,7 @@ from orchestrator.delivery.clones import removal, settings
 from orchestrator.delivery.clones.keeping import ChooseImages, OnProgress
 from orchestrator.delivery.releases.contents import current_objects, service_named
 from orchestrator.delivery.releases.history import forget_stack
+from orchestrator.delivery.releases.options import ReleaseOptions
 from orchestrator.delivery.requests import deploying
 from orchestrator.findings.stacks import clones as findings
 from orchestrator.stacks.model import KINDS, Stack
@@ -70,8 +72,8 @@ class CloneWorld(PodWorld):
         for spec in stack.services:
             if stored := service_named(self.snapshot, spec.name):
                 spec.CopyFrom(merged(spec, stored.spec))  # as the API does
-        wanted = stacks.Release(team=self.team, actor={"user": self.user})
-        made = deploying.deploy(self.snapshot, stack, wanted, self.now, request=request, ids=self.new_id)
+        caller = ReleaseOptions(team=self.team, actor=Actor(user=self.user))
+        made = deploying.deploy(self.snapshot, stack, caller, self.now, request=request, ids=self.new_id)
         for changes in made.commits:
             self._api(changes)
             self.deliver()

@@ -7,11 +7,13 @@ from swarm.clock import duration
 from swarm.errors import FailedPrecondition, NotFound
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
+from swarm.v1.audit_pb2 import Actor
 from swarm.v1.control_pb2 import DeployStackRequest
 from swarm.v1.sources_pb2 import SourceDeployment
-from swarm.v1.stacks_pb2 import RehearsalSpec, Release, ReleasePolicy
+from swarm.v1.stacks_pb2 import RehearsalSpec, ReleasePolicy
 from swarm.v1.teams_pb2 import Team, TeamSpec
 
+from orchestrator.delivery.releases.options import ReleaseOptions
 from orchestrator.delivery.requests.approval import approve
 from orchestrator.delivery.requests.deploying import abandon, deploy
 from orchestrator.delivery.requests.history import described
@@ -41,8 +43,8 @@ def world() -> RequestWorld:
 
 def fail_to_deploy(world: RequestWorld, how: str) -> None:
     if how == "files":
-        wanted = Release(actor={"user": world.user})
-        world._api(abandon(world.snapshot, "shop", "a typo", world.now, ids=world.new_id, wanted=wanted))
+        caller = ReleaseOptions(actor=Actor(user=world.user))
+        world._api(abandon(world.snapshot, "shop", "a typo", world.now, ids=world.new_id, options=caller))
     elif how == "shared release":  # the same files, while the release of another user runs
         for world.user in ("eve", "ann"):
             world.submit(files("C", worker="bad"))
@@ -122,8 +124,8 @@ def test_a_script_does_not_undo_the_rollback_for_which_its_deployment_waits(worl
 
 def test_a_script_that_has_stopped_waiting_ends_only_its_rehearsal(world) -> None:
     world.submit(files("C"), rehearse=RehearsalSpec())
-    wanted = Release(actor={"user": "ann"})
-    world._api(abandon(world.snapshot, "shop", "it stopped waiting", world.now, ids=world.new_id, wanted=wanted))
+    caller = ReleaseOptions(actor=Actor(user="ann"))
+    world._api(abandon(world.snapshot, "shop", "it stopped waiting", world.now, ids=world.new_id, options=caller))
     world.ask(roll_back)
     assert (world.production(), world.stages()[1]) == ({"B"}, "superseded")
 
@@ -309,7 +311,9 @@ def test_files_without_a_count_keep_the_one_that_the_managers_find(world) -> Non
     stack = files("C", None)
     world.update_service(world.service("web").id, lambda spec: setattr(spec.mode.replicated, "replicas", 5))
     request = DeployStackRequest(name="shop", uncounted=["shop_web"])
-    for changes in deploy(world.snapshot, stack, Release(), world.now, request=request, ids=world.new_id).commits:
+    for changes in deploy(
+        world.snapshot, stack, ReleaseOptions(), world.now, request=request, ids=world.new_id
+    ).commits:
         world._api(changes)
     world.finish()
     assert (world.production(), world.service("web").spec.mode.replicated.replicas) == ({"C"}, 5)

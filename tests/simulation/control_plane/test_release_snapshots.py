@@ -13,6 +13,7 @@ from swarm.v1.node_pb2 import CloneVolumesRequest, CloneVolumesResponse
 
 from orchestrator.delivery.clones.keeping import OnProgress
 from orchestrator.delivery.releases import beginning
+from orchestrator.delivery.releases.options import ReleaseOptions
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.plan import merged
 from orchestrator.stacks.states import has_served
@@ -39,7 +40,7 @@ class SnapshotWorld(CloneWorld):
     def begin(self, stack: Stack, *, one_way: bool = True) -> str:
         for spec in stack.services:
             spec.CopyFrom(merged(spec, self.snapshot.services.by_name(spec.name).spec))
-        made = beginning.deploy(self.snapshot, stack, stacks.Release(one_way=one_way), self.now, ids=self.new_id)
+        made = beginning.deploy(self.snapshot, stack, ReleaseOptions(one_way=one_way), self.now, ids=self.new_id)
         self._write(made.commits)
         return made.release.id
 

@@ -10,12 +10,14 @@ import pytest
 from swarm.clock import duration
 from swarm.errors import FailedPrecondition, NotFound, PermissionDenied
 from swarm.feature_levels import needed_level
+from swarm.v1.audit_pb2 import Actor
 from swarm.v1.sources_pb2 import Source, SourceDeployment, SourceSpec
 from swarm.v1.stacks_pb2 import RehearsalSpec, Release, ReleaseCheck, ReleasePolicy
 from swarm.v1.teams_pb2 import Team, TeamSpec
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, NODE_STATE_READY, Node, RouteCheck
 
 from orchestrator.delivery.releases.contents import source_drift
+from orchestrator.delivery.releases.options import ReleaseOptions
 from orchestrator.delivery.requests import deploying
 from orchestrator.delivery.requests.approval import approve
 from orchestrator.delivery.requests.history import described
@@ -43,8 +45,8 @@ def files(version: str, policy: ReleasePolicy | None = POLICY, volume: str = "sh
 
 class RequestWorld(CloneWorld):
     def ask(self, decide: Callable[..., deploying.Submitted], number: int = 0, **options: bool) -> Release:
-        wanted = Release(actor={"user": self.user})
-        made = decide(self.snapshot, "shop", number, self.now, ids=self.new_id, wanted=wanted, **options)
+        caller = ReleaseOptions(actor=Actor(user=self.user))
+        made = decide(self.snapshot, "shop", number, self.now, ids=self.new_id, options=caller, **options)
         for changes in made.commits:
             self._api(changes)
             self.deliver()
@@ -204,7 +206,9 @@ def test_a_rollback_undoes_what_was_released_after_a_failed_request(world: Reque
     for stack in (files("B"), files("C", ReleasePolicy())):
         git.push(stack)
         world.until_quiet()
-    world._api(deploying.abandon(world.snapshot, "shop", "a typo", world.now, ids=world.new_id, wanted=Release()))
+    world._api(
+        deploying.abandon(world.snapshot, "shop", "a typo", world.now, ids=world.new_id, options=ReleaseOptions())
+    )
     world.until_quiet()
     world.ask(approve, 2)
     assert world.production() == {"C"}

@@ -15,11 +15,12 @@ from swarm.specs.https.routes import Routes, parse_route
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.routes_pb2 import Route
-from swarm.v1.stacks_pb2 import PRUNING_WHEN_SERVED, Release
+from swarm.v1.stacks_pb2 import PRUNING_WHEN_SERVED
 
 from orchestrator.api.services.requests import change_service
 from orchestrator.delivery.releases import beginning, draft
 from orchestrator.delivery.releases import history as stack_history
+from orchestrator.delivery.releases.options import ReleaseOptions
 from orchestrator.delivery.releases.progression import advance
 from orchestrator.objects import plain
 from orchestrator.services.rollbacks import restored_spec
@@ -91,9 +92,9 @@ def test_releases_keep_requests_guarded_and_their_rollbacks_remove_no_guard(
         states, served = [world.snapshot], world.snapshot.releases.of_stack("s")
         if is_rollback := served and rng.random() < 0.4:
             history = stack_history.History(world.snapshot, "s", world.new_id)
-            commits = beginning.roll_back(history, rng.choice(served), Release(), world.now).commits
+            commits = beginning.roll_back(history, rng.choice(served), ReleaseOptions(), world.now).commits
         else:
-            wanted, options = random_stack(rng), Release(pruning=PRUNING_WHEN_SERVED)
+            wanted, options = random_stack(rng), ReleaseOptions(pruning=PRUNING_WHEN_SERVED)
             wanted.secrets[0].data = users = USERS.replace(b"ann", b"user%d" % number)
             for spec in wanted.services:
                 spec.mode.replicated.replicas = 0

@@ -1,0 +1,35 @@
+"""What a caller asks of a release, apart from its contents."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from swarm.v1.audit_pb2 import Actor
+from swarm.v1.stacks_pb2 import PRUNING_UNSPECIFIED, Pruning, Rehearsal, Release, ReleaseLogin, ReleasePolicy
+
+
+@dataclass(frozen=True, kw_only=True)
+class ReleaseOptions:
+    """Says who asks for a deployment, rollback or rehearsal, and how it should run. Each field goes into its `Release`."""
+
+    actor: Actor | None = None  # None for a scheduled rehearsal
+    team: str = ""  # whose rights its steps have; empty outside the teams
+    request: int = 0  # the number of its request
+    commit: str = ""
+    logins: Sequence[ReleaseLogin] = ()
+    pruning: Pruning.ValueType = PRUNING_UNSPECIFIED
+    policy: ReleasePolicy | None = None  # None keeps that of the stack
+    rehearsal: Rehearsal | None = None
+    restores: int = 0  # the number of the release to which it returns
+    one_way: bool = False
+    steps: Sequence[str] = ()  # its first lines
+    warnings: Sequence[str] = ()
+
+    @property
+    def user(self) -> str:
+        return self.actor.user if self.actor else ""
+
+    def new_release(self) -> Release:
+        """Makes a record with these options. It has no number and no contents yet."""
+        return Release(**vars(self))
