@@ -14,7 +14,7 @@ from swarm.v1.traffic_pb2_grpc import NodeProxyStub
 from swarm.v1.types_pb2 import Node
 
 from orchestrator.api.nodes.agents import AgentChannel, Answer, call_agents
-from orchestrator.findings.routes.proxies import proxy_nodes
+from orchestrator.queries.proxies import proxy_nodes
 from orchestrator.store import Snapshot
 from orchestrator.store.tables import node_name
 

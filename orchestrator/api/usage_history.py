@@ -12,7 +12,7 @@ from swarm.v1.monitoring_pb2 import UsageHistory, UsageHistoryRequest
 from swarm.v1.types_pb2 import Node, Service
 
 from orchestrator.api.nodes.reads import AgentReader
-from orchestrator.findings.routes.proxies import proxy_nodes
+from orchestrator.queries.proxies import proxy_nodes
 from orchestrator.store import Snapshot
 from orchestrator.store.tables import node_name
 

@@ -9,11 +9,12 @@ from swarm.forecast_outcomes import NEEDS_PERSON, RETURNS, UNAFFECTED, UNKNOWN, 
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Effect
 
-from orchestrator.findings.routes.proxies import proxy_nodes, to_choose_proxies
+from orchestrator.findings.routes.proxies import to_choose_proxies
 from orchestrator.forecast.playing import Play
 from orchestrator.forecast.volumes import MORE_MANAGERS
 from orchestrator.https.records import dns_names
 from orchestrator.queries.floating import election_of, exclusion_of
+from orchestrator.queries.proxies import proxy_nodes
 
 
 def domain_effects(play: Play, services: Sequence[types.Service], effects: Sequence[Effect]) -> list[Effect]:

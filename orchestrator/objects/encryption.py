@@ -9,8 +9,8 @@ from swarm.mesh import ENCRYPTED_OPTION, asks_for_encryption
 from swarm.names import WIREGUARD_PORTS, some_of
 from swarm.v1.types_pb2 import ClusterSpec, NetworkSpec, Node
 
-from orchestrator.findings.network.paths import has_ipv6_tunnel
 from orchestrator.queries.mesh_keys import is_too_old
+from orchestrator.queries.tunnels import has_ipv6_tunnel
 from orchestrator.services.checks import mesh_port
 from orchestrator.store import Snapshot, features
 from orchestrator.store.tables import node_name

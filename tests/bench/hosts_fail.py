@@ -18,7 +18,7 @@ from functools import partial
 from pathlib import Path
 
 from orchestrator.dispatcher.leader.fitness import RELAPSE_RECOVERY
-from orchestrator.findings.network.paths import SETTLED
+from orchestrator.queries.tunnels import SETTLED
 from tests.bench.ours import usable
 from tests.bench.reporting import say
 from tests.bench.scale.swarm import large_swarm, until

@@ -9,7 +9,7 @@ from swarm.v1.system_pb2_grpc import NodeSystemStub
 
 from orchestrator.api.nodes.agents import AgentChannel, call_agents
 from orchestrator.findings.finding import Answers
-from orchestrator.findings.routes.proxies import proxy_nodes
+from orchestrator.queries.proxies import proxy_nodes
 from orchestrator.store import Snapshot
 
 TIMEOUT = 3.0  # seconds for one agent

@@ -42,8 +42,9 @@ from orchestrator.api.nodes.reads import AgentReader, AskSessions, no_sessions
 from orchestrator.findings.cluster.fitness import unfit_finding
 from orchestrator.findings.cluster.managers import has_expired, way_back
 from orchestrator.findings.network.encryption import inability
-from orchestrator.findings.network.paths import MESH_PORTS, has_ipv6_tunnel, has_keys, path_findings, tunnel_address
+from orchestrator.findings.network.paths import MESH_PORTS, path_findings
 from orchestrator.queries.lookup import find_node
+from orchestrator.queries.tunnels import has_ipv6_tunnel, has_keys, tunnel_address
 from orchestrator.store import Snapshot, Store
 from orchestrator.store.tables import node_name
 

@@ -8,8 +8,8 @@ from swarm.log_lines import Line
 from swarm.v1.node_pb2 import AccessFilter
 
 from orchestrator.api.services.logs import LogStream, NodeLogs
-from orchestrator.findings.routes.proxies import proxy_nodes
 from orchestrator.queries.lookup import find_service
+from orchestrator.queries.proxies import proxy_nodes
 from orchestrator.queries.routes import all_routed
 from orchestrator.store import Snapshot
 from orchestrator.teams.sight import seen_routed

@@ -14,7 +14,8 @@ from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.controllers.progress import TaskCounts
 from orchestrator.findings.finding import CRITICAL, WARNING, Answers, finding
-from orchestrator.findings.routes.proxies import proxy_nodes, unserved_routes
+from orchestrator.findings.routes.proxies import unserved_routes
+from orchestrator.queries.proxies import proxy_nodes
 from orchestrator.store import Snapshot
 from orchestrator.store.states import is_live
 

@@ -17,9 +17,10 @@ from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.controllers.mesh import awaited_nodes
 from orchestrator.findings.finding import NOTE, finding
-from orchestrator.findings.network.paths import MAX_NAMED, has_ipv6_tunnel, has_keys
+from orchestrator.findings.network.paths import MAX_NAMED
 from orchestrator.queries.mesh_keys import cannot_encrypt, is_too_old, key_for_tasks
 from orchestrator.queries.task_networks import needs_ingress
+from orchestrator.queries.tunnels import has_ipv6_tunnel, has_keys
 from orchestrator.store import Snapshot
 from orchestrator.store.tables import node_name
 

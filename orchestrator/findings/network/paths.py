@@ -16,10 +16,10 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.findings.finding import OpenKind, finding
+from orchestrator.queries.tunnels import SETTLED, has_ipv6_tunnel, has_keys, tunnel_address
 from orchestrator.store import Snapshot, features
 from orchestrator.store.tables import node_name
 
-SETTLED = 30.0  # seconds after a node's return in which all agents have tried it again
 MAX_NAMED = 5  # nodes in one sentence
 TCP, TUNNEL, MTU, PUBLISHED, PROXY = "tcp", "tunnel", "mtu", "published", "proxy"
 MESH, MESH_MTU = "mesh", "mesh-mtu"  # paths through the mesh; their port is 0
@@ -62,19 +62,6 @@ class Path(NamedTuple):
         node = snapshot.nodes[self.target]
         host = tunnel_address(node) if self.use in (TUNNEL, MTU) else node.description.address
         return with_default_port(host, self.port)
-
-
-def tunnel_address(node: types.Node) -> str:
-    return node.description.data_path_address or node.description.address
-
-
-def has_ipv6_tunnel(node: types.Node) -> bool:
-    """Such a node can use only encrypted networks."""
-    return ":" in tunnel_address(node)
-
-
-def has_keys(node: types.Node) -> bool:
-    return bool(node.description.mesh.peer.keys)
 
 
 def reported_paths(snapshot: Snapshot, now: float) -> dict[Path, str]:

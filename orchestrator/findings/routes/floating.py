@@ -11,8 +11,8 @@ from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, Node
 
 from orchestrator.findings.finding import CRITICAL, Kind, finding
-from orchestrator.findings.routes.proxies import proxy_nodes
 from orchestrator.queries.floating import exclusion_of
+from orchestrator.queries.proxies import proxy_nodes
 from orchestrator.queries.routes import all_routed
 from orchestrator.queries.standby import is_on_standby
 from orchestrator.store import Snapshot

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from swarm.advice import swarmctl
 from swarm.feature_levels import level_of_node
-from swarm.names import NO_PROXY, some_of
+from swarm.names import some_of
 from swarm.specs.https.console import ENABLE
 from swarm.specs.https.proxies import ADDRESS_LABEL, DEFAULT_CONSTRAINTS, is_proxy_node, public_addresses
 from swarm.v1.overview_pb2 import Finding
@@ -15,16 +15,10 @@ from swarm.v1.types_pb2 import NODE_STATE_DOWN, Cluster, Node
 from orchestrator.findings.finding import CRITICAL, Observed, finding
 from orchestrator.https.records import dns_names
 from orchestrator.queries.advice import reference
+from orchestrator.queries.proxies import cannot_run_proxy, proxy_nodes
 from orchestrator.queries.routes import all_routed, closed_logins, console_service
 from orchestrator.store import Snapshot, features
 from orchestrator.store.tables import node_name
-
-
-def proxy_nodes(snapshot: Snapshot) -> list[Node]:
-    """The nodes that must run a proxy, also those that are down."""
-    if snapshot.cluster is None or not all_routed(snapshot):
-        return []
-    return [node for node in snapshot.nodes if is_proxy_node(snapshot.cluster.spec.proxy, node)]
 
 
 def proxy_findings(snapshot: Snapshot) -> Iterator[Finding]:
@@ -72,10 +66,6 @@ def unserved_routes(snapshot: Snapshot, advice: str) -> Iterator[Finding]:
             domains = some_of(sorted({route.domain for route in service.spec.routes}))
             problem = f"is not reachable at {domains}: no proxy is known to run"
             yield finding("service", service.spec.name, "unreachable", problem, advice, severity=CRITICAL)
-
-
-def cannot_run_proxy(node: Node) -> bool:
-    return any(each.problem.startswith(NO_PROXY) for each in node.description.problems)
 
 
 def to_choose_proxies(snapshot: Snapshot) -> str:

@@ -12,7 +12,8 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.api.nodes.diagnosis import partners
 from orchestrator.api.nodes.paths import closed_paths
 from orchestrator.findings import all_findings
-from orchestrator.findings.network.paths import SETTLED, path_findings
+from orchestrator.findings.network.paths import path_findings
+from orchestrator.queries.tunnels import SETTLED
 from tests.unit.orchestrator.findings.test_findings import NOW, managers, node, service, swarm, task
 
 
