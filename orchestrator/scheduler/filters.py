@@ -31,10 +31,10 @@ from swarm.v1.types_pb2 import (
     TaskSpec,
 )
 
-from orchestrator.queries.clones import clone_owning
 from orchestrator.queries.mesh_keys import KeyNeed, is_too_old, key_for_tasks
 from orchestrator.queries.plugins import driver_on, plugins_of
 from orchestrator.scheduler.nodes import NodeTally
+from orchestrator.scheduler.priority import has_low_priority
 from orchestrator.store import Snapshot, features
 from orchestrator.store.tables import node_name
 
@@ -173,7 +173,7 @@ def whole_demand(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> Demand:
     """Also has what the tasks' networks, volumes and team require."""
     demand = replace(demand_of(spec, key_for_tasks(snapshot, service_id, spec)), plugins=plugins_of(snapshot, spec))
     service = snapshot.services.get(service_id)
-    if service and clone_owning(snapshot, service.spec.name):  # see `yielding`
+    if service and has_low_priority(snapshot, service.spec.name):  # see `yielding`
         demand = replace(
             demand, resources=Resources(generic=spec.reservations.generic, shared=spec.reservations.shared)
         )

@@ -10,7 +10,7 @@ from swarm.specs.containers.cdi import ANY_GPU, GPU_DRIVERS, is_gpu
 from swarm.specs.networking.ports import PortKey, port_key
 from swarm.v1.types_pb2 import Avoidance, GenericResource, Node, Resources, Task
 
-from orchestrator.queries.clones import clone_owning
+from orchestrator.scheduler.priority import has_low_priority
 from orchestrator.store import Snapshot
 
 
@@ -100,7 +100,7 @@ class NodeTally:
 def tally(snapshot: Snapshot, node: Node, without: str = "") -> NodeTally:
     """Counts the tasks and free resources of one node. Stopping tasks hold their resources until they have exited.
 
-    The tasks of the revision `without` hold nothing. For those of clones, see `yielding`."""
+    The tasks of the revision `without` hold nothing. For those with low priority, see `yielding`."""
     resources = node.description.resources
     made = NodeTally(node, resources.nano_cpus, resources.memory_bytes - node.description.memory_reserve_bytes, 0)
     for (revision_id, is_wanted), count in snapshot.tasks.loads(node.id).items():
@@ -113,7 +113,7 @@ def tally(snapshot: Snapshot, node: Node, without: str = "") -> NodeTally:
             made.by_revision[revision_id] = count
             made.by_service[revision.service_id] = made.by_service.get(revision.service_id, 0) + count
         wanted = revision.spec.task.reservations
-        if (wanted.nano_cpus or wanted.memory_bytes) and not clone_owning(snapshot, revision.spec.name):
+        if (wanted.nano_cpus or wanted.memory_bytes) and not has_low_priority(snapshot, revision.spec.name):
             made.nano_cpus -= wanted.nano_cpus * count
             made.memory_bytes -= wanted.memory_bytes * count
     for task in sorted(snapshot.tasks.with_claims(node.id), key=lambda task: task.meta.created_index):

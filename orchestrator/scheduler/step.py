@@ -43,12 +43,12 @@ from swarm.v1.types_pb2 import (
     Volume,
 )
 
-from orchestrator.queries.clones import clone_owning
 from orchestrator.queries.pods import listed_sidecars, pod_of_task, sidecar_task, sidecars_of, whole_pod
 from orchestrator.scheduler.avoidance import break_deadlock
 from orchestrator.scheduler.filters import Refusals, explain, explain_one, whole_demand
 from orchestrator.scheduler.node_cache import STEP, NodeCache
 from orchestrator.scheduler.nodes import NodeTally
+from orchestrator.scheduler.priority import has_low_priority
 from orchestrator.scheduler.spread import PlacementRequest, avoided_nodes, failing_node
 from orchestrator.scheduler.volumes.admission import admit
 from orchestrator.scheduler.volumes.companions import Companions, companions
@@ -135,8 +135,8 @@ def _whole(snapshot: Snapshot, task: Task) -> ServiceRevision | None:
 
 
 def _turn(snapshot: Snapshot, revision: ServiceRevision, task: Task) -> tuple[bool, int]:
-    is_of_clone = clone_owning(snapshot, task.service_name) is not None
-    return is_of_clone, -1 if task.partner_id else int(bool(partner_of(revision.spec.task)))
+    comes_last = has_low_priority(snapshot, task.service_name)
+    return comes_last, -1 if task.partner_id else int(bool(partner_of(revision.spec.task)))
 
 
 def _order(task: Task) -> tuple[int, str, int, str]:
@@ -159,7 +159,7 @@ class _Group:
 
     def __post_init__(self) -> None:
         self.tallies = self.cache.tallies
-        self.displaced: set[str] = set()  # ids of the tasks of clones that must stop
+        self.displaced: set[str] = set()  # ids of the tasks with low priority that must stop
         self.at = timestamp(self.now)
         spec = self.revision.spec.task
         self.demand = whole_demand(self.snapshot, self.revision.service_id, spec)
@@ -384,7 +384,7 @@ class _Group:
             holds_place = TASK_STATE_ASSIGNED <= other.status.state < TASK_STATE_COMPLETE
             if other.id == task.id or found is None or not holds_place or not is_suitable(found):
                 continue
-            yields = bool(other.resources) and clone_owning(self.snapshot, task.service_name) is not None
+            yields = bool(other.resources) and has_low_priority(self.snapshot, task.service_name)
             if (yields or task.desired_state != TASK_STATE_READY) and not is_live(other):
                 continue  # it is stopping already, and the task gets the place like any other
             if self._fits_without(task, other, found):

@@ -1,7 +1,7 @@
-"""Clones of stacks never keep another task from a node. Pure.
+"""Stops tasks with low `priority`, because they must never keep another task from a node. Pure.
 
 Their reservations of CPUs and memory do not count, because nodes give them only what others leave (`agent.runtime.order`).
-GPUs and other generic resources cannot be divided that way. So clones are placed last, and stop if another task needs theirs.
+GPUs and other generic resources cannot be divided that way. So these tasks are placed last, and stop if another needs theirs.
 """
 
 from __future__ import annotations
@@ -11,16 +11,16 @@ from dataclasses import replace
 
 from swarm.v1.types_pb2 import Task
 
-from orchestrator.queries.clones import clone_owning
 from orchestrator.scheduler.filters import Demand, Refusals
 from orchestrator.scheduler.nodes import NodeTally
+from orchestrator.scheduler.priority import has_low_priority
 from orchestrator.store import Snapshot
 from orchestrator.store.states import is_live
 
 
 def displaced_by(snapshot: Snapshot, task: Task, demand: Demand, nodes: Iterable[NodeTally]) -> list[str]:
-    """The ids of the clones' tasks that must stop, so that `task` fits on one of the nodes."""
-    if not demand.resources.generic or clone_owning(snapshot, task.service_name):
+    """The ids of the tasks with low priority that must stop, so that `task` fits on one of the nodes."""
+    if not demand.resources.generic or has_low_priority(snapshot, task.service_name):
         return []
     for found in nodes:
         if demand.static_refusal(found.node, Refusals()):
@@ -28,7 +28,7 @@ def displaced_by(snapshot: Snapshot, task: Task, demand: Demand, nodes: Iterable
         wanted, held, leaving = {found.offer(each.kind).kind for each in demand.resources.generic}, list(found.held), []
         for other in sorted(snapshot.tasks.with_claims(found.node.id), key=lambda each: (is_live(each), each.id)):
             freed = [each for each in other.resources if each.count and each.kind in wanted]
-            if freed and clone_owning(snapshot, other.service_name):
+            if freed and has_low_priority(snapshot, other.service_name):
                 leaving.append(other)
                 for each in freed:
                     held.remove(each)
