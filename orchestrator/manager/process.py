@@ -3,7 +3,8 @@
 At the start, the manager loads the certificate and the store and opens the cluster port. The port comes first because
 the manager can only catch up if the other members of the log can reach it. The manager then starts the log, creates or
 joins the cluster, and opens the enrolment port, the local socket and the metrics. From then on it serves agents and
-users, whether it leads or not. Work that only the leader does starts and stops with the leadership.
+users, whether it leads or not. Work that only the leader does starts and stops with the leadership. It is in two lists:
+`_core_loops`, and `_platform_loops` for what is built on the core.
 
 On shutdown, the manager sends its agents to other managers, transfers the leadership and closes its ports. If the log
 fails permanently, for example because of a damaged disk or an entry of a newer version, the process exits with that
@@ -194,46 +195,7 @@ class Manager:
         self._leader_work = LeaderWork(
             self.consensus.leadership,
             self._prepare_to_lead,
-            {
-                "scheduling": self._control_loop,
-                "releases": partial(self._control.releases.run, supervisor),
-                "release history": self._control.releases.reap,
-                "requests of stacks": partial(keep_requests, self._control.releases),
-                "sources": partial(self._sources.run, supervisor),
-                "workspaces of sources": workspaces.run,
-                "clones of stacks": partial(
-                    CloneKeeper(self._control.releases, Agents(self._channels.to_agent), conclude).run, supervisor
-                ),
-                "snapshots of releases": partial(
-                    ReleaseSnapshots(self._control.releases, Agents(self._channels.to_agent)).run, supervisor
-                ),
-                "restores of stacks": partial(
-                    StackRestores(self._control.releases, self._channels.to_agent, self._rng).run, supervisor
-                ),
-                "image updates": partial(self._control.follow_images, supervisor),
-                "leader event": self._record_leadership,
-                "roles": RoleKeeper(self.store, self._transactions, self.consensus, self._node_id).run,
-                "feature level": self._make_feature_keeper().run,
-                "comparison of states": StateComparer(
-                    self.store, self.consensus, self._ask_hashes, self._observer.compared
-                ).run,
-                "CA rotation": RotationKeeper(
-                    self.store, self._transactions, clock=self._clock, new_secret=new_secret
-                ).run,
-                "notifications": self._notifier.run,
-                "user certificates": self._unlisted.run,
-                "image signatures": self._control.verify_needed_images,
-                "image tracker": self._tracker.run,
-                "update verdicts": Judge(self.store, self._transactions, self._channels.to_agent, self._clock).run,
-                "autoscaling": Autoscaler(self.store, self._transactions, agents, self._clock).run,
-                "site certificates": CertificateKeeper(
-                    self.store, self._transactions, clock=self._clock, ids=id_source(), in_lab=in_lab()
-                ).run,
-                "DNS records": RecordKeeper(self.store, self._clock, self._observer.stale_records).run,
-                "backups": ScheduledBackups(
-                    self.store, self._transactions, self._channels.to_agent, self._backups.saved, self._clock
-                ).run,
-            },
+            self._core_loops() | self._platform_loops(workspaces, agents),
             supervisor,
         )
         self.consensus.on_leadership(self._leader_work.leadership_changed)
@@ -249,6 +211,50 @@ class Manager:
         )
         self._audit = AuditQueue(self._events.record_audit, self._clock)
         self._cluster, self._enrolment, self._local = self._make_servers()
+
+    def _core_loops(self) -> dict[str, Loop]:
+        """Returns the leader's loops that every swarm needs: they run its tasks, and keep its managers and its CA."""
+        store, transactions = self.store, self._transactions
+        return {
+            "scheduling": self._control_loop,
+            "leader event": self._record_leadership,
+            "roles": RoleKeeper(store, transactions, self.consensus, self._node_id).run,
+            "feature level": self._make_feature_keeper().run,
+            "comparison of states": StateComparer(store, self.consensus, self._ask_hashes, self._observer.compared).run,
+            "CA rotation": RotationKeeper(store, transactions, clock=self._clock, new_secret=new_secret).run,
+            "user certificates": self._unlisted.run,
+        }
+
+    def _platform_loops(self, workspaces: Workspaces, reader: AgentReader) -> dict[str, Loop]:
+        """Returns the leader's loops that are built on the core: delivery, backups, images, HTTPS and so on."""
+        store, transactions, clock, supervisor = self.store, self._transactions, self._clock, self._supervisor
+        releases, to_agent = self._control.releases, self._channels.to_agent
+        return {
+            # delivery
+            "releases": partial(releases.run, supervisor),
+            "release history": releases.reap,
+            "requests of stacks": partial(keep_requests, releases),
+            "sources": partial(self._sources.run, supervisor),
+            "workspaces of sources": workspaces.run,
+            "clones of stacks": partial(CloneKeeper(releases, Agents(to_agent), conclude).run, supervisor),
+            # backups
+            "snapshots of releases": partial(ReleaseSnapshots(releases, Agents(to_agent)).run, supervisor),
+            "restores of stacks": partial(StackRestores(releases, to_agent, self._rng).run, supervisor),
+            "backups": ScheduledBackups(store, transactions, to_agent, self._backups.saved, clock).run,
+            # images
+            "image updates": partial(self._control.follow_images, supervisor),
+            "image signatures": self._control.verify_needed_images,
+            "image tracker": self._tracker.run,
+            # HTTPS
+            "site certificates": CertificateKeeper(
+                store, transactions, clock=clock, ids=id_source(), in_lab=in_lab()
+            ).run,
+            "DNS records": RecordKeeper(store, clock, self._observer.stale_records).run,
+            # reactions to what the swarm observes
+            "update verdicts": Judge(store, transactions, to_agent, clock).run,
+            "autoscaling": Autoscaler(store, transactions, reader, clock).run,
+            "notifications": self._notifier.run,
+        }
 
     def _make_consensus(self) -> RaftNode:
         paths = self._options.paths

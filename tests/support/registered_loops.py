@@ -23,7 +23,7 @@ def _names(node: ast.AST) -> Iterator[ast.expr]:
             yield name
         case ast.Subscript(value=ast.Name(id="loops"), ctx=ast.Store()):
             yield node.slice
-        case ast.FunctionDef(name="loops" | "_loops") | ast.Call(func=ast.Name(id="LeaderWork")):
+        case ast.FunctionDef(name="loops" | "_loops" | "_core_loops" | "_platform_loops"):
             yield from _keys(node)
         case ast.Call(func=ast.Attribute(attr="run", value=on)) if ast.unparse(on).endswith(("supervisor", "loops")):
             yield from _keys(node)
