@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from swarm.errors import InvalidArgument
+from swarm.host.paths import exists
 from swarm.host.threads import in_own_thread
 from swarm.specs.syntax.fields import SLAVE
 
@@ -59,12 +60,12 @@ def _create_source(source: Path) -> None:
 async def check_source(subject: str, source: Path, advice: str, timeout: float, *, create: bool = False) -> None:
     """Raises InvalidArgument with the `advice` if the source of a mount does not exist."""
 
-    def exists() -> bool:
+    def is_there() -> bool:
         if create:
             _create_source(source)
-        return source.exists()
+        return exists(source)
 
-    if not await examined(subject, exists, timeout):
+    if not await examined(subject, is_there, timeout):
         raise InvalidArgument(f"{subject} does not exist on this node; {advice}")
 
 

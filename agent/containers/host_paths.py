@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from swarm.host import durable
+from swarm.host.paths import exists
 from swarm.specs.storage.writers import may_hold_data
 
 from agent.host.boot import kernel_boot_id
@@ -56,7 +57,7 @@ class ExpectedPaths:
             real, marker = path.resolve(), self._marker(path)
             disk = next(each for each in (real, *real.parents) if each.is_mount())
             noted = json.dumps([str(disk), self.boot_id() if _is_emptied_at_boot(real) else ""]).encode()
-            if marker.exists() and marker.read_bytes() == noted:
+            if exists(marker) and marker.read_bytes() == noted:
                 marker.touch()
                 return
             durable.make_directory(self.directory)
@@ -66,7 +67,7 @@ class ExpectedPaths:
 
     def loss(self, path: Path) -> Loss | None:
         """Also of a missing parent, because creating `path` would create that too. Raises OSError."""
-        missing = (parent for parent in path.parents if not parent.exists())
+        missing = (parent for parent in path.parents if not exists(parent))
         return next(filter(None, map(self._loss, (path, *missing))), None)
 
     def _loss(self, path: Path) -> Loss | None:
@@ -77,7 +78,7 @@ class ExpectedPaths:
             return None
         if boot_id and boot_id != self.boot_id():
             return None
-        changed_at = path.stat().st_ctime_ns if path.exists() else 0  # first, because it may trigger an automount
+        changed_at = path.stat().st_ctime_ns if exists(path) else 0  # first, because it may trigger an automount
         if not Path(disk).is_mount() and changed_at <= used_at:
             return Loss(path.resolve(), disk)
         return None if changed_at else Loss(path.resolve())

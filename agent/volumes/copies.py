@@ -29,6 +29,7 @@ from google.protobuf.message import DecodeError
 from swarm.clock import seconds_of
 from swarm.errors import DeadlineExceeded, ResourceExhausted, Unavailable
 from swarm.host import durable
+from swarm.host.paths import exists
 from swarm.host.process import CommandFailed, run
 from swarm.rpc.cancellation import carried_through
 from swarm.v1 import types_pb2 as types
@@ -101,7 +102,7 @@ class CopyStore:
 
         Later passes may remove them, except in a `hold` context. They share files with other copies, so never write to them
         or move them into a volume: copy them."""
-        if not self.content(volume).exists():  # it became a volume, whose writes change the shared files
+        if not exists(self.content(volume)):  # it became a volume, whose writes change the shared files
             return []
         places = (place for _, place in sorted(self._earlier(volume).items(), reverse=True))
         return [(about, place / _CONTENT) for place in places if (about := read_about(place / _ABOUT)) is not None]
@@ -136,7 +137,7 @@ class CopyStore:
             self._trusted.add(start.volume)
             if (self.complete(start.volume) or About()).moment != self.spares(start.volume).moment:
                 self.spares(start.volume).moment = ""
-        if not self.content(start.volume).exists():
+        if not exists(self.content(start.volume)):
             await remove_tree(incoming.with_name(_EARLIER))
         try:
             incoming.parent.mkdir(parents=True, exist_ok=True)
@@ -176,8 +177,8 @@ class CopyStore:
         place = self._directory / volume
         new, incoming, complete = place / "versions.new", place / "incoming", self.content(volume)
         try:
-            if not (incoming / _ABOUT).exists():
-                if complete.exists():  # not rsync's --link-dest, which follows symbolic links out of the volume
+            if not exists(incoming / _ABOUT):
+                if exists(complete):  # not rsync's --link-dest, which follows symbolic links out of the volume
                     await link_tree(complete, incoming / _CONTENT, timeout=SYNC_TIMEOUT)
                 await carried_through(asyncio.to_thread(write_about, incoming / _ABOUT, About(volume=volume)))
             with new.open("wb") as listing:
@@ -242,7 +243,7 @@ class CopyStore:
     async def recover(self) -> None:
         """Completes the rest of a set after a power cut. Call this before the copies are reported, used or changed."""
         try:
-            if self._completing.exists():
+            if exists(self._completing):
                 await asyncio.to_thread(self._exchange_set)
         except OSError as error:
             log.warning("the copies of a set may show different moments until its next round: %s", error)
@@ -271,7 +272,7 @@ class CopyStore:
         """Makes `incoming` the complete copy of each volume. Raises OSError."""
         places = [self._directory / name for name in volumes]
         for place in places:
-            if (place / "complete").exists():
+            if exists(place / "complete"):
                 exchange(place / "incoming", place / "complete")
             else:
                 (place / "incoming").rename(place / "complete")
@@ -291,7 +292,7 @@ class CopyStore:
     async def _retire(self, new: About, replaced: Path, new_size: int) -> None:
         """Adds a copy to the earlier ones, and removes those that are no longer needed. Raises OSError."""
         about, now = read_about(replaced / _ABOUT), seconds_of(new.contents_at)
-        if about is None or not (replaced / _CONTENT).exists():
+        if about is None or not exists(replaced / _CONTENT):
             return
         size, directory = await _size(replaced), replaced.with_name(_EARLIER)
         number = max((each.number for each in self._earlier(new.volume)), default=0) + 1
@@ -330,7 +331,7 @@ class CopyStore:
     async def remove(self, volume: str) -> int:
         """Removes all copies of a volume. Returns how many bytes they had. Raises Unavailable."""
         async with self.hold(volume):
-            size = await self.size(volume) if (self._directory / volume).exists() else 0
+            size = await self.size(volume) if exists(self._directory / volume) else 0
             await self.forget(volume)
         return size or 0
 

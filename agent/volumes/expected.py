@@ -13,6 +13,7 @@ from pathlib import Path
 
 from swarm.errors import FailedPrecondition
 from swarm.host import durable
+from swarm.host.paths import exists
 from swarm.rpc.cancellation import carried_through
 
 
@@ -28,7 +29,7 @@ class ExpectedVolumes:
             (self._directory / name).touch()
 
     def __contains__(self, name: str) -> bool:
-        return (self._directory / name).exists()
+        return exists(self._directory / name)
 
     async def discard(self, name: str) -> bool:
         """Allows the volume to be created empty. Returns whether it was expected. Raises OSError."""

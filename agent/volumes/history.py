@@ -15,6 +15,7 @@ from pathlib import Path
 from swarm import volume_versions
 from swarm.errors import is_disk_full
 from swarm.host import durable
+from swarm.host.paths import exists
 from swarm.v1.types_pb2 import Contents, Term
 
 from agent.volumes.copies import About, read_about, write_about
@@ -134,7 +135,7 @@ class History:
         try:
             write_about(self._file(name), about)
         except OSError as error:
-            if not is_disk_full(error) or not self._file(name).exists():
+            if not is_disk_full(error) or not exists(self._file(name)):
                 raise
             with self._file(name).open("r+b") as file:  # its block has space, and a container may have to free the disk
                 file.write(about.SerializeToString())

@@ -26,6 +26,7 @@ from google.protobuf.message import DecodeError
 from swarm.clock import timestamp
 from swarm.errors import DeadlineExceeded, FailedPrecondition, InUse, NotFound, ResourceExhausted
 from swarm.host import durable
+from swarm.host.paths import exists
 from swarm.names import FRESH_LABEL, SINGLE_WRITER_LABEL
 from swarm.pulse import Pulse
 from swarm.rpc.cancellation import carried_through
@@ -190,7 +191,7 @@ class VolumeStore(VolumeUses):
         return container_id in self._provided
 
     def has_served_tasks(self, name: str) -> bool:
-        return is_named(name) and self._used_file(name).exists()
+        return is_named(name) and exists(self._used_file(name))
 
     def used(self) -> list[types.UsedVolume]:
         """The named volumes with data of their own, the last used first. Reads files."""
@@ -201,7 +202,7 @@ class VolumeStore(VolumeUses):
             with suppress(OSError):  # it was removed meanwhile
                 if binds(self._spec(name)):
                     used = types.UsedVolume(name=name, used_at=timestamp(self._used_at(name)))
-                    used.by_hand = self._standalone_marker(name).exists()
+                    used.by_hand = exists(self._standalone_marker(name))
                     used.empty = all(map(self.is_standalone, users.get(name, ()))) and is_empty(self.path(name))
                     found.append(used)
         return sorted(found, key=lambda used: (used.used_at.ToNanoseconds(), used.name), reverse=True)
@@ -246,7 +247,7 @@ class VolumeStore(VolumeUses):
         for volume in volumes:
             if volume.name.split(".")[1] not in kept:
                 async with self._lock(volume.name):
-                    if volume.exists() and not self.users(volume.name):
+                    if exists(volume) and not self.users(volume.name):
                         await self._remove_anonymous(volume)
 
     async def _remove_anonymous(self, volume: Path) -> None:
@@ -268,7 +269,7 @@ class VolumeStore(VolumeUses):
         for name in names:
             volume = control.VolumeOnNode(spec=self._spec(name), mountpoint=str(self.path(name)))
             try:
-                made = self._spec_file(name) if self._spec_file(name).exists() else self.path(name)
+                made = self._spec_file(name) if exists(self._spec_file(name)) else self.path(name)
                 volume.created_at.CopyFrom(timestamp(made.stat().st_mtime))
                 volume.used_at.CopyFrom(timestamp(self._used_at(name)))
             except FileNotFoundError:
@@ -296,7 +297,7 @@ class VolumeStore(VolumeUses):
 
     def knows(self, name: str) -> bool:
         """Whether `remove` would find anything to remove, or a reason to refuse."""
-        has_files = self.path(name).exists() or name in self.copies.names()
+        has_files = exists(self.path(name)) or name in self.copies.names()
         has_notes = name in self.expected or self.history.read(name) is not None or bool(self.plugin_of(name))
         return has_files or has_notes or bool(self.users(name))
 
@@ -308,11 +309,11 @@ class VolumeStore(VolumeUses):
             await self._remove_from_plugin(name, force=force)
             had_copy = not keep_copy and name in self.copies.names()
             was_expected = await self.expected.discard(name)
-            if not path.exists():
+            if not exists(path):
                 self.history.forget(name)
             size = 0 if keep_copy else await self.copies.remove(name)
             self.swarm.changed()
-            if not path.exists():
+            if not exists(path):
                 if had_copy or was_expected:
                     return size
                 raise NotFound(f"there is no volume {name} on this node")
@@ -388,7 +389,7 @@ class VolumeStore(VolumeUses):
     def replace(self, name: str, content: Path, spec: types.VolumeSpec | None = None) -> None:
         """Replaces a volume with the synced directory `content`, in one step. The caller holds the volume with `at_rest`.
         Afterwards, the old content is in `content`. `spec` is for a new volume."""
-        if self.path(name).exists():
+        if exists(self.path(name)):
             exchange(content, self.path(name))
             durable.sync(self._directory, content.parent)
         else:
@@ -461,7 +462,7 @@ class VolumeStore(VolumeUses):
 
     def _used_at(self, name: str) -> float:
         """Earlier releases recorded less, or nothing. Raises FileNotFoundError."""
-        noted = (path for path in (self._used_file(name), self._spec_file(name)) if path.exists())
+        noted = (path for path in (self._used_file(name), self._spec_file(name)) if exists(path))
         return next(noted, self.path(name)).stat().st_mtime
 
     async def size(self, name: str) -> int | None:
@@ -487,7 +488,7 @@ class VolumeStore(VolumeUses):
         name, is_standalone = spec.name, self.is_standalone(container_id)
         if is_standalone and self.swarm.node_id:
             about, declared = self.history.read(name), self.swarm.declared(name) or types.Volume()
-            if declared.home.conflict or (about is not None and is_left_behind(about) and self.path(name).exists()):
+            if declared.home.conflict or (about is not None and is_left_behind(about) and exists(self.path(name))):
                 raise FailedPrecondition(
                     f"the volume {name} has newer contents than those on this node; mount it read-only, or see "
                     "`swarmctl status` and `swarmctl volume ls`"

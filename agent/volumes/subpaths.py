@@ -16,6 +16,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from swarm.errors import NotFound
+from swarm.host.paths import exists
 
 from agent.host.mount_calls import open_beneath
 from agent.host.mounting import bind, unmount
@@ -62,7 +63,7 @@ def release_subpaths(places: Path) -> None:
     for place in places.glob("*"):
         unmount(place)
         (place.rmdir if place.is_dir() else place.unlink)()
-    if places.exists():
+    if exists(places):
         places.rmdir()
 
 

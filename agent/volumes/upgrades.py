@@ -17,6 +17,7 @@ from pathlib import Path
 from swarm.clock import Clock
 from swarm.errors import AlreadyExists, InUse
 from swarm.host import durable
+from swarm.host.paths import exists
 
 from agent.host.disk import check_room, within_room
 from agent.volumes import listing
@@ -64,7 +65,7 @@ async def take_snapshots(store: VolumeStore, snapshots: Mapping[str, str], quies
 async def keep_for_release(store: VolumeStore, volume: str, name: str, content: Path) -> None:
     """Makes the captured `content` the volume's snapshot `name`. It replaces an earlier attempt. Raises OSError, SwarmError."""
     await durable.sync_trees(content)
-    if store.path(name).exists():
+    if exists(store.path(name)):
         if not await _is_as_kept(store, name, RELEASE):
             raise AlreadyExists(f"the volume {name} exists already")
         await store.remove(name)

@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument
+from swarm.host.paths import exists
 from swarm.v1 import raft_pb2 as pb
 
 from orchestrator.consensus import Member, StateMachine
@@ -115,7 +116,7 @@ def export(
     path: Path, index: int, term: int, configuration: pb.RaftConfiguration, produce: Callable[[], Iterable[bytes]]
 ) -> SnapshotSummary:
     """Writes a snapshot to `path` and syncs it. Raises AlreadyExists, DiskFull."""
-    if path.exists():
+    if exists(path):
         raise AlreadyExists(f"{path} exists; choose another name")
     store, written = SnapshotStore(LocalDirectory(path.parent)), 0
 

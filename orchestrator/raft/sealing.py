@@ -16,6 +16,7 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from swarm.errors import FailedPrecondition, InternalError
 from swarm.host.durable import write_atomically
+from swarm.host.paths import exists
 
 KEY_BYTES = 32
 _NONCE_BYTES = 12
@@ -59,7 +60,7 @@ def sealer_from(path: Path | bytes | None) -> Sealer | None:
         return None
     if isinstance(path, bytes):
         return Sealer(path)
-    if not path.exists():
+    if not exists(path):
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
         write_atomically(path, os.urandom(KEY_BYTES))
     key = path.read_bytes()

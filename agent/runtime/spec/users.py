@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.host.paths import exists
 
 _MAX_LINKS = 40  # the kernel's limit
 _MAX_FILE_SIZE = 4 << 20
@@ -78,7 +79,7 @@ def path_in_root(root: Path, inside: str) -> Path | None:
 def _lines(root: Path, inside: str) -> list[list[str]]:
     try:
         path = path_in_root(root, inside)
-        if path is None or not path.is_file():
+        if path is None or not (exists(path) and path.is_file()):
             return []
         with path.open("rb") as stream:
             text = stream.read(_MAX_FILE_SIZE).decode(errors="replace")

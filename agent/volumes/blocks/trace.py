@@ -15,6 +15,8 @@ import time
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
+from swarm.host.paths import exists
+
 from agent.host.mount_calls import detached_mount
 from agent.volumes.blocks.ranges import Ranges
 
@@ -31,7 +33,7 @@ class Trace:
 
     def __init__(self, device: int) -> None:
         place = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}").resolve()
-        self._disk = place.parent if (place / "partition").exists() else place
+        self._disk = place.parent if exists(place / "partition") else place
         self._first_sector = 0 if self._disk == place else int((place / "start").read_text())
         _check(place.name, self._disk)
         with ExitStack() as stack:
@@ -96,13 +98,13 @@ class Trace:
 def _check(name: str, disk: Path) -> None:
     """Raises OSError unless a file's extents are sectors of the disk, and a flush of the file writes them."""
     ext4 = Path(f"/proc/fs/ext4/{name}/options")
-    if not ext4.exists() and not Path(f"/sys/fs/xfs/{name}").exists():
+    if not exists(ext4) and not exists(Path(f"/sys/fs/xfs/{name}")):
         raise OSError("the file system is neither ext4 nor XFS")
-    if ext4.exists() and "data=journal" in ext4.read_text().split():
+    if exists(ext4) and "data=journal" in ext4.read_text().split():
         raise OSError("the file system is mounted with data=journal")
-    if not ext4.exists() and b",rtdev=" in Path("/proc/self/mounts").read_bytes():
+    if not exists(ext4) and b",rtdev=" in Path("/proc/self/mounts").read_bytes():
         raise OSError("XFS has a realtime device")
-    if not (disk / "mq").exists():
+    if not exists(disk / "mq"):
         raise OSError(f"{name} is not a plain disk or partition")
 
 

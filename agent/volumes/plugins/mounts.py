@@ -28,6 +28,7 @@ from weakref import WeakValueDictionary
 
 from swarm.errors import FailedPrecondition, NotFound, SwarmError
 from swarm.host import durable
+from swarm.host.paths import exists
 from swarm.rpc.cancellation import carried_through
 from swarm.specs.storage.volumes import plugin_of
 from swarm.v1.types_pb2 import VolumeSpec
@@ -154,7 +155,7 @@ class PluginVolumes:
         await self.drivers.require(plugin.name)
         if is_mounted(self._directory / name, whole=True):
             await carried_through(asyncio.to_thread(durable.write_atomically, self._filesystem_mark(name), b""))
-        elif self._filesystem_mark(name).exists():
+        elif exists(self._filesystem_mark(name)):
             raise PluginRefused(plugin.name, "did not mount the volume again after a failure; restart the plugin")
 
     async def _unmount(self, name: str) -> None:

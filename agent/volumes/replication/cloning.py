@@ -10,6 +10,7 @@ from pathlib import Path
 from swarm.clock import Clock
 from swarm.errors import AlreadyExists, DeadlineExceeded, FailedPrecondition, ResourceExhausted
 from swarm.host import durable
+from swarm.host.paths import exists
 from swarm.host.restic import Restic
 from swarm.names import STACK_LABEL
 from swarm.rpc.cancellation import cancelled
@@ -128,6 +129,6 @@ async def _install(store: VolumeStore, spec: VolumeSpec, content: Path) -> None:
 
     await durable.sync_trees(content)
     async with store.at_rest(spec.name) as path:
-        if path.exists() and store.labels(spec.name) != dict(spec.labels):
+        if exists(path) and store.labels(spec.name) != dict(spec.labels):
             raise AlreadyExists(f"the volume {spec.name} exists already; choose another name for the stack")
         await store.change(put_in_place)

@@ -12,6 +12,7 @@ import asyncio
 from swarm import volume_versions
 from swarm.clock import Clock, seconds_of
 from swarm.errors import Conflict, FailedPrecondition
+from swarm.host.paths import exists
 from swarm.names import superseded_volume
 from swarm.v1 import types_pb2 as types
 from swarm.volume_versions import Relation, Source
@@ -25,7 +26,7 @@ SAME_AGE = 180.0  # seconds; the managers know the time of a copy without a vers
 
 def superseded_name(store: VolumeStore, name: str, now: float) -> str:
     """A free name for older contents of a volume. `now`: seconds since the epoch."""
-    while store.path(aside := superseded_volume(name, now)).exists():
+    while exists(store.path(aside := superseded_volume(name, now))):
         now += 1
     return aside
 
@@ -53,7 +54,7 @@ async def _activate(store: VolumeStore, volume: types.Volume, clock: Clock) -> N
         _check_still_here(store, volume, own)
     source = Source.OWN if volume.home.filled else volume_versions.choose(volume, own, copy)
     if source is Source.OWN:
-        await asyncio.to_thread(_record, store, volume, None if place.exists() else About())
+        await asyncio.to_thread(_record, store, volume, None if exists(place) else About())
         return
     if source is Source.EMPTY:
         await protect_copy(store, volume, on_primary(About(), volume, store.swarm.epoch()), clock)
@@ -61,8 +62,8 @@ async def _activate(store: VolumeStore, volume: types.Volume, clock: Clock) -> N
     async with store.unused(name), store.copies.hold(name):
         await store.expected.discard(name)
         copy = store.copies.complete(name) if source is Source.COPY else None
-        if copy is None or store.copies.content(name).exists():  # else an earlier attempt has moved it
-            if place.exists():
+        if copy is None or exists(store.copies.content(name)):  # else an earlier attempt has moved it
+            if exists(place):
                 aside = superseded_name(store, name, clock.wall())
                 if _has_all_writes(copy, store.history.read(name)):
                     duplicate = aside
@@ -102,7 +103,7 @@ def _record(store: VolumeStore, volume: types.Volume, taken: About | None, *, is
     with store.history.changing(name) as about:
         about.CopyFrom(on_primary(about if taken is None else taken, volume, store.swarm.epoch(), is_copy=is_copy))
         lacks_branch = not about.version.branches
-    if lacks_branch and store.path(name).exists():
+    if lacks_branch and exists(store.path(name)):
         store.history.before_writes(name)
 
 
@@ -148,12 +149,12 @@ async def protect_copy(store: VolumeStore, volume: types.Volume, incoming: About
         if copy is None or not must_keep(copy, incoming, volume):
             return
         try:
-            if store.copies.content(name).exists():  # else an earlier attempt has moved it
+            if exists(store.copies.content(name)):  # else an earlier attempt has moved it
                 await store.change(store.keep, superseded_name(store, name, clock.wall()), store.copies.content(name))
         except OSError as error:
             raise disk_error(error, store.path(name)) from error
         finally:
-            if not store.copies.content(name).exists():  # a copy without its files must not become the volume
+            if not exists(store.copies.content(name)):  # a copy without its files must not become the volume
                 await store.copies.forget(name)
 
 

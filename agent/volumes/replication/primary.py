@@ -21,6 +21,7 @@ from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.addresses import with_default_port
 from swarm.clock import Clock, duration, seconds_of
 from swarm.errors import Conflict, FailedPrecondition, PermissionDenied, SwarmError
+from swarm.host.paths import exists
 from swarm.names import AGENT_PORT
 from swarm.pulse import Pulse
 from swarm.rpc.cancellation import cancelled
@@ -252,7 +253,7 @@ class PrimaryVolumes:
                     is_in_place = (
                         primary.generation == 1 or primary.filled or primary.keeps_own or volume in self.mine()
                     )
-                    is_here = store.path(name).exists() if is_in_place else store.copies.complete(name)
+                    is_here = exists(store.path(name)) if is_in_place else store.copies.complete(name)
                     if is_here and not primary.HasField("leaving_since") and not self._is_active(volume):
                         await activate(store, volume, self.node_id, self.clock)
                 elif primary.node_id and store.history.read(name) is not None:

@@ -291,8 +291,8 @@ def bound(source: str) -> types.ContainerSpec:
 @pytest.fixture
 def lose(host: FakeHost, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[Path], None]]:
     """Loses the file server of a path: every access hangs, here until the test is over."""
-    found, exists, back = set[Path](), Path.exists, threading.Event()
-    monkeypatch.setattr(Path, "exists", lambda path: back.wait(30) if path in found else exists(path))
+    found, stat, back = set[Path](), Path.stat, threading.Event()
+    monkeypatch.setattr(Path, "stat", lambda path, **how: back.wait(30) if path in found else stat(path, **how))
 
     host.mount_timeout = 1.0
     yield found.add

@@ -568,7 +568,8 @@ async def test_a_manager_does_not_keep_the_state_that_it_began_with() -> None:
         hub = swarm.managers["m1"].service.hub
         assert await hub.pulse.wait_until(lambda: "t1" not in hub.snapshot.tasks, 30)
         gc.collect()
-        assert sys.getrefcount(first) == 2, "the variable and the argument"
+        unshared = object()
+        assert sys.getrefcount(first) == sys.getrefcount(unshared)
 
 
 async def test_a_session_that_has_ended_needs_no_garbage_collection() -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 from pathlib import Path
 from typing import Any
@@ -10,7 +11,6 @@ from typing import Any
 import pytest
 from swarm.errors import InternalError
 from swarm.host import durable
-from swarm.host.process import run
 
 from tests.support import daemon_logs, syncs
 
@@ -48,7 +48,10 @@ async def test_many_files_get_one_sync(tmp_path: Path, synced: set) -> None:
 
 
 async def test_a_tree_may_be_deeper_than_a_path_can_reach(tmp_path: Path, synced: set) -> None:
-    await run(["mkdir", "-p", "/".join(["long" * 50] * 25)], cwd=tmp_path)
+    with contextlib.chdir(tmp_path):
+        for _ in range(25):
+            Path("long" * 50).mkdir()
+            os.chdir("long" * 50)
     await durable.sync_trees(tmp_path)
     assert synced == {EVERYTHING}
 

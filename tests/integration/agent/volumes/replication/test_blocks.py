@@ -351,7 +351,7 @@ def test_a_patch_stays_inside_the_copy(tmp_path: Path, path: bytes) -> None:
     ("table", "replacement", "reason"),
     [
         ("ext4", (trace.Trace, "read", lambda _: []), "a test write did not appear"),
-        ("ext4", (Path, "exists", lambda path: path.name != "mq" and os.access(path, os.F_OK)), "not a plain disk"),
+        ("ext4", (trace, "exists", lambda path: path.name != "mq" and os.access(path, os.F_OK)), "not a plain disk"),
         ("xfs", (Path, "read_bytes", lambda _: b"/dev/a /a xfs rw,rtdev=/dev/b 0 0"), "XFS has a realtime device"),
     ],
     indirect=["table"],
