@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import os
+import resource
 import signal
 from collections import Counter
 from collections.abc import Iterator
@@ -28,6 +29,8 @@ def pytest_configure() -> None:
     for name in ("SUDO_USER", "SUDO_UID"):  # or the product would add `sudo` to its advice
         os.environ.pop(name, None)
     os.environ["TERM"] = "xterm"  # without a terminal, sudo sets one that has no colours
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(hard, 4096)), hard))  # a login shell allows only 1,024
     rights.missing()  # before a test replaces programs
     os.fsync, os.fdatasync = syncs.watched(os.fsync), syncs.watched(os.fdatasync)
     with suppress(OSError):  # without the right to do that, the tests create no cgroups either
