@@ -14,6 +14,7 @@ import pytest
 from _pytest.terminal import TerminalReporter
 from swarm.host.cgroups import delegate_controllers
 
+from orchestrator.client import labs
 from tests.support import rights, syncs
 
 
@@ -28,6 +29,7 @@ def pytest_configure() -> None:
     os.environ["SWARM_IN_LAB"] = "1"  # nor a public ACME authority
     for name in ("SUDO_USER", "SUDO_UID"):  # or the product would add `sudo` to its advice
         os.environ.pop(name, None)
+    labs._needs_sudo = lambda: False  # the same for other users than root; tests/cluster/servers has such a user
     os.environ["TERM"] = "xterm"  # without a terminal, sudo sets one that has no colours
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(hard, 4096)), hard))  # a login shell allows only 1,024

@@ -77,8 +77,8 @@ def propagation_problem(source: Path, propagation: str) -> str:
     if "shared" in tags or ("master" in tags and propagation in SLAVE):
         return ""
     return (
-        f"{propagation} needs a shared mount, but {source} is on the mount {point}, which this node does not share; "
-        f"run `mount --make-rshared {shlex.quote(str(point))}` there, or leave out {propagation}"
+        f"{propagation} has no effect on {source}, because this node does not share the mount {point}; "
+        f"run `mount --make-rshared {shlex.quote(str(point))}` on its machine, or leave out {propagation}"
     )
 
 

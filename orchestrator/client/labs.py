@@ -153,10 +153,17 @@ def as_root(line: str) -> str:
 
 
 def sudo_advice() -> str:
-    """The end of a sentence that shows the running command of `swarmctl` with `sudo`. Empty for other programs."""
+    """The end of a sentence that shows the running command of `swarmctl` with `sudo`. Empty for other programs.
+
+    `sudo` drops the variables that choose the lab, so the line repeats them. Otherwise it could remove another lab."""
     import shlex
 
-    return f", as in `sudo {_program()} {shlex.join(sys.argv[1:])}`" if Path(sys.argv[0]).name == "swarmctl" else ""
+    if Path(sys.argv[0]).name != "swarmctl":
+        return ""
+    chosen = {"SWARM_LAB": os.environ.get("SWARM_LAB") or in_use.get(), "SWARM_NODE": os.environ.get("SWARM_NODE")}
+    variables = [f"{name}={value}" for name, value in chosen.items() if value]
+    sudo = ("sudo", "env", *variables) if variables else ("sudo",)
+    return f", as in `{shlex.join(sudo)} {_program()} {shlex.join(sys.argv[1:])}`"
 
 
 def sudo_user() -> str:

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from swarm.errors import DeadlineExceeded, FailedPrecondition
-from swarm.host import process
+from swarm.host import durable, process
 
 from orchestrator.lab import wiring
 
@@ -103,7 +103,7 @@ class Disk:
         await self._sync()  # or a power cut would bring the file back
 
     async def _sync(self) -> None:
-        await process.run(["sync", "--file-system", self.directory], timeout=COPY_TIMEOUT)
+        await durable.sync_file_system(self.directory)
 
     def delete(self) -> None:
         """Unmount it first."""

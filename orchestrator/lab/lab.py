@@ -345,8 +345,8 @@ async def kill(layout: LabLayout, host: LabHost) -> None:
 
 async def start(layout: LabLayout, host: LabHost) -> None:
     """Boots a host that was killed, or restarts its daemon."""
-    require_root()
     _require_started(layout)
+    require_root()
     await _power_on(layout, host, await machine.read())
 
 
@@ -358,9 +358,9 @@ def _require_started(layout: LabLayout) -> None:
 
 
 def _require_powered(host: LabHost) -> None:
-    require_root()
     if not wiring.namespace_exists(host.namespace):
         raise labs.not_running(host.lab, host.name)
+    require_root()
 
 
 def require_root() -> None:

@@ -63,7 +63,8 @@ def test_the_quickstart_and_the_exercises_do_what_the_page_says(tmp_path: Path) 
     (tmp_path / "compose.yaml").write_text(block_of(f"{PAGE}#deploy-a-compose-file"))
     with lab_name() as name:
         page = Page(PAGE, in_lab(name, tmp_path))
-        page.own = {"sudo swarmctl": f"sudo {SWARMCTL}", "swarmctl lab": "unshare --user swarmctl lab"}  # not as root
+        page.own = {"sudo swarmctl": f"sudo env SWARM_LAB={name} {SWARMCTL}"}
+        page.own["swarmctl lab"] = "unshare --user swarmctl lab"  # not as root
         page.example(10)
         page.own = {"'default'": f"'{name}'", "/default/": f"/{name}/"}
         page.own |= {f"lab {verb}": f"lab {verb} --name {name}" for verb in ("kill", "down")}

@@ -132,7 +132,7 @@ def test_a_task_sees_a_disk_that_its_host_mounts_later(lab: TestLab, host_direct
 
 def test_a_host_says_that_it_does_not_share_a_mount(lab: TestLab, host_directory: Path) -> None:
     subprocess.run(["mount", "--make-private", host_directory], check=True)
-    advice = f"run `mount --make-rshared {host_directory}` there"
+    advice = f"run `mount --make-rshared {host_directory}` on its machine"
     mount = f"type=bind,source={host_directory},target=/host,bind-propagation=rslave"
     lab.swarmctl("service", "create", "--detach", "--name", "files", "--mount", mount, "web")
     lab.wait_running("files", 1)

@@ -23,7 +23,7 @@ RELATIONS = {
 def functions_of_dev(root: Path) -> str:
     """The script without its commands, and with its paths below `root`."""
     functions = (ROOT / "dev").read_text().partition("\ncommand=")[0]
-    return re.sub(r"(/usr/sbin(?=/policy)|/var/log|/etc/systemd)", rf"{root}\1", functions)
+    return re.sub(r"(/usr/sbin(?=/policy)|/var/log|/(etc|run)/systemd)", rf"{root}\1", functions)
 
 
 def install(root: Path, present: list[str], lists: str) -> tuple[set[str], str]:
@@ -116,6 +116,7 @@ def test_the_units_that_an_earlier_setup_left_enabled_are_named(tmp_path: Path) 
     )
     wanted = tmp_path / "etc/systemd/system/multi-user.target.wants"
     wanted.mkdir(parents=True)
+    (tmp_path / "run/systemd/system").mkdir(parents=True)
     for name in ("prometheus", "apparmor", "haproxy", "docker"):
         (wanted / f"{name}.service").symlink_to("/nowhere")
     programs = {"id": "echo 1000", "dpkg-query": 'shift; printf "/lib/systemd/system/%s.service\\n" "$@"'}

@@ -13,7 +13,6 @@ ALLOWED = {
     ("agent/volumes/mounting.py", "cp"),
     ("agent/volumes/mounting.py", "stat"),  # of a mount that may hang, and a thread cannot be killed
     ("orchestrator/lab/disks.py", "cp"),
-    ("orchestrator/lab/disks.py", "sync"),
     ("orchestrator/servers/setup/ports.py", "timeout"),  # over ssh
 }
 

@@ -10,6 +10,8 @@ from agent.proxy import configuration
 from tests.integration.agent.proxy.support import USERS, Node, service, snapshot, task
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.root
+
 # HAProxy would act on these characters in its configuration, or in a format for logs.
 PAGE = "<!DOCTYPE html>\r\n\r\n<p>Zurück um 5 ☕ %[src] ${HOME} \"' \\n # \0\nbackend x\n".encode()
 ANN = {"Authorization": "Basic YW5uOnNlY3JldA=="}

@@ -76,6 +76,8 @@ def test_an_upgraded_library_is_loaded(node: Node, one: int, tmp_path: Path) -> 
 
 def test_it_listens_on_ipv6_where_the_host_has_it(node: Node, one: int) -> None:
     addresses = [{"0.0.0.0": "127.0.0.1", "::": "::1"}[address] for address in this_host().addresses]
+    if "::1" in addresses and " lo" not in Path("/proc/net/if_inet6").read_text():  # as in Docker's containers
+        addresses.remove("::1")
     node.host = replace(node.host, addresses=addresses)
     node.apply(shop(one))
     for address in addresses:

@@ -57,6 +57,7 @@ async def test_a_full_disk_is_not_blamed_on_the_archive(small: Path, count: int,
         await archive.unpack(tar_of(count, size), small)
 
 
+@pytest.mark.root
 async def test_a_warning_of_tar_does_not_hide_its_error(tmp_path: Path) -> None:
     with pytest.raises(InvalidArgument, match="Unexpected EOF"):
         await archive.unpack(tar_of(1, MB, end=MB // 2), tmp_path)

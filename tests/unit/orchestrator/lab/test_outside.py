@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+import sys
 from ipaddress import IPv4Network
 
 import pytest
@@ -82,3 +84,10 @@ def test_local_addresses_get_the_port_of_the_lab(tmp_path, monkeypatch) -> None:
         assert labs.with_port("shop.example.com") == "shop.example.com"
     finally:
         labs.in_use.reset(token)
+
+
+def test_the_line_with_sudo_acts_on_the_same_lab(monkeypatch) -> None:
+    monkeypatch.setattr(sys, "argv", ["/bin/swarmctl", "lab", "down"])
+    monkeypatch.setenv("SWARM_LAB", "mine")
+    assert re.fullmatch(r", as in `sudo env SWARM_LAB=mine \S*swarmctl lab down`", labs.sudo_advice())
+    assert labs.command("down", "default").endswith("swarmctl lab down --name default")

@@ -146,7 +146,8 @@ def test_killing_it_during_compaction_loses_most_of_the_log(tmp_path: Path) -> N
         target=_compact_and_die, args=(str(tmp_path / "journal"), theirs)
     )
     process.start()
-    assert ours.poll(30) and ours.recv() == "compacting"
+    theirs.close()  # so that its failure ends our wait; its imports take a minute on an emulated machine
+    assert ours.recv() == "compacting"
     process.kill()
     process.join()
     assert len(FileJournal(str(tmp_path / "journal"))) == 100  # of 1990

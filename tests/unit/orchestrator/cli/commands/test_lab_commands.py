@@ -63,6 +63,7 @@ def ran(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> list[list[str]]:
         machine.lab(name)
     monkeypatch.setattr(LabHost, "namespace_path", Path("/"))
     monkeypatch.setattr(subprocess, "run", run)
+    monkeypatch.setattr("orchestrator.lab.lab.require_root", lambda: None)
     return seen
 
 
