@@ -1,7 +1,9 @@
-"""Says whether all tests can run here. As a program, it fails if they cannot."""
+"""Says which tests can run here. As a program, it fails without the rights for all of them."""
 
 import asyncio
+import contextlib
 import functools
+import socket
 import sys
 from concurrent.futures import ThreadPoolExecutor
 
@@ -13,6 +15,13 @@ def missing() -> str:
 
     with ThreadPoolExecutor(1) as thread:  # the caller may have an event loop
         return thread.submit(asyncio.run, missing_rights()).result()
+
+
+def has_ipv6_loopback() -> bool:
+    """Docker's containers lack it by default."""
+    with contextlib.suppress(OSError), socket.create_server(("::1", 0), family=socket.AF_INET6):
+        return True
+    return False
 
 
 if __name__ == "__main__" and missing():

@@ -19,6 +19,7 @@ from agent.proxy.snapshot import ProxySnapshot, backend_name
 from tests.integration.agent.proxy.support import Node, certificate, service, snapshot, task
 from tests.support.https.load import Requests, load, web_socket
 from tests.support.libraries import preloadable
+from tests.support.rights import has_ipv6_loopback
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.root
@@ -76,7 +77,7 @@ def test_an_upgraded_library_is_loaded(node: Node, one: int, tmp_path: Path) -> 
 
 def test_it_listens_on_ipv6_where_the_host_has_it(node: Node, one: int) -> None:
     addresses = [{"0.0.0.0": "127.0.0.1", "::": "::1"}[address] for address in this_host().addresses]
-    if "::1" in addresses and " lo" not in Path("/proc/net/if_inet6").read_text():  # as in Docker's containers
+    if "::1" in addresses and not has_ipv6_loopback():
         addresses.remove("::1")
     node.host = replace(node.host, addresses=addresses)
     node.apply(shop(one))

@@ -15,6 +15,7 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 from swarm.v1.dispatcher_pb2_grpc import DispatcherRelayStub
 
+from orchestrator.dispatcher.leader.fitness import Fitness
 from orchestrator.dispatcher.session_service import NodeRates
 from orchestrator.store import Create, Remove, SetDesiredState, SetTaskStatus, Update, copy_of, kinds
 from orchestrator.store.tables import NodeTable
@@ -182,6 +183,7 @@ async def test_a_silent_node_is_down_and_one_that_comes_back_is_ready() -> None:
 
 
 async def test_a_change_of_one_node_does_not_read_all_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Fitness, "step", lambda *_: {})  # it reads them by the clock, however many have changed
     world = await initialized()
     async with (
         swarm_of(world.store, "m1") as swarm,

@@ -14,7 +14,10 @@ from agent.network.ipv6.datagrams import Datagrams
 from agent.network.ipv6.listeners import Listener
 from agent.network.ipv6.relay import _bind
 from agent.network.ipv6.streams import Streams
+from tests.support.rights import has_ipv6_loopback
 from tests.support.waiting import until
+
+pytestmark = pytest.mark.skipif(not has_ipv6_loopback(), reason="this host has no address ::1")
 
 
 @contextlib.asynccontextmanager
