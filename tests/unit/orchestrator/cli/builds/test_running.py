@@ -98,7 +98,8 @@ def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     (root / "src/main.py").write_text("one")
     (root / "notes").write_text("unused")
     monkeypatch.chdir(root)
-    monkeypatch.setattr("orchestrator.client.builds.directories._TICK_NS", 0)
+    for tick in ("_TICK_NS", "_COARSE_TICK_NS"):  # an emulated clock also gives whole seconds
+        monkeypatch.setattr(f"orchestrator.client.builds.directories.{tick}", 0)
     return root
 
 
