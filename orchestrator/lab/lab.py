@@ -12,7 +12,7 @@ import ipaddress
 import os
 import shutil
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 
 from swarm.errors import AlreadyExists, DeadlineExceeded, FailedPrecondition, InvalidArgument, SwarmError
@@ -142,6 +142,9 @@ async def _power_on(layout: LabLayout, host: LabHost, here: machine.Machine, log
     variables = {OWNER: str(layout.owner), **relays.provide_proxy(layout, here)}
     if await hosts.daemon_state(host) is not None:
         relays.relay_dns(host, here)
+        for socket in (host.node_socket, host.control_socket, host.docker_socket):
+            with suppress(FileNotFoundError):  # the lab may have got its owner after this daemon started
+                os.chown(socket, layout.owner, -1)
         return
     if {Fault.HUNG_DISK, Fault.READ_ONLY_DISK} & set(faults.current(host)):
         raise FailedPrecondition(

@@ -123,6 +123,7 @@ def test_a_lab_follows_its_machine_and_doctor_names_what_is_broken(site: Site) -
     machine.run(f"ln -sf --backup /run/systemd/resolve/resolv.conf /etc; grep {internet.NAME_SERVER} /etc/resolv.conf")
     as_root(f"{up}; {build}")
     assert "is not open to this user; run as root, as in `sudo " in as_ann(machine, f"! {SWARMCTL} status")
+    as_ann(machine, f"sudo {SWARMCTL} lab up; {SWARMCTL} status")
     assert_routes_only_for_the_lab(site)
 
     doctor_repairs("mv /etc/resolv.conf~ /etc/resolv.conf", "the name server of this machine cannot be reached from m1")

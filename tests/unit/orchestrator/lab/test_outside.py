@@ -74,6 +74,7 @@ def test_no_text_of_the_machine_is_an_error(words: list[str]) -> None:
 
 def test_local_addresses_get_the_port_of_the_lab(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(labs, "RUN_ROOT", tmp_path)
+    labs.in_use.set("")
     assert labs.with_port("shop.localhost") == "shop.localhost" and not labs.needs_forwarding("shop.localhost")
     token = labs.in_use.set("t")
     try:
