@@ -166,8 +166,8 @@ def _lease_guard(world):
     def is_running(run):
         return (task := world.current_host().guard) and not task.done()
 
-    def has_processes(host, parent, container_id):
-        return container_id in host.runtime.held and host.runtime.held[container_id].is_running
+    def is_empty(host, parent, container_id):
+        return not (container_id in host.runtime.held and host.runtime.held[container_id].is_running)
 
     def kill(host, parent, container_id):
         world.tell(f"  the lease guard of {host.name} kills {host.runtime.held[container_id].service}")
@@ -182,7 +182,7 @@ def _lease_guard(world):
     yield (
         guard,
         "cgroups",
-        SimpleNamespace(hierarchies=world.current_host, processes=has_processes, kill=kill, freeze=thaw),
+        SimpleNamespace(hierarchies=world.current_host, is_empty=is_empty, kill=kill, freeze=thaw),
     )
 
 
