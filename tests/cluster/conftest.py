@@ -13,11 +13,15 @@ import re
 import shutil
 import uuid
 from collections.abc import Callable, Generator, Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from agent.host import mounting
+from agent.network.host.forwarding import IPV4, Forwarding
+from agent.network.kernel.nft import NftContexts
+from orchestrator.lab.outside import forwarding
 from tests.support import daemon_logs
 from tests.support.examples import EXAMPLES, base_image
 from tests.support.lab import TestLab, kept, temporary_lab
@@ -25,6 +29,20 @@ from tests.support.shared_lab import SharedLab
 
 LOG_LINES = 40  # for each daemon of each host
 FAILED = pytest.StashKey[bool]()
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _forwarding_as_before(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """Tests that build in the machine's own namespace turn its IP forwarding on. A shard's workers cannot undo that,
+    because another one may still need it."""
+    if forwarding.is_on() or "PYTEST_XDIST_WORKER" in os.environ:
+        yield
+        return
+    with closing(NftContexts()) as contexts:
+        of_machine = Forwarding(tmp_path_factory.mktemp("forwarding"), contexts)
+        of_machine.enable(IPV4)
+        yield
+        of_machine.release()
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
