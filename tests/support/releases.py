@@ -15,7 +15,16 @@ from grpc_tools import protoc
 from tests import GIT, ROOT
 
 # The commit of each release, by its feature level. Adding one freezes the stored formats of its level.
-RELEASES = {1: "0cde787", 3: "310f940", 4: "1df8cc12", 5: "6b4fd465", 6: "52154b50", 7: "155fef5d", 8: "8dc9aaf7"}
+RELEASES = {
+    1: "0cde787",
+    3: "310f940",
+    4: "1df8cc12",
+    5: "6b4fd465",
+    6: "52154b50",
+    7: "155fef5d",
+    8: "8dc9aaf7",
+    9: "f6f859d3",
+}
 # What the released managers log when they refuse a newer feature level, and after they have lost their leader.
 # The released resolver logs the last two when it is stopped.
 KNOWN_ERRORS = (
