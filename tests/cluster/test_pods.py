@@ -15,8 +15,9 @@ from swarm.v1.control_pb2 import ListTasksRequest
 
 from orchestrator.lab.layout import load
 from tests.cluster.test_kubernetes import stack
-from tests.cluster.test_upgrades import import_tiny, restart
+from tests.cluster.test_upgrades import import_tiny
 from tests.support.lab import TestLab, lab_name
+from tests.support.older_labs import restart
 from tests.support.programs import program
 from tests.support.releases import KNOWN_ERRORS, Program
 from tests.support.waiting import eventually

@@ -5,12 +5,10 @@ from __future__ import annotations
 import contextlib
 import re
 import shutil
-import signal
 import subprocess
 import threading
 import time
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -18,12 +16,11 @@ import pytest
 from swarm.feature_levels import CLONES
 from swarm.version import VERSION
 
-from orchestrator.lab import hosts
-from orchestrator.lab.layout import load
 from orchestrator.lab.quickstart import BUSYBOX
 from orchestrator.store import features
 from tests.cluster.encryption.wire import capture
-from tests.support.lab import TestLab, lab_name
+from tests.support.lab import TestLab
+from tests.support.older_labs import lab_of, restart
 from tests.support.releases import KNOWN_ERRORS, RELEASES, Program
 from tests.support.waiting import eventually
 
@@ -81,22 +78,8 @@ def older(request: pytest.FixtureRequest, tmp_path: Path) -> tuple[int, Program]
 def older_lab(older: tuple[int, Program]) -> Iterator[TestLab]:
     """A lab of three managers and a worker that runs the release."""
     _, program = older
-    with lab_name() as name:
-        program.swarmctl(name, "lab", "up", "--name", name, "--managers", "3", "--workers", "1", timeout=300)
-        layout = load(name)
-        assert layout is not None
-        yield TestLab(layout)
-
-
-def restart(lab: TestLab, program: Program, *names: str) -> None:
-    """Stops the daemons and managers of these hosts, and then starts them in another version. Containers continue."""
-    processes = [hosts.processes(lab.host(name)) for name in names]
-    stopped = {pid for found in processes for pid in (found.daemon, found.manager) if pid is not None}
-    hosts.kill(stopped, signal.SIGTERM)
-    eventually(lambda: not any(stopped & hosts.processes(lab.host(name)).all for name in names), timeout=60)
-    with ThreadPoolExecutor() as pool:
-        for name in names:
-            pool.submit(program.swarmctl, lab.name, "lab", "start", "--name", lab.name, name, timeout=300)
+    with lab_of(program, 3, 1) as lab:
+        yield lab
 
 
 def import_tiny(program: Program, lab: TestLab, directory: Path) -> None:
@@ -294,11 +277,8 @@ def test_a_swarm_is_upgraded_and_taken_back_while_a_service_answers(
 @pytest.mark.logs_error(*KNOWN_ERRORS)
 def test_standalone_containers_are_adopted_in_both_directions(tmp_path: Path) -> None:
     program = Program.of(4, tmp_path / "release")
-    with lab_name() as name:
-        program.swarmctl(name, "lab", "up", "--name", name, "--managers", "1", "--workers", "0", timeout=300)
-        layout = load(name)
-        assert layout is not None
-        lab = TestLab(layout)
+    with lab_of(program, 1, 0) as lab:
+        name = lab.name
         import_tiny(program, lab, tmp_path)
         program.swarmctl(name, "run", "-d", "--name", "web", "-p", f"{PORT}:80", "-v", "data:/data", "tiny")
         program.swarmctl(name, "run", "-d", "--name", "paused", "tiny")

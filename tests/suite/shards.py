@@ -74,6 +74,7 @@ SHARDS = (
         "postgres-ha", "cluster/test_examples_postgres_ha.py", "compose-examples/postgres-ha/* compose-examples/base/*"
     ),
     Shard("examples", "cluster/test_examples* cluster/test_kubernetes.py", "compose-examples/* orchestrator/stacks/*"),
+    Shard("compatibility", "cluster/compatibility/test_*"),
     Shard("upgrades", "cluster/test_upgrades.py", "orchestrator/manager/* agent/node/*"),
     Shard(
         "https",

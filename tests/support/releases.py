@@ -85,14 +85,14 @@ class Program:
     @classmethod
     def of(cls, level: int, directory: Path) -> Program:
         """The release with this feature level, written to `directory`."""
-        root = source(level, directory, "proto", "orchestrator", "agent", "pyproject.toml")
+        root = source(level, directory)
         version = root / "proto/swarm/version.py"
         if not version.exists():  # the installation writes it
             version.write_text(f'VERSION = "0.{level}.0"\n')
         program = cls(root)
         program._run([sys.executable, "proto/build_stubs.py"], 120)
         # With PYTHONDONTWRITEBYTECODE, every command and daemon would compile what it imports.
-        program._run([sys.executable, "-m", "compileall", "-q", "."], 120)
+        program._run([sys.executable, "-m", "compileall", "-q", "proto", "orchestrator", "agent"], 120)
         return program
 
     def package(self) -> Path:

@@ -1,0 +1,63 @@
+"""What a command or request returned, and whether a program that relied on an earlier outcome would break."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any
+
+from tests.cluster.compatibility.corrected import is_corrected
+
+_VARYING_KEY = re.compile(r"[0-9a-z]{25}|[0-9a-f]{12,}|\d+(\.\d+){3}")  # ids and addresses
+
+
+@dataclass(frozen=True)
+class Outcome:
+    code: int | None  # an exit code, or a status of HTTP; None after a timeout
+    succeeded: bool
+    fields: frozenset[str] = frozenset()
+    said: str = ""
+
+    @classmethod
+    def of_command(cls, code: int | None, output: str, errors: str) -> Outcome:
+        return cls(code, code == 0, frozenset(fields_of(_documents(output))), errors or output)
+
+    @classmethod
+    def of_response(cls, status: int, body: Any) -> Outcome:
+        said = body.get("message", "") if isinstance(body, dict) else ""
+        return cls(status, status < 400, frozenset(fields_of(body)), said)
+
+
+def fields_of(value: Any, path: str = "") -> Iterator[str]:
+    """The paths of all fields in a JSON document, such as `.spec.ports.target`. The entries of a list share theirs."""
+    if isinstance(value, dict):
+        for key, inner in value.items():
+            yield (name := f"{path}.{_VARYING_KEY.sub('*', key)}")
+            yield from fields_of(inner, name)
+    elif isinstance(value, list):
+        for inner in value:
+            yield from fields_of(inner, path)
+
+
+def breaks(title: str, before: Outcome, now: Outcome) -> list[str]:
+    """A line for each break, such as `swarmctl node ls --format json → no field .ID`. Corrected results are left out."""
+    if not before.succeeded:
+        return []
+    if now.code != before.code:
+        found = [f"{before.code} became {now.code}: {' '.join(now.said.split())[-400:]}"]
+    else:
+        missing = before.fields - now.fields
+        found = [f"no field {name}" for name in sorted(missing) if name.rpartition(".")[0] not in missing]
+    return [line for each in found if not is_corrected(line := f"{title} → {each}")]
+
+
+def _documents(output: str) -> Any:
+    """One JSON document, or one on each line. Other output has no fields."""
+    for parts in ([output], output.splitlines()):
+        try:
+            return [json.loads(part) for part in parts]
+        except ValueError:
+            continue
+    return None

@@ -1,0 +1,1 @@
+"""Programs that run with the modules of another version. So they import nothing else of these tests."""
