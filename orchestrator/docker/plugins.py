@@ -12,7 +12,6 @@ from swarm.specs.images.plugins import configured, environment
 from swarm.v1.plugins_pb2 import Plugin, PluginConfig
 
 from orchestrator.docker.loose import Loose, parse
-from orchestrator.docker.parts import Json
 
 VOLUME_DRIVER = "docker.volumedriver/1.0"
 _KINDS = {
@@ -76,7 +75,7 @@ def _problem(config: PluginConfig) -> str:
     )
 
 
-def shown_plugin(plugin: Plugin) -> Json:
+def shown_plugin(plugin: Plugin) -> dict[str, Any]:
     spec, current = plugin.spec, configured(plugin.spec)
     return {
         "Id": plugin.id,

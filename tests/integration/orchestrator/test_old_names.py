@@ -13,6 +13,29 @@ from orchestrator.prometheus.metrics import manager_page
 from tests import ROOT
 from tests.integration.orchestrator.test_polling import polled
 from tests.support.gitea import gitea
+from tests.support.releases import RELEASES, Program
+
+# Loads a manager, replaces its files, and then runs the imports in the functions of the modules that it has loaded.
+LATE_IMPORTS = """
+import ast, importlib, sys
+from pathlib import Path
+import orchestrator.manager.process
+
+loaded = [module for name, module in sys.modules.items() if name.startswith("orchestrator.") and module.__file__]
+trees = [ast.parse(Path(module.__file__).read_text()) for module in loaded]
+functions = [each for tree in trees for each in ast.walk(tree) if isinstance(each, ast.FunctionDef | ast.AsyncFunctionDef)]
+imports = {ast.unparse(each) for function in functions for each in ast.walk(function) if isinstance(each, ast.ImportFrom)}
+for name in ("orchestrator", "proto"):
+    Path(name).rename(f"{name}.old")
+    Path(name).symlink_to(Path(sys.argv[1], name))
+importlib.invalidate_caches()
+for line in sorted(imports):
+    try:
+        exec(line)
+    except Exception as error:
+        print(f"{line}: {error!r}")
+print(len(imports))
+"""
 
 
 @pytest.mark.root
@@ -31,3 +54,9 @@ async def test_a_poll_works_by_the_old_names(monkeypatch: pytest.MonkeyPatch, tm
 
 def test_the_metrics_page_has_its_old_name() -> None:
     assert import_module("orchestrator.web.metrics").manager_page is manager_page
+
+
+@pytest.mark.slow
+def test_a_manager_of_the_last_release_finds_all_that_it_imports_late(tmp_path: Path) -> None:
+    *failures, count = Program.of(max(RELEASES), tmp_path).python(LATE_IMPORTS, str(ROOT)).splitlines()
+    assert not failures and int(count) > 0
