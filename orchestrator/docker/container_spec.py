@@ -5,6 +5,7 @@ from __future__ import annotations
 import copy
 import json
 from collections.abc import Iterator
+from itertools import permutations
 from typing import Any
 
 from swarm.errors import InvalidArgument
@@ -105,23 +106,6 @@ def read_container(document: Loose) -> containers.LocalContainerSpec:
     return spec
 
 
-def check_conflicts(spec: containers.LocalContainerSpec) -> None:
-    """Raises InvalidArgument if one setting of a new container would cancel another."""
-    container = spec.task.container
-    _check_one_cpu_limit(spec)
-    if spec.network_mode.startswith("container:") and (
-        container.dns.nameservers or container.hosts or spec.publish_all
-    ):
-        raise InvalidArgument(
-            "conflicting options: DNS servers, extra hosts and ports need a network of the container's own"
-        )
-
-
-def _check_one_cpu_limit(spec: containers.LocalContainerSpec) -> None:
-    if spec.task.limits.nano_cpus and (spec.host.cpu_quota > 0 or spec.host.cpu_period):
-        raise InvalidArgument("conflicting options: a container has either NanoCpus, or CpuQuota and CpuPeriod")
-
-
 def _normalize(body: Loose) -> None:
     host = body.get("HostConfig") or Loose()
     body[body.key("HostConfig")] = host
@@ -148,13 +132,20 @@ def discarded(document: Loose) -> list[str]:
     """A warning for each field of a create request that `read_container` drops."""
     host = document.get("HostConfig") or Loose()
     warnings = ignored([*filter(document.get, _DISCARDED_CONFIG), *filter(host.get, _DISCARDED)])
-    warnings += mount_warnings(host.get("Mounts"))
+    warnings += [*mount_warnings(host.get("Mounts")), *_cpu_warnings(host)]
     if not _has_endpoints(mode := str(host.get("NetworkMode"))):
         endpoints = (document.get("NetworkingConfig") or {}).get("EndpointsConfig") or {}
         places = [one for one in (document, *endpoints.values()) if isinstance(one, dict)]
-        given = (key for key in _ENDPOINT_SETTINGS if any(one.get(key) for one in places))
+        given = [key for key in _ENDPOINT_SETTINGS if any(one.get(key) for one in places)]
+        if mode.startswith("container:"):
+            given += filter(host.get, ("Dns", "ExtraHosts", "PublishAllPorts"))
         warnings += [f"{key} has no effect in the network {mode}" for key in given]
     return warnings
+
+
+def _cpu_warnings(limits: Loose) -> list[str]:
+    has_both = limits.get("NanoCpus") and (limits.get("CpuQuota") or 0) > 0
+    return ["NanoCpus has no effect beside CpuQuota"] if has_both else []
 
 
 def _has_endpoints(mode: str) -> bool:
@@ -334,15 +325,13 @@ def changed_container(spec: containers.LocalContainerSpec, changes: Loose) -> co
         if is_given and key.lower() in _UPDATABLE and not (key.lower() == "restartpolicy" and not value.get("Name")):
             host[key if key in host else spelled.get(key.lower(), key)] = value
     document[document.key("HostConfig")] = host
-    if (changes.get("CpuQuota") or 0) < 0 and not changes.get("NanoCpus"):  # it removes the limit in either form
-        host.pop("NanoCpus")
-    changed = read_container(document)
-    if any(map(changes.get, ("NanoCpus", "CpuQuota", "CpuPeriod"))):
-        _check_one_cpu_limit(changed)
-    return changed
+    for given, other in permutations(("NanoCpus", "CpuQuota")):  # two forms of one limit
+        if changes.get(given) and not changes.get(other):
+            host.pop(other)
+    return read_container(document)
 
 
 def discarded_changes(changes: Loose) -> list[str]:
     """A warning for each field that `changed_container` drops."""
     dropped = (key for key, value in changes.items() if value and key.lower() not in _UPDATABLE)
-    return [f"{key[:80]} cannot be updated and was ignored" for key in dropped]
+    return [f"{key[:80]} cannot be updated and was ignored" for key in dropped] + _cpu_warnings(changes)

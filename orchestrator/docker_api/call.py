@@ -101,14 +101,18 @@ class Call:
         return found
 
     async def content(self) -> bytes:
-        """The whole body, which must be JSON. Raises HttpError if it is too long or too slow, and InvalidArgument."""
+        """The whole body. Raises HttpError if it is too long or too slow.
+
+        Raises InvalidArgument if a browser does not declare it as JSON. Other clients may name any type, as `curl -d` does."""
         try:
             async with asyncio.timeout(BODY_TIMEOUT):
                 content = await self.request.content(MAX_BODY_BYTES)
         except TimeoutError as error:
             raise HttpError("408 Request Timeout", f"the body did not arrive within {BODY_TIMEOUT:g} s") from error
-        kind = self.request.headers.get("content-type", "").partition(";")[0].strip()
-        if content and kind.lower() != JSON:  # a web page can send other types without the server's consent
+        headers = self.request.headers
+        kind = headers.get("content-type", "").partition(";")[0].strip()
+        is_of_browser = "origin" in headers or "sec-fetch-site" in headers
+        if content and is_of_browser and kind.lower() != JSON:  # other types need no consent of the server
             raise InvalidArgument(f"unsupported Content-Type header ({kind[:80]}): must be '{JSON}'")
         return content
 

@@ -18,7 +18,7 @@ from swarm.v1.containers_pb2 import DeviceRequest, HostAccess
 
 from agent.runtime.cdi import Edits
 from agent.runtime.interface import ContainerSettings
-from agent.runtime.spec.document import CPU_PERIOD, HostFacts, Specification, resources_of
+from agent.runtime.spec.document import CPU_PERIOD, MINIMUM_CPU_QUOTA, HostFacts, Specification, resources_of
 
 MAX_PIDS = 1 << 22  # the kernel's PID_MAX_LIMIT
 MAX_GPUS = 1024  # of one container; each number is written into its environment
@@ -164,6 +164,8 @@ def _limit(resources: dict[str, Any], access: HostAccess, host: HostFacts, warni
         "quota": max(0, access.cpu_quota),  # -1: none
     }
     wanted = {name: value for name, value in cpu.items() if value}
+    if access.cpu_period and (quota := resources.get("cpu", {}).get("quota")):  # a limit in CPUs holds for any period
+        wanted.setdefault("quota", max(MINIMUM_CPU_QUOTA, quota * access.cpu_period // CPU_PERIOD))
     if wanted:
         resources.setdefault("cpu", {}).update(wanted)
     if access.cpu_shares:

@@ -12,13 +12,7 @@ from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import inside_pb2 as inside
 
 from orchestrator.client.aio import resumed
-from orchestrator.docker.container_spec import (
-    changed_container,
-    check_conflicts,
-    discarded,
-    discarded_changes,
-    read_container,
-)
+from orchestrator.docker.container_spec import changed_container, discarded, discarded_changes, read_container
 from orchestrator.docker.containers import FILTERS, chosen, inspected, is_up, listed, state_of
 from orchestrator.docker.images import as_typed, line_of
 from orchestrator.docker.loose import Loose
@@ -61,7 +55,6 @@ async def create(call: Call) -> Json:
             host = document[document.key("HostConfig")] = document.get("HostConfig") or Loose()
             host[host.key("IpcMode")] = host.get("IpcMode") or "shareable"
     spec = read_container(document)
-    check_conflicts(spec)
     spec.task.container.image = as_typed(spec.task.container.image)
     await check_platform(call, spec.task.container.image)
     request = containers.CreateContainerRequest(

@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import AsyncExitStack, aclosing
 
-from swarm.errors import InvalidArgument
 from swarm.http.messages import Document
 from swarm.rpc.cancellation import cancelled
 from swarm.v1 import containers_pb2 as containers
@@ -28,9 +27,6 @@ QUEUE = 1000  # events that wait for a slow client
 @routes.add("GET", "/events")
 async def events(call: Call) -> Document:
     filters = call.filters(FILTERS)
-    since, until = call.time("since"), call.time("until")
-    if since and until and since.ToNanoseconds() > until.ToNanoseconds():
-        raise InvalidArgument("`since` is after `until`; swap them")
     scopes, types = set(filters.get("scope", ())), set(filters.get("type", ()))
     sources = []
     if not scopes or "local" in scopes:

@@ -6,7 +6,7 @@ from collections.abc import AsyncGenerator
 
 from swarm.clock import rfc3339_fixed
 from swarm.errors import InvalidArgument
-from swarm.http.messages import Document, HttpError
+from swarm.http.messages import Document
 from swarm.log_lines import lines_of
 from swarm.specs.containers import log_drivers
 from swarm.v1 import containers_pb2 as containers
@@ -28,8 +28,6 @@ async def logs(call: Call) -> Document:
     if not wanted:
         raise InvalidArgument("Bad parameters: you must choose at least one stream")
     found = await lookup.container(call)
-    if found.spec.task.log.name == "none":
-        raise HttpError("501 Not Implemented", "configured logging driver does not support reading")
     terminal, times = found.spec.task.container.tty, call.flag("timestamps")
     details = _details(found) if call.flag("details") else ""
     request = node.TaskLogsRequest(

@@ -214,6 +214,53 @@ async def test_an_update_keeps_the_other_settings(api: Any, host: Any) -> None:
     assert shown["Config"]["Env"] == ["A=1"]
 
 
+@pytest.mark.parametrize(
+    ("first", "second"), [({"NanoCpus": 10**9}, {"CpuQuota": 50_000}), ({"CpuQuota": 50_000}, {"NanoCpus": 10**9})]
+)
+async def test_an_update_replaces_the_cpu_limit_in_its_other_form(api: Any, host: Any, first: Any, second: Any) -> None:
+    await created(api, HostConfig=first)
+    assert await ask(api, "POST", "/containers/web/update", second) == (200, {"Warnings": None})
+    (spec,) = (each.spec for each in host.containers.known.values())
+    assert (spec.task.limits.nano_cpus, spec.host.cpu_quota) == (second.get("NanoCpus", 0), second.get("CpuQuota", 0))
+
+
+async def test_of_two_cpu_limits_in_one_request_the_ignored_one_is_named(api: Any) -> None:
+    both = {"NanoCpus": 10**9, "CpuQuota": 50_000}
+    for answer in await created(api, HostConfig=both), await ask(api, "POST", "/containers/web/update", both):
+        assert answer.json.get("Warnings") == ["NanoCpus has no effect beside CpuQuota"]
+
+
+@pytest.mark.parametrize(
+    ("key", "value"), [("Dns", ["192.0.2.1"]), ("ExtraHosts", ["db:192.0.2.1"]), ("PublishAllPorts", True)]
+)
+async def test_settings_without_effect_in_the_network_of_another_container_are_named(
+    api: Any, key: str, value: Any
+) -> None:
+    answer = await created(api, HostConfig={"NetworkMode": "container:db", key: value})
+    assert answer.json.get("Warnings") == [f"{key} has no effect in the network container:db"]
+
+
+async def test_a_container_without_logs_and_a_time_without_events_give_empty_streams(api: Any, host: Any) -> None:
+    async def nothing(*_: Any, **__: Any) -> AsyncIterator[Any]:
+        for each in ():
+            yield each
+
+    host.logs, host.containers.Events = SimpleNamespace(TaskLogs=nothing), nothing
+    await created(api, HostConfig={"LogConfig": {"Type": "none"}})
+    assert await streamed(api, "GET", "/containers/web/logs", stdout="1") == []
+    assert await streamed(api, "GET", "/events", since="20", until="10", filters='{"scope": ["local"]}') == []
+
+
+@pytest.mark.parametrize("kind", ["", "application/x-www-form-urlencoded", "text/plain"])
+@pytest.mark.parametrize("header", ["", "origin", "sec-fetch-site"])
+async def test_only_browsers_must_declare_json(api: Any, kind: str, header: str) -> None:
+    headers = {"content-type": kind, **({header: "null"} if header else {})}
+    answer = await ask(api, "POST", "/containers/create", {"Image": "alpine"}, headers, name="one")
+    assert answer.status == (400 if header else 201)
+    headers["content-type"] = "application/json; charset=utf-8"
+    assert (await ask(api, "POST", "/containers/create", {"Image": "alpine"}, headers, name="two")).status == 201
+
+
 async def test_files(api: Any) -> None:
     await created(api)
     answer = await document(api, "GET", "/containers/web/archive?path=/etc")

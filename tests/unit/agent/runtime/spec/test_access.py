@@ -34,6 +34,12 @@ def test_without_wishes_nothing_changes() -> None:
     assert document(HostAccess()) == specification(SETTINGS, ROOT, HOST, "/swarm/abc").document
 
 
+@pytest.mark.parametrize(("quota", "expected"), [(0, 25_000), (10_000, 10_000)])
+def test_a_limit_in_cpus_fits_the_period_unless_there_is_a_quota(quota: int, expected: int) -> None:
+    found = document(HostAccess(cpu_period=50_000, cpu_quota=quota), nano_cpus=500_000_000)["linux"]["resources"]
+    assert (found["cpu"]["period"], found["cpu"]["quota"]) == (50_000, expected)
+
+
 def test_a_privileged_container_has_no_fences() -> None:
     found = document(HostAccess(privileged=True), replace(HOST, apparmor_profile="swarm-default"))
     assert set(found["process"]["capabilities"]["bounding"]) == set(ALL_CAPABILITIES)
