@@ -183,10 +183,12 @@ def chosen(
     all_: bool = False,
     limit: int = 0,
     now: float = 0.0,
+    is_lenient: bool = False,
 ) -> list[containers.LocalContainer]:
     """The containers that a client wants to see, the newest first. Raises InvalidArgument and NoSuchContainer.
 
-    Without `all_`, a filter for a state or a `limit`, only running ones."""
+    Without `all_`, a filter for a state or a `limit`, only running ones. `is_lenient` departs from Docker: the filters
+    `before` and `since` then imply `all_`, take the beginning of a name, and match nothing if they name no container."""
     check_words(filters, "status", STATES)
     check_words(filters, "health", ("starting", "healthy", "unhealthy", "none"))
     for code in filters.get("exited", ()):
@@ -194,17 +196,21 @@ def chosen(
             raise InvalidArgument(f"invalid filter 'exited={code[:80]}': write an exit code, such as 0")
     has_name(filters)  # refuses a bad pattern even if there are no containers
     newest = sorted(found, key=lambda each: each.created_at.ToNanoseconds(), reverse=True)
-    made = {name: _created_at(name, newest) for key in ("before", "since") for name in filters.get(key, ())}
-    wants_all = all_ or limit > 0 or bool(filters.keys() & {"status", "exited"})
+    references = [*filters.get("before", ()), *filters.get("since", ())]
+    made = {name: at for name in references if (at := _created_at(name, newest, is_lenient=is_lenient)) is not None}
+    wants_all = all_ or limit > 0 or bool(filters.keys() & {"status", "exited"}) or (is_lenient and bool(references))
     with parsing("filters"):
         matching = [each for each in newest if (wants_all or is_up(each)) and _is_wanted(each, filters, made, now)]
     return matching[: limit if limit > 0 else None]
 
 
-def _created_at(reference: str, found: Sequence[containers.LocalContainer]) -> int:
+def _created_at(reference: str, found: Sequence[containers.LocalContainer], *, is_lenient: bool) -> int | None:
     named = [each for each in found if each.name == reference.removeprefix("/")]
-    for each in named or [each for each in found if docker_id(each).startswith(reference)]:
-        return each.created_at.ToNanoseconds()
+    for each in named or found:
+        if named or docker_id(each).startswith(reference) or (is_lenient and each.name.startswith(reference)):
+            return each.created_at.ToNanoseconds()
+    if is_lenient:
+        return None
     raise NoSuchContainer(f"No such container: {reference[:200]}")
 
 
@@ -230,8 +236,8 @@ def _is_wanted(each: containers.LocalContainer, filters: Filters, made: Mapping[
         "health": lambda health: health == (_health_word(each) or "none"),
         "is-task": lambda word: is_true(word) == ("com.docker.swarm.task.id" in labels),
         "node": {labels.get(NODE_NAME), labels.get("com.docker.swarm.node.id")}.__contains__,
-        "before": lambda reference: created < made[reference],
-        "since": lambda reference: created > made[reference],
+        "before": lambda reference: created < made.get(reference, created),
+        "since": lambda reference: created > made.get(reference, created),
         "expose": lambda port: has_port(_exposed(each), port),
         "publish": lambda port: has_port([(one.host_port, one.protocol or "tcp") for one in each.ports], port),
         "until": lambda text: created < moment(text, now) * 1e9,

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from copy import deepcopy
 from pathlib import PurePosixPath
 
 from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, SwarmError
-from swarm.feature_levels import FINISH_UPGRADE, PODS
+from swarm.feature_levels import FINISH_UPGRADE, ONE_LINE_CHECKS, PODS, has_defaults
 from swarm.mesh import asks_for_encryption
 from swarm.names import CLONE_LABEL, PREDEFINED_NETWORKS, some_of
 from swarm.specs.containers.task_parts import configs_of, containers_of
@@ -74,6 +74,15 @@ def policy_refusals(stack: Stack, current: CurrentObjects) -> Iterator[SwarmErro
             check_backups(stack.name, stack.services, volumes)
     except FailedPrecondition as error:
         yield error
+
+
+def line_refusals(joined_commands: Iterable[str], cluster: types.Cluster | None) -> Iterator[SwarmError]:
+    """Refuses the commands on several lines. Their later lines would be arguments, so a check could pass without them."""
+    if has_defaults(cluster, ONE_LINE_CHECKS):
+        for place in joined_commands:
+            yield InvalidArgument(
+                f"{place}: the command has several lines; write it on one line, or as ['sh', '-ec', '…'] to run each"
+            )
 
 
 def _sidecar_refusals(stack: Stack, current: CurrentObjects) -> Iterator[SwarmError]:

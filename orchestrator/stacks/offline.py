@@ -30,9 +30,19 @@ def offline_refusals(stack: Stack) -> Iterator[SwarmError]:
         return  # the other checks expect valid subnets
     yield from _errors(_service_checks(stack))
     yield from _conflicts(stack)
-    mounts = (mount for spec in stack.services for mount in volume_mounts(spec.task))
-    if all(stack.owns(mount.volume.spec) for mount in mounts if mount.source):  # an external one may have backups
+    if not _named_volumes(stack):  # a volume may have got its backups from `volume update`
         yield from policy_refusals(stack, CurrentObjects())
+
+
+def offline_warnings(stack: Stack) -> list[str]:
+    """Names the refusals that depend on the swarm. It says nothing about external volumes."""
+    return (
+        list(map(str, policy_refusals(stack, CurrentObjects()))) if all(map(stack.owns, _named_volumes(stack))) else []
+    )
+
+
+def _named_volumes(stack: Stack) -> list[types.VolumeSpec]:
+    return [mount.volume.spec for spec in stack.services for mount in volume_mounts(spec.task) if mount.source]
 
 
 def _errors(checks: Iterator[Callable[[], None]]) -> Iterator[SwarmError]:

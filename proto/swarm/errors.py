@@ -50,6 +50,10 @@ class CommandNotFound(InvalidArgument):
     shell_code = 127  # the exit code of the container, as in shells
 
 
+class MissingInput(InvalidArgument):
+    """The user's machine lacks a file or a variable, or the user cannot read that file."""
+
+
 class NotFound(SwarmError):
     status = "NOT_FOUND"
     exit_code = 3

@@ -56,6 +56,11 @@ EXPECTED_PATHS = 9  # as a default: a task waits for a directory of the host tha
 RESTARTS_IN_PLACE = 9  # as a default: a node restarts a crashed task while no leader is reachable
 SAFE_PARALLELISM = 9  # as a default: a service keeps its safe updates if it sets their parallelism
 BACKUP_SETS = 9  # volumes are backed up together, and stacks restored; as a default: a release backs up the state
+ONE_LINE_CHECKS = 9  # as a default: a check on several lines is refused, because its lines would become one command
+KEPT_FOR_ROLLBACKS = 9  # as a default: what an unfinished update or release may roll back to cannot be removed
+RESTORE_QUESTION = 9  # as a default: `volume restore` asks before it leaves other volumes ahead
+DOCKER_FILTERS = 9  # as a default: the filters `before` and `since` of `swarmctl ps` mean what they mean in Docker
+JOINED_COMMANDS = 10  # `DeployStackRequest.joined_commands`
 
 # Labels of the swarm, because the managers of every release store those. `swarm upgrade` sets them.
 BUSYBOX_IMAGES = 8  # agents make the image of `doctor --full`

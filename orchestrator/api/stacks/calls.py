@@ -64,6 +64,7 @@ from orchestrator.findings.storage.volumes import interval_warnings
 from orchestrator.images.trust import added_to, has_rules
 from orchestrator.queries.clones import stack_named
 from orchestrator.services.databases import is_database
+from orchestrator.stacks.checks import line_refusals
 from orchestrator.stacks.execution import NOTHING_DEPLOYED, refuse
 from orchestrator.stacks.messages import check_request
 from orchestrator.stacks.model import KINDS, Stack
@@ -326,6 +327,7 @@ def _find(snapshot: Snapshot, name: str, number: int, *, is_rehearsal: bool = Fa
 def _check_request(snapshot: Snapshot, request: control.DeployStackRequest, stack: Stack) -> None:
     check_text("name", request.name, maximum=MAX_NAME, empty=False)
     beginning.check_size(snapshot, stack)
+    refuse(line_refusals(request.joined_commands, snapshot.cluster), NOTHING_DEPLOYED)
     if not _COMMIT.fullmatch(request.commit):
         raise InvalidArgument(f"commit: {request.commit[:80]!r} is not the hash of a Git commit")
     if not set(request.resolve_image.values()) <= {"always", "changed", "never"}:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Literal, NamedTuple
 from swarm.builds.limits import MAX_DOCKERFILE_BYTES, MAX_SECRET_BYTES
 from swarm.builds.patterns import Ignored, ignore_file_names, read_ignore_file
 from swarm.builds.urls import is_url
-from swarm.errors import FailedPrecondition, InvalidArgument, SwarmError
+from swarm.errors import FailedPrecondition, InvalidArgument, MissingInput, SwarmError
 from swarm.escaping import as_text
 from swarm.feature_levels import IGNORED_FILE_TIMES, has_defaults
 from swarm.v1.builds_pb2 import BuildOptions
@@ -134,7 +134,7 @@ def read_limited(path: Path, limit: int) -> bytes:
         with path.open("rb") as file:
             return file.read(limit + 1)
     except OSError as error:
-        raise InvalidArgument(f"{path} cannot be read: {error.strerror}") from error
+        raise MissingInput(f"{path} cannot be read: {error.strerror}") from error
 
 
 def _checked(dockerfile: bytes, name: str) -> bytes:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
-from swarm.errors import InvalidArgument
+from swarm.errors import InvalidArgument, MissingInput
 from swarm.specs.syntax.env_files import decoded
 
 MAX_BYTES = 1 << 20  # more than the managers accept
@@ -50,7 +50,7 @@ def read_content(file: str) -> bytes:
         with sys.stdin.buffer if file == "-" else Path(file).open("rb") as stream:
             data = stream.read(MAX_BYTES + 1)
     except OSError as error:
-        raise InvalidArgument(f"{file} cannot be read: {(error.strerror or str(error)).lower()}") from error
+        raise MissingInput(f"{file} cannot be read: {(error.strerror or str(error)).lower()}") from error
     if len(data) > MAX_BYTES:
         raise InvalidArgument(f"{file} is larger than 1 MiB, which is more than a secret or config can hold")
     return data

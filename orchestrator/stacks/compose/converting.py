@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from typing import Any
 
-from swarm.errors import InvalidArgument
+from swarm.errors import InvalidArgument, MissingInput
 from swarm.names import PREDEFINED_NETWORKS, STACK_LABEL
 from swarm.specs.containers.cdi import is_device_name
 from swarm.specs.https.routes import LABEL, is_route_label, route_secrets, show_route
@@ -101,7 +101,8 @@ def converted(
                 stack.external.append((kind, entry.get("name")))
                 continue
             with problems.at(entry):
-                specs.append(_file(entry, project.name, environment, files, decrypter if kind == "secret" else None))
+                file = _file(entry, project.name, environment, files, decrypter if kind == "secret" else None)
+                specs.extend(_unless_blank(kind, file, entry, problems))
     services = model.value["services"].value
     stack.builds = builds_of(project, environment, problems if builds else Problems(errors=problems.errors))
     stack.builds = [
@@ -122,11 +123,18 @@ def converted(
     ]
     problems.check()
     stack.uncounted = {spec.name for key, spec in ordered.items() if not _states_replicas(services[key])}
+    stack.joined_commands = [node.place for node in _own_commands(model) if node.has_lines]
     stack.secrets += mounted.secrets.values()
     stack.configs += mounted.configs.values()
     stack.variables = environment
     _reserve_addresses(stack)
     return stack
+
+
+def _own_commands(model: Node) -> Iterator[Node]:
+    """The checks of `x-release`, and each `x-clone.restore`."""
+    yield from (model.child("x-release").child("checks").value or {}).values()
+    yield from (service.child("x-clone").child("restore") for service in model.value["services"].value.values())
 
 
 def _states_replicas(service: Node) -> bool:
@@ -254,7 +262,7 @@ def _file(
     elif "environment" in entry.value:
         variable = entry.get("environment")
         if variable not in environment:
-            raise InvalidArgument(f"the variable {variable} is not set; set it in your environment or in .env")
+            raise MissingInput(f"the variable {variable} is not set; set it in your environment or in .env")
         data = environment[variable].encode()
     elif entry.get("x-encoding"):
         data = from_base64(entry.get("content"))
@@ -265,6 +273,14 @@ def _file(
     labels = {**(entry.get("labels") or {}), STACK_LABEL: stack}
     driver = entry.get("template_driver") or ""
     return types.FileSpec(name=entry.get("name"), data=data, labels=labels, template_driver=driver)
+
+
+def _unless_blank(kind: Kind, spec: types.FileSpec, entry: Node, problems: Problems) -> list[types.FileSpec]:
+    """An empty file or variable counts as a missing one if the caller needs no inputs. Otherwise the plan refuses it."""
+    if kind != "secret" or spec.data or "content" in entry.value or problems.needs_inputs:
+        return [spec]
+    problems.warn(entry, "the secret is empty on this machine, and `deploy` needs at least one byte")
+    return []
 
 
 class _Service:

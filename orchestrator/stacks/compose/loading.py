@@ -41,7 +41,7 @@ class Project:
     model: Node
     local_paths: frozenset[str] = frozenset()  # mounts whose path is relative, so on the user's machine
     variables: Mapping[str, str] = field(default_factory=dict)  # of the environment and of the project's .env
-    has_own_name: bool = True  # False: it is named after its directory
+    has_own_name: bool = True  # False: it has the default name
     has_manifests: bool = False
     encrypted: EncryptedValues = field(default_factory=EncryptedValues)
 
@@ -59,6 +59,7 @@ class Workspace:
     read_text: ReadText
     list_directory: Callable[[str], Sequence[str] | None] = lambda path: None  # the names of its files; None for a file
     installed: Callable[[str], Installed] = lambda stack: Installed()
+    default_name: str = ""  # of a stack without a name; empty: that of its directory
 
 
 def load(
@@ -75,7 +76,7 @@ def load(
     directory = workspace.directory if paths[0] == "-" else Path(paths[0]).parent
     variables = {**loader.variables(directory / ".env", variables), **variables}
     own_name = name or variables.get("COMPOSE_PROJECT_NAME", "") or loader.name(paths, variables)
-    name = own_name or re.sub(r"[^a-z0-9_-]", "", directory.name.lower()).lstrip("_-")
+    name = own_name or workspace.default_name or re.sub(r"[^a-z0-9_-]", "", directory.name.lower()).lstrip("_-")
     if not _NAME.fullmatch(name):
         raise InvalidArgument(f"{name!r} cannot be the name of a stack: write lower-case letters, digits, '-' and '_'")
     variables["COMPOSE_PROJECT_NAME"] = name

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 import yaml
-from swarm.errors import InvalidArgument
+from swarm.errors import InvalidArgument, MissingInput
 
 RESET, OVERRIDE = "!reset", "!override"
 MAX_NODES = 50_000  # aliases can multiply a small text
@@ -33,15 +33,24 @@ class Node:
     key: str = ""  # services.web.ports[0]
     tag: str = ""  # RESET or OVERRIDE
     has_anchor: bool = False  # the file defines a YAML anchor in this value
+    has_lines: bool = False  # the words of this command were written on several lines
+
+    @property
+    def place(self) -> str:
+        """The file, the line and the key, as messages name them."""
+        return f"{self.file}:{self.line}{f': {self.key}' if self.key else ''}"
 
     def with_value(self, value: Any) -> Node:
         """Another value at the same position."""
         return replace(self, value=value)
 
+    def child(self, name: str) -> Node:
+        """A field. Its value is None if it is missing."""
+        return self.value[name] if isinstance(self.value, dict) and name in self.value else Node(None)
+
     def get(self, name: str) -> Any:
         """The plain value of a field; None if it is missing."""
-        found = self.value.get(name) if isinstance(self.value, dict) else None
-        return None if found is None else plain(found)
+        return plain(self.child(name))
 
 
 def plain(node: Node) -> Any:
@@ -60,6 +69,7 @@ class Problems:
     errors: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     harmless: set[str] = field(default_factory=set)  # the names of fields and kinds that have no effect
+    needs_inputs: bool = True  # False: a `MissingInput` is only a warning
     _places: dict[str, list[tuple[int, str]]] = field(
         default_factory=dict
     )  # by message: positions in `warnings`, and lines
@@ -92,7 +102,8 @@ class Problems:
         try:
             yield
         except InvalidArgument as error:
-            self.error(node, str(error))
+            is_tolerated = isinstance(error, MissingInput) and not self.needs_inputs
+            (self.warn if is_tolerated else self.error)(node, str(error))
 
     def check(self) -> None:
         """Raises InvalidArgument if there are errors."""
@@ -101,7 +112,7 @@ class Problems:
 
     def _add(self, messages: list[str], node: Node, message: str) -> bool:
         """A file may be read several times, but each message is reported once. Returns whether it is new."""
-        text = f"{node.file}:{node.line}: {f'{node.key}: ' if node.key else ''}{message.strip()}"
+        text = f"{node.place}: {message.strip()}"
         if is_new := (id(messages), text) not in self._known:
             self._known.add((id(messages), text))
             messages.append(text)

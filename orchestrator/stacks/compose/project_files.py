@@ -19,7 +19,7 @@ from hashlib import sha256
 from pathlib import Path
 from typing import NamedTuple
 
-from swarm.errors import InvalidArgument
+from swarm.errors import InvalidArgument, MissingInput
 from swarm.names import CLONE_LABEL, STACK_LABEL, some_of
 from swarm.specs.containers.file_paths import files_of
 from swarm.specs.containers.files import MAX_UNPACKED_BYTES
@@ -43,7 +43,8 @@ Flags = Iterator[tuple[str, Sequence[str]]]  # of `service create`
 
 @dataclass(frozen=True)
 class Files:
-    """The user's files. The functions take absolute paths, and raise InvalidArgument."""
+    """The user's files. The functions take absolute paths, and raise InvalidArgument, or MissingInput for a file
+    that they cannot read."""
 
     read: Callable[[str], bytes]
     find: Callable[[str, Collection[str]], Mapping[str, int]] = lambda path, hidden: {}
@@ -148,7 +149,7 @@ class ProjectFiles:
                 return
         if not found and not hidden:
             if not is_empty_directory:
-                raise InvalidArgument(
+                raise MissingInput(
                     f"{source} does not exist, or has no files; create the file, or name a volume if {target} is a directory"
                 )
             self.problems.warn(mount, f"{source} has no files, so the service gets an empty directory")
@@ -157,7 +158,7 @@ class ProjectFiles:
         except InvalidArgument as error:
             if is_read_only and self._use_image(mount, service, build):
                 return
-            raise InvalidArgument(f"{error}; {self._advice(mount, build, is_context=is_context)}") from error
+            raise type(error)(f"{error}; {self._advice(mount, build, is_context=is_context)}") from error
         if not is_read_only:
             self.problems.warn(
                 mount, "the service gets a read-only copy; if it writes there, name a volume instead of a path"

@@ -8,17 +8,16 @@ from __future__ import annotations
 import difflib
 import os.path
 import re
-import shlex
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Self
 
 from swarm.builds.urls import is_url
 from swarm.errors import InvalidArgument
-from swarm.specs.commands import is_shell
 
-from orchestrator.stacks.compose.nodes import OVERRIDE, RESET, Node, Problems
+from orchestrator.stacks.compose import commands
+from orchestrator.stacks.compose.nodes import OVERRIDE, RESET, Node, Problems, plain
 
 MAX_SPLIT = 1 << 16  # ports that the ranges of one file name together
 MAX_SHOWN = 12  # keys that an error lists
@@ -26,8 +25,6 @@ TRUTHS = {
     **dict.fromkeys(("true", "yes", "on", "y", "1"), True),
     **dict.fromkeys(("false", "no", "off", "n", "0"), False),
 }
-_QUOTED = re.compile(r"\\.|'[^']*'|\"(?:\\.|[^\"\\])*\"", re.DOTALL)
-_EXPANSION = re.compile(r"\$[\w({]|`")
 Names = Callable[[str, str], str]  # ("volumes", "data") → what the swarm calls it
 Words = Callable[[Any, Names], Any]  # of the plain value
 
@@ -165,53 +162,23 @@ class Command(Shape):
             return Texts().read(node, context)
         if not isinstance(node.value, str):
             raise InvalidArgument("must be a string or a list of words")
-        return node.with_value([node.with_value(word) for word in self.split(node.value)])
-
-    def split(self, text: str) -> list[str]:
-        """Raises InvalidArgument."""
-        if mark := re.search(r"[|;&<>]", _QUOTED.sub("", text)):
-            raise InvalidArgument(
-                f"no shell runs this, so {mark[0]!r} would be a plain word; write ['sh', '-c', '…'], or quote it"
-            )
-        try:
-            return shlex.split(text)
-        except ValueError as error:
-            raise InvalidArgument(
-                f"{text!r} cannot be split into words: {str(error).lower()}; write a list of words"
-            ) from error
+        commands.check_no_operator(node.value)
+        return node.with_value([node.with_value(word) for word in commands.split(node.value)])
 
 
 class ExactCommand(Command):
-    """A command in one of the swarm's own keys. It is refused if a shell would read it differently.
+    """A command in one of the swarm's own keys. It gets a warning if a shell would read it differently.
 
-    Compose's keys must accept more, because files for Compose rely on that."""
+    Compose's keys get none, because files for Compose rely on that."""
 
     def read(self, node: Node, context: ReadContext) -> Node:
+        if isinstance(node.value, str):
+            text = commands.continued(node.value)
+            node = replace(node, value=text, has_lines=commands.has_lines(text))
         found = super().read(node, context)
-        for word in found.value if isinstance(node.value, list) else ():
-            if word.value in ("&&", "||"):
-                raise InvalidArgument(
-                    f"no shell runs this, so {word.value!r} would be a plain word; write ['sh', '-c', '…']"
-                )
+        if node.value and (warning := commands.shell_warning(plain(node))):
+            context.problems.warn(node, warning)
         return found
-
-    def split(self, text: str) -> list[str]:
-        text = _QUOTED.sub(lambda part: "" if part[0] == "\\\n" else part[0], text).strip()  # continued lines
-        bare = _QUOTED.sub("_", text)
-        if re.search(r"[\n\r]", bare):
-            raise InvalidArgument(
-                "no shell runs this, so its lines would become one command; write ['sh', '-ec', '…'] around them"
-            )
-        words = super().split(text)
-        mark = _EXPANSION.search(bare) or re.search(r"\*|(?<!\S)#", bare)
-        if not mark and not any(map(is_shell, words)):  # otherwise the quotes hold that shell's script
-            quoted = (re.sub(r"\\.", "", part) for part in _QUOTED.findall(text) if part[0] == '"')
-            mark = _EXPANSION.search(" ".join(quoted))
-        if mark:
-            raise InvalidArgument(
-                f"no shell runs this, so {mark[0][0]!r} would be plain text; write ['sh', '-c', '…'], or use single quotes"
-            )
-        return words
 
 
 class LineOrWords(Shape):
@@ -482,4 +449,4 @@ def without_tags(node: Node) -> Node:
         value = {key: without_tags(child) for key, child in value.items() if child.tag != RESET}
     elif isinstance(value, list):
         value = [without_tags(child) for child in value if child.tag != RESET]
-    return Node(value, node.file, node.line, node.key)
+    return Node(value, node.file, node.line, node.key, has_lines=node.has_lines)

@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from types import SimpleNamespace
-from unittest.mock import AsyncMock, patch
+from unittest.mock import AsyncMock, Mock, patch
 
 import grpc
 import pytest
@@ -95,9 +95,9 @@ class Swarm:
         self.api.run(self.nodes[node].release(task))
         return self._directory / node / "volumes" / name
 
-    def run(self, *words: str, stdin: bytes = b"") -> Result:
+    def run(self, *words: str, stdin: bytes = b"", is_terminal: bool = False) -> Result:
         self._capture.readouterr()
-        self._monkeypatch.setattr("sys.stdin", SimpleNamespace(buffer=io.BytesIO(stdin), isatty=lambda: False))
+        self._monkeypatch.setattr("sys.stdin", SimpleNamespace(buffer=io.BytesIO(stdin), isatty=lambda: is_terminal))
         code = main.run(["--host", self.api.host, *words])
         captured = self._capture.readouterr()
         return Result(code, captured.out, captured.err.decode())
@@ -224,6 +224,25 @@ def test_a_backup_restores_a_volume_onto_another_node(swarm: Swarm) -> None:
     assert (target / "large").stat().st_mode == (source / "large").stat().st_mode
     assert (target / "link").is_symlink()
     assert "--node" in swarm.run("volume", "backup", "data").errors, "now two nodes have it"
+
+
+@pytest.mark.parametrize("defaults", [8, 9])
+def test_a_restore_of_one_of_several_volumes_asks_only_with_the_defaults_of_level_9(
+    swarm: Swarm, monkeypatch: pytest.MonkeyPatch, defaults: int
+) -> None:
+    cluster = copy_of(swarm.api.api.snapshot.cluster)
+    cluster.spec.defaults_level = defaults
+    swarm.api.commit([Update(cluster)])
+    mounts = []
+    for name in ("rows", "files"):
+        swarm.make("m1", name)
+        mounts += ["--mount", f"source={name},target=/{name}"]
+    created = swarm.run("service", "create", "-d", "--no-resolve-image", "--replicas", "0", *mounts, "web")
+    assert created.code == 0, created.errors
+    monkeypatch.setattr("typer.confirm", confirm := Mock())
+    restored = swarm.run("volume", "restore", "--restart", "--at", "latest", "rows", is_terminal=True)
+    assert "these volumes will be ahead of it: files" in restored.errors
+    assert confirm.called == (defaults == 9)
 
 
 def cut(archive: bytes) -> bytes:

@@ -11,6 +11,7 @@ from typing import Annotated, Any
 import typer
 from swarm.addresses import join_address
 from swarm.errors import InvalidArgument, NotFound, PermissionDenied, SwarmError, is_unknown_method
+from swarm.feature_levels import DOCKER_FILTERS
 from swarm.v1 import containers_pb2 as containers
 
 from orchestrator.cli.container_host import CALL_TIMEOUT, ContainerHost
@@ -69,9 +70,10 @@ def ps(context: typer.Context, *, options: PsFlags) -> None:
         wanted.setdefault(each.key, []).append(each.value)
     client = session(context)
     limit = 1 if options.latest else options.last
+    compares = bool(wanted.keys() & {"before", "since"})
+    is_lenient = compares and not ContainerHost(client, options.node).has_defaults(DOCKER_FILTERS)
     if options.all_nodes:
-        compares = bool(limit or wanted.keys() & {"before", "since"})
-        parts = _of_all_nodes(client, options, in_parts=options.is_live and not compares)
+        parts = _of_all_nodes(client, options, in_parts=options.is_live and not (limit or compares))
     else:
         parts = iter([[(options.node, _containers(client, options.node, options))]])
 
@@ -79,7 +81,7 @@ def ps(context: typer.Context, *, options: PsFlags) -> None:
         node_of = {each.id: node for node, found in by_node for each in found}
         by_id = {each.id: each for _, found in by_node for each in found}  # a resumed stream repeats them
         now = time.time()
-        found = chosen(by_id.values(), wanted, all_=options.every, limit=limit, now=now)
+        found = chosen(by_id.values(), wanted, all_=options.every, limit=limit, now=now, is_lenient=is_lenient)
         return [{**listed(each, now, sizes=options.size), "Node": node_of[each.id]} for each in found]
 
     output.print_list_in_parts(

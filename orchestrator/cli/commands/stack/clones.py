@@ -27,7 +27,7 @@ from orchestrator.cli.progress import last_lines
 from orchestrator.cli.progress import wait as progress
 from orchestrator.cli.progress.flags import WaitFlags, show_warnings
 from orchestrator.client.failover import Outage
-from orchestrator.stacks.compose.shapes import ExactCommand
+from orchestrator.stacks.compose import commands
 from orchestrator.stacks.isolation import isolated
 from orchestrator.stacks.model import CurrentObjects, Stack, short_name
 from orchestrator.stacks.states import approval_advice, has_outcome, has_served, is_waiting
@@ -61,9 +61,11 @@ class CloneFlags:
     ] = None
 
 
-def clone_request(flags: CloneFlags, policy: stacks.ReleasePolicy | None) -> control.DeployStackRequest:
-    """The fields that the flags and `x-release` set. Raises InvalidArgument."""
-    request = control.DeployStackRequest(policy=policy, no_rehearsal=flags.no_rehearse)
+def clone_request(flags: CloneFlags, stack: Stack) -> control.DeployStackRequest:
+    """The fields that the flags, `x-release` and `x-clone` set. Prints warnings. Raises InvalidArgument."""
+    request = control.DeployStackRequest(
+        policy=stack.policy, no_rehearsal=flags.no_rehearse, joined_commands=stack.joined_commands
+    )
     rehearses = flags.rehearse or flags.rehearse_only
     if rehearses and flags.no_rehearse:
         raise InvalidArgument("--no-rehearse contradicts --rehearse and --rehearse-only; leave one out")
@@ -82,12 +84,7 @@ def clone_request(flags: CloneFlags, policy: stacks.ReleasePolicy | None) -> con
         only=flags.rehearse_only, from_backups=flags.from_backups, egress=flags.allow_egress, one_way=flags.one_way
     )
     if flags.rehearse_check is not None:
-        key, _, command = flags.rehearse_check.partition("=")
-        spec.check_service = short_name(key)
-        with in_field("--rehearse-check"):
-            spec.check_command.extend(ExactCommand().split(command))
-        if not (spec.check_service and spec.check_command):
-            raise InvalidArgument("--rehearse-check needs a service and a command, as in 'web=./manage.py check'")
+        _add_check(request, spec, flags.rehearse_check)
     if flags.data_from is not None:
         request.copy.CopyFrom(
             stacks.StackCopy(source=flags.data_from, from_backups=spec.from_backups, egress=spec.egress)
@@ -102,6 +99,19 @@ def clone_request(flags: CloneFlags, policy: stacks.ReleasePolicy | None) -> con
         next_firing(flags.rehearse_schedule, "", 0)
         request.scheduled.CopyFrom(stacks.ScheduledRehearsal(cron=flags.rehearse_schedule, spec=spec))
     return request
+
+
+def _add_check(request: control.DeployStackRequest, spec: stacks.RehearsalSpec, text: str) -> None:
+    key, _, command = commands.continued(text).partition("=")
+    spec.check_service = short_name(key)
+    with in_field("--rehearse-check"):
+        spec.check_command.extend(commands.split(command))
+    if not (spec.check_service and spec.check_command):
+        raise InvalidArgument("--rehearse-check needs a service and a command, as in 'web=./manage.py check'")
+    if warning := commands.shell_warning(command):
+        show_warnings([f"--rehearse-check: {warning}"])
+    if commands.has_lines(command):
+        request.joined_commands.append("--rehearse-check")
 
 
 def as_planned(

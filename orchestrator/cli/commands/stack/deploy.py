@@ -9,7 +9,7 @@ from typing import Annotated
 
 import typer
 from swarm.errors import AlreadyExists, FailedPrecondition
-from swarm.feature_levels import CLONES, FINISH_UPGRADE, KEPT_REPLICAS, REQUESTS, has_defaults
+from swarm.feature_levels import CLONES, FINISH_UPGRADE, JOINED_COMMANDS, KEPT_REPLICAS, REQUESTS, has_defaults
 from swarm.names import CLONE_LABEL, DATABASE_LABEL
 from swarm.specs.storage.writers import written_data
 from swarm.v1 import stacks_pb2 as stacks
@@ -35,7 +35,7 @@ from orchestrator.client.calls import retry_conflicts
 from orchestrator.client.stacks.current import check_with_managers, of_stack, read_current, read_swarm
 from orchestrator.client.stacks.removal import begin_removal, finish_removal
 from orchestrator.client.stacks.target import RemoteTarget
-from orchestrator.stacks.checks import left_over, left_over_warnings, replaced_secrets
+from orchestrator.stacks.checks import left_over, left_over_warnings, line_refusals, replaced_secrets
 from orchestrator.stacks.execution import NOTHING_DEPLOYED, execute, leave_timeout, refuse
 from orchestrator.stacks.model import CurrentObjects, Stack
 from orchestrator.stacks.older_managers import adapt
@@ -96,7 +96,7 @@ def deploy_stack(context: typer.Context, stack: Stack, options: DeployFlags, att
     """All steps after the files were read."""
     attempt = attempt or Attempt()
     attempt.failure = "it was refused"
-    asked, made = clone_request(options, stack.policy), session(context)
+    asked, made = clone_request(options, stack), session(context)
     managers = made.control()
     current, cluster = read_swarm(managers)
     show_warnings(adapt(stack, current))
@@ -109,7 +109,7 @@ def deploy_stack(context: typer.Context, stack: Stack, options: DeployFlags, att
     first = plan(stack, current, prune=options.prune)
     refuse(first.refusals, NOTHING_DEPLOYED)
     is_release, builds = takes_release(stack, current), stack.builds and not options.no_build
-    _check_managers_can(asked, current, is_release=is_release)
+    _fit_to_managers(asked, current, cluster, is_release=is_release)
     # The managers check a release anyway, but nobody wants to wait for a build first.
     if builds or not is_release or stack.has_manifests:
         _check_first(managers, stack, first, current, builds=bool(builds))
@@ -187,7 +187,13 @@ def _show_notes(
             note_routes(spec, current.by_name("service").get(spec.name, types.Service()).spec)
 
 
-def _check_managers_can(asked: DeployStackRequest, current: CurrentObjects, *, is_release: bool) -> None:
+def _fit_to_managers(
+    asked: DeployStackRequest, current: CurrentObjects, cluster: types.Cluster, *, is_release: bool
+) -> None:
+    """Before the builds, refuses what the managers would refuse or cannot do. Leaves out what they need not know."""
+    refuse(line_refusals(asked.joined_commands, cluster), NOTHING_DEPLOYED)
+    if not (is_release and current.has_level(JOINED_COMMANDS)):
+        asked.ClearField("joined_commands")
     if asked.HasField("policy") and not current.has_level(REQUESTS):
         raise FailedPrecondition(f"the managers do not know x-release yet; {FINISH_UPGRADE}")
     if asked.ByteSize() and not (is_release and current.has_level(CLONES)):

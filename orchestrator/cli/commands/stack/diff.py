@@ -25,7 +25,7 @@ from orchestrator.cli.invocation import Managers, session
 from orchestrator.cli.progress.flags import show_warnings
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.stacks.current import check_with_managers, read_swarm
-from orchestrator.stacks.checks import left_over, policy_refusals
+from orchestrator.stacks.checks import left_over, line_refusals, policy_refusals
 from orchestrator.stacks.hooks import keep_order
 from orchestrator.stacks.model import KINDS, CurrentObjects, Kind, Stack
 from orchestrator.stacks.older_managers import adapt
@@ -67,6 +67,7 @@ def diff(context: typer.Context, name: ProjectName = "", *, options: DiffFlags) 
     stored = stored_stack(managers, stack.name) if has_policy and current.has_level(REQUESTS) else None
     takes_policy = stored is not None and not (stored.HasField("copy") or stored.HasField("expires_at"))
     refusals = [*(planned.refusals or checked.problems), *(policy_refusals(stack, current) if takes_policy else ())]
+    refusals += line_refusals(stack.joined_commands, cluster)
     lines = [visible(f"Refused: {refusal}") for refusal in refusals]
     steps = [*planned.changes, *([] if options.prune else removals(stack, current))]
     for step in sorted(steps, key=lambda step: KINDS.index(step.kind)):

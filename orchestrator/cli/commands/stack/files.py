@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from dataclasses import dataclass
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, replace
 from functools import cache, partial
 from pathlib import Path
 from typing import Annotated, Any
 
 import typer
-from swarm.errors import InvalidArgument
+from swarm.errors import InvalidArgument, SwarmError
 
 from orchestrator.cli.commands.stack.age_keys import DataKeys
 from orchestrator.cli.commands.stack.mounted import read_deployed, user_files
@@ -27,7 +27,10 @@ from orchestrator.stacks.compose.loading import Project, Workspace, load
 from orchestrator.stacks.compose.nodes import Problems
 from orchestrator.stacks.execution import refuse
 from orchestrator.stacks.model import Stack
-from orchestrator.stacks.offline import offline_refusals
+from orchestrator.stacks.offline import offline_refusals, offline_warnings
+
+_ANY_NAME = "stack"
+_EMPTY = "the files name nothing to deploy; if their services have profiles, choose one with --profile"
 
 StackName = Annotated[str, typer.Argument(metavar="STACK", help="Name of the stack")]
 ProjectName = Annotated[
@@ -62,12 +65,6 @@ def as_compose_file(document: Any) -> str:
     return yaml.dump(escaped(document), Dumper=dumper, sort_keys=False, allow_unicode=True, width=120)
 
 
-def read_project(options: FileFlags, problems: Problems, name: str, installed: Callable[[str], Installed]) -> Project:
-    """The model of the files that the flags name. Errors go to `problems`; see `load`."""
-    workspace = Workspace(Path.cwd(), os.environ, read_text_if_there, list_directory, installed)
-    return load(options.compose_file or (), workspace, problems, name=name, profiles=options.profile or ())
-
-
 def read_stack(
     context: typer.Context,
     options: FileFlags,
@@ -79,9 +76,10 @@ def read_stack(
 ) -> Stack:
     """Prints the warnings. Raises InvalidArgument with all errors in the files.
 
-    If the caller only `compares`, files stay encrypted for a user who may not decrypt them."""
+    If the caller only `compares`, files stay encrypted for a user who may not decrypt them, and the stack may be empty."""
     with reported_problems() as problems:
-        project = read_project(options, problems, name, partial(read_installed, lambda: session(context).control()))
+        workspace = _workspace(partial(read_installed, lambda: session(context).control()))
+        project = _load(options, name, workspace, problems)
         if not project.has_own_name:
             problems.check()
             raise InvalidArgument(
@@ -92,22 +90,49 @@ def read_stack(
         deployed = cache(lambda: read_deployed(session(context).control(), project.name))
         keys = DataKeys(lambda: session(context).control(), project.name, is_optional=compares)
         stack = converted(project, os.environ, user_files(), problems, builds=builds, deployed=deployed, data_key=keys)
-    _check_not_empty(stack)
+        if _is_empty(stack):
+            if not compares:
+                raise InvalidArgument(_EMPTY)
+            problems.warnings.append(_EMPTY)
     return stack
 
 
-def check_without_swarm(project: Project, problems: Problems) -> None:
-    """Raises what `deploy` would raise on an empty swarm that has the external objects."""
+def read_without_swarm(options: FileFlags, name: str) -> Project:
+    """The model of the files. Prints the warnings.
+
+    Raises what `deploy` would raise in every swarm and on every machine. `deploy` never names a stack after its
+    directory, so that name must cause no error."""
+    # Only a swarm knows whether a workload is new, so what is refused for new ones is a warning here.
+    workspace = _workspace(lambda stack: Installed(has_service=lambda name: True))
+    with suppress(SwarmError):
+        project = _checked(options, name, workspace, problems := Problems(needs_inputs=False))
+        show_warnings(problems.shown_warnings())
+        return project
+    with reported_problems(needs_inputs=False) as problems:
+        project = _checked(options, name, replace(workspace, default_name=_ANY_NAME), problems)
+        problems.warnings.append(f"the directory's name does not fit this stack, so it is called {_ANY_NAME!r} here")
+        return project
+
+
+def _checked(options: FileFlags, name: str, workspace: Workspace, problems: Problems) -> Project:
+    project = _load(options, name, workspace, problems)
     stack = converted(project, os.environ, user_files(), problems)
-    _check_not_empty(stack)
     refuse(offline_refusals(stack))
+    problems.warnings += [_EMPTY] if _is_empty(stack) else offline_warnings(stack)
+    return project
 
 
-def _check_not_empty(stack: Stack) -> None:
-    if not (stack.services or stack.networks or stack.secrets or stack.configs):
-        raise InvalidArgument(
-            "the files name nothing to deploy; if their services have profiles, choose one with --profile"
-        )
+def _workspace(installed: Callable[[str], Installed]) -> Workspace:
+    """It reads each file only once, because a pipe would be empty the second time."""
+    return Workspace(Path.cwd(), os.environ, cache(read_text_if_there), list_directory, installed)
+
+
+def _load(options: FileFlags, name: str, workspace: Workspace, problems: Problems) -> Project:
+    return load(options.compose_file or (), workspace, problems, name=name, profiles=options.profile or ())
+
+
+def _is_empty(stack: Stack) -> bool:
+    return not (stack.services or stack.networks or stack.secrets or stack.configs)
 
 
 def stack_of_text(text: str) -> Stack:
@@ -137,9 +162,9 @@ def _check_context(project: Project, target: Target, problems: Problems) -> None
 
 
 @contextmanager
-def reported_problems() -> Iterator[Problems]:
+def reported_problems(*, needs_inputs: bool = True) -> Iterator[Problems]:
     """Prints the collected warnings at the end, also if there are errors."""
-    problems = Problems()
+    problems = Problems(needs_inputs=needs_inputs)
     try:
         yield problems
     finally:

@@ -19,10 +19,8 @@ from orchestrator.cli.commands.stack.files import (
     ProjectName,
     StackName,
     as_compose_file,
-    check_without_swarm,
     escaped,
-    read_project,
-    reported_problems,
+    read_without_swarm,
 )
 from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.output import SwarmListOptions
@@ -31,7 +29,6 @@ from orchestrator.cli.objects.task_table import TaskListOptions, print_tasks
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.objects import list_services
 from orchestrator.client.stacks.current import of_stack
-from orchestrator.stacks.compose.installed import Installed
 from orchestrator.stacks.compose.nodes import plain
 from orchestrator.stacks.compose.schema import compose_schema
 
@@ -47,11 +44,7 @@ class ConfigFlags(FileFlags):
 @takes(ConfigFlags)
 def config(name: ProjectName = "", *, options: ConfigFlags) -> None:
     """Print the merged Compose files, with variables filled in and every key in its long form."""
-    with reported_problems() as problems:
-        # Only a swarm knows whether a workload is new, so what is refused for new ones is a warning here.
-        project = read_project(options, problems, name, lambda stack: Installed(has_service=lambda name: True))
-        check_without_swarm(project, problems)
-    document = plain(project.model)
+    document = plain(read_without_swarm(options, name).model)
     if options.format == "json":
         output.print_json(escaped(document))
     else:

@@ -10,7 +10,7 @@ from pathlib import Path
 from swarm.builds.dockerfile.parsing import parse
 from swarm.builds.limits import MAX_DOCKERFILE_BYTES
 from swarm.builds.patterns import Ignored
-from swarm.errors import InvalidArgument
+from swarm.errors import InvalidArgument, MissingInput
 from swarm.names import STACK_LABEL
 from swarm.specs.containers.files import MAX_UNPACKED_BYTES
 
@@ -54,7 +54,7 @@ def find_files(path: str, hidden: Collection[str] = ()) -> dict[str, int]:
             raise InvalidArgument(f"{path} is neither a file nor a directory")
         return {"": here.stat().st_mode} if here.exists() else {}
     except OSError as error:
-        raise InvalidArgument(f"{error.filename} cannot be read: {(error.strerror or str(error)).lower()}") from error
+        raise MissingInput(f"{error.filename} cannot be read: {(error.strerror or str(error)).lower()}") from error
 
 
 def _files_below(top: Path, hidden: Collection[Path]) -> Iterator[tuple[str, int]]:

@@ -182,4 +182,5 @@ async def test_a_member_has_the_limits_once_a_manager_has_sent_its_defaults_and_
         if is_ready:
             member.assigned.ready.set()
         assert member.has_defaults(LIMITED_GARBAGE) == has_limits
+        assert node.membership.local_state().defaults_level == level
     await node.close()

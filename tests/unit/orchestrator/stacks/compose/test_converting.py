@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import textwrap
 from collections.abc import Collection, Mapping
 from pathlib import Path
@@ -685,29 +686,39 @@ OWN_COMMANDS = {
 }
 
 
-def own_command(key: str, written: str | list[str]) -> list[str]:
+def own_command(key: str, written: str | list[str], problems: Problems) -> list[str]:
     keys, others = (text.replace("%s", json.dumps(written).replace("$", "$$")) for text in OWN_COMMANDS[key])
-    made = stack(f"services:\n  web:\n    image: x\n    {keys}\n{others}")
+    made = stack(f"services:\n  web:\n    image: x\n    {keys}\n{others}", problems)
     return list(made.policy.checks[0].command if made.policy else made.services[0].clone.restore.args)
 
 
 @pytest.mark.parametrize("key", OWN_COMMANDS)
 @pytest.mark.parametrize(
-    "written",
+    ("written", "words"),
     [
-        "echo checking\nfalse\n",
-        "sh -c 'echo checking'\nfalse",
-        "test -n $ROWS",
-        'test -n "$(cat rows)"',
-        "test -n `cat rows`",
-        "test ! -e /data/*.broken",
-        "smoke # --all",
-        ["echo", "checking", "&&", "false"],
+        ("smoke\n  --all\n", ["smoke", "--all"]),
+        ("sh -c 'echo checking'\nfalse", ["sh", "-c", "echo checking", "false"]),
+        ("test -n $ROWS", ["test", "-n", "$ROWS"]),
+        ('test -n "$(cat rows)"', ["test", "-n", "$(cat rows)"]),
+        ("test -n `rows`", ["test", "-n", "`rows`"]),
+        ("unittest discover -p test_*.py", ["unittest", "discover", "-p", "test_*.py"]),
+        ("smoke # --all", ["smoke", "#", "--all"]),
+        (["echo", "checking", "&&", "false"], ["echo", "checking", "&&", "false"]),
     ],
 )
-def test_a_command_of_our_own_keys_is_refused_if_it_needs_a_shell(key: str, written: str | list[str]) -> None:
+def test_a_command_of_our_own_keys_gets_a_warning_if_a_shell_would_read_it_differently(
+    key: str, written: str | list[str], words: list[str]
+) -> None:
+    problems = Problems()
+    assert own_command(key, written, problems) == words
+    (warning,) = problems.warnings
+    assert re.match(r"a.yaml:\d: .*no shell runs this.*write \['sh'", warning)
+
+
+@pytest.mark.parametrize("key", OWN_COMMANDS)
+def test_a_command_of_our_own_keys_is_refused_if_it_has_an_operator_of_the_shell(key: str) -> None:
     with pytest.raises(InvalidArgument, match=r"a.yaml:\d: .*no shell runs this.*write \['sh'"):
-        own_command(key, written)
+        own_command(key, "smoke | tail", Problems())
 
 
 @pytest.mark.parametrize("key", OWN_COMMANDS)
@@ -722,7 +733,9 @@ def test_a_command_of_our_own_keys_is_refused_if_it_needs_a_shell(key: str, writ
     ],
 )
 def test_a_command_of_our_own_keys_runs_as_written(key: str, written: str, words: list[str]) -> None:
-    assert own_command(key, written) == words
+    problems = Problems()
+    assert own_command(key, written, problems) == words
+    assert not problems.warnings
 
 
 def test_the_command_of_a_service_may_have_several_lines_as_in_compose() -> None:

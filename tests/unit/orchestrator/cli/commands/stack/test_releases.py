@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import io
 import json
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -59,8 +59,8 @@ class Swarm:
     def __init__(self, served: ServedApi, directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
         self.served, self.api, self.file, self._capsys = served, served.api, directory / "compose.yaml", capsys
 
-    def run(self, line: str, code: int = 0) -> str:
-        exited = main.run(["-H", self.served.host, *line.split()])
+    def run(self, line: str, code: int = 0, *, more: Sequence[str] = ()) -> str:
+        exited = main.run(["-H", self.served.host, *line.split(), *more])
         printed = "".join(self._capsys.readouterr())
         assert exited == code, printed
         return printed
@@ -80,6 +80,11 @@ class Swarm:
     def set_level(self, level: int, *, safe_updates: bool = True) -> None:
         cluster = copy_of(self.api.snapshot.cluster)
         cluster.feature_level, cluster.spec.safe_updates = level, safe_updates
+        self.served.commit([Update(cluster)])
+
+    def set_defaults(self, level: int) -> None:
+        cluster = copy_of(self.api.snapshot.cluster)
+        cluster.spec.defaults_level = level
         self.served.commit([Update(cluster)])
 
     async def start(self) -> asyncio.Task[None]:
@@ -199,17 +204,13 @@ def test_init_containers_are_retried_only_if_the_managers_know_that(swarm: Swarm
         ("services: {a: {image: x, x-domains: [a.test]}, b: {image: x, x-domains: [a.test]}}", "a.test"),
         ("services: {a: {image: x}}\nnetworks: {n: {ipam: {config: [{subnet: 10.0.0.0/31}]}}}", "subnet"),
         ("services: {a: {image: x}}\nsecrets: {key: {content: ''}}", "is empty"),
-        ("services: {a: {image: x, profiles: [debug]}}", "nothing to deploy"),
         ("services: {a: {image: x}}\nx-release: {allow-egress: [example.com]}", "is not a destination"),
         ("services: {a: {image: x}}\nx-release: {allow-egress: ['10.0.0.9:0']}", "is not a destination"),
         ("services: {a: {image: x}}\nx-release: {allow-egress: ['host:80']}", "the host's address"),
         (f"services: {{a: {{image: x}}}}\nx-release: {{allow-egress: {['all'] * 33}}}", "at most 32"),
         (f"services: {{a: {{image: x}}}}\nx-release: {{checks: {{a: {'x' * 20_000}}}}}", "too long"),
         ("services: {a: {image: x}}\nx-release: {prove-backups: '0 0 31 2 *'}", "schedule"),
-        (
-            "services: {a: {image: x, volumes: ['v:/v']}}\nvolumes: {v: {}}\nx-release: {prove-backups: '@daily'}",
-            "has backups",
-        ),
+        ("services: {a: {image: x}}\nx-release: {prove-backups: '@daily'}", "has backups"),
         ("services: {a: {image: x, cap_add: [NET_ADMINS]}}", "not a capability"),
         ("services: {a: {image: x, sysctls: {vm.swappiness: 1}}}", "cannot set the sysctl"),
         ("services: {a: {image: x, x-domains: [a.test]}, b: {image: x, ports: ['80:80']}}", "port 80/tcp"),
@@ -253,6 +254,20 @@ def test_config_and_diff_refuse_what_deploy_refuses_in_any_swarm(
         printed = capsys.readouterr()
         refusals = printed.err if code else "".join(line for line in printed.out.splitlines() if "Refused: " in line)
         assert error in refusals and (code or command == "diff"), (command, printed)
+
+
+@pytest.mark.parametrize("text", ["services: {a: {image: x, profiles: [debug]}}", "volumes: {data: {}}"])
+def test_only_deploy_refuses_files_without_active_services(swarm: Swarm, text: str) -> None:
+    assert "nothing to deploy" in swarm.deploy(text, code=2)
+    for command in ("config", "diff"):
+        assert "nothing to deploy" in swarm.run(f"stack {command} -c {swarm.file} s")
+
+
+def test_config_only_warns_of_a_volume_that_may_have_got_its_backups_by_a_command(swarm: Swarm) -> None:
+    text = "services: {a: {image: x, volumes: ['v:/v']}}\nvolumes: {v: {}}\nx-release: {prove-backups: '@daily'}"
+    assert "has backups" in swarm.deploy(text, code=10)
+    assert 'Refused: no volume of stack "s" has backups' in swarm.run(f"stack diff -c {swarm.file} s")
+    assert "has backups" in swarm.run(f"stack config -c {swarm.file} s")
 
 
 def test_config_needs_no_external_objects(swarm: Swarm) -> None:

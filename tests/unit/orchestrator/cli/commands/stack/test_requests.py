@@ -6,7 +6,8 @@ import sys
 from unittest.mock import Mock
 
 import pytest
-from swarm.errors import FailedPrecondition
+from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.v1.control_pb2 import DeployStackRequest
 from swarm.v1.types_pb2 import ServiceSpec
 
 from orchestrator.cli.commands.stack import images
@@ -135,10 +136,43 @@ def test_a_wrong_policy_is_named(swarm: Swarm, policy: str, code: int, message: 
     assert message in swarm.deploy(f"{COMPOSE}x-release: {policy}", code=code)
 
 
-def test_the_check_of_a_flag_is_refused_if_it_needs_a_shell(swarm: Swarm) -> None:
-    assert "--rehearse-check: no shell runs this" in swarm.deploy(
-        COMPOSE, "--rehearse --rehearse-check web=true;false", 2
-    )
+def test_the_check_of_a_flag_runs_with_a_warning_if_a_shell_would_read_it_differently(swarm: Swarm) -> None:
+    swarm.deploy(COMPOSE)
+    swarm.file.write_text(SECOND)
+    words = ["--detach", "--rehearse", "--rehearse-check", "web=wget http://web/?a=1&b=2"]
+    assert "--rehearse-check: no shell runs this" in swarm.run(f"stack deploy -c {swarm.file} s", more=words)
+    spec = swarm.api.snapshot.releases.rehearsals_of("s")[0].rehearsal.spec
+    assert spec.check_command == ["wget", "http://web/?a=1&b=2"]
+
+
+@pytest.mark.parametrize("level", [9, 10])
+@pytest.mark.parametrize(
+    ("text", "words"),
+    [
+        (COMPOSE + 'x-release: {checks: {web: "smoke\\n--all"}}', []),
+        (COMPOSE.replace("'web:1'", "'web:1', x-clone: {restore: \"load\\n--all\"}"), []),
+        (COMPOSE, ["--rehearse", "--rehearse-check", "web=smoke\n--all"]),
+    ],
+    ids=["check", "restore", "flag"],
+)
+def test_a_command_on_several_lines_is_refused_only_with_the_defaults_of_level_9(
+    swarm: Swarm, level: int, text: str, words: list[str]
+) -> None:
+    swarm.set_level(level)
+    swarm.file.write_text(text)
+    swarm.set_defaults(9)
+    assert "has several lines" in swarm.run(f"stack deploy -q -c {swarm.file} s", 2, more=words)
+    assert not list(swarm.api.snapshot.services)
+    assert ("Refused: " in swarm.run(f"stack diff -c {swarm.file} s")) == (not words)
+    swarm.set_defaults(8)
+    assert "its lines become one command" in swarm.run(f"stack deploy -q -c {swarm.file} s", more=words)
+
+
+def test_the_managers_refuse_a_command_on_several_lines_themselves(swarm: Swarm) -> None:
+    swarm.set_defaults(9)
+    request = DeployStackRequest(name="s", joined_commands=["x-release.checks.web"])
+    with pytest.raises(InvalidArgument, match=r"x-release.checks.web: the command has several lines"):
+        swarm.served.session.control().call(lambda stub: stub.DeployStack, request)
 
 
 def test_older_managers_get_no_policy(swarm: Swarm) -> None:

@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 import pytest
+from swarm.v1 import types_pb2 as types
 
+from orchestrator.stacks.states import is_finished
+from orchestrator.store import SetTaskStatus
+from tests.support.waiting import eventually
 from tests.unit.orchestrator.cli.commands.stack import test_releases
 from tests.unit.orchestrator.cli.commands.stack.test_releases import Swarm
 
@@ -26,6 +30,7 @@ def files(image: str, kind: str = "", declaration: str = "{external: true}") -> 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("image", ["slow", "bad"])
 def test_an_unfinished_update_keeps_what_it_may_roll_back_to(swarm: Swarm, kind: str, image: str) -> None:
+    swarm.set_defaults(9)
     create(swarm, kind)
     swarm.run(f"service create -q --name web --{kind} old --update-monitor 1ms --update-failure-action pause web")
     flags, code = ("--detach", 0) if image == "slow" else ("-q", 7)
@@ -42,12 +47,53 @@ def test_an_unfinished_update_keeps_what_it_may_roll_back_to(swarm: Swarm, kind:
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_an_unfinished_release_keeps_the_external_objects_of_the_one_before(swarm: Swarm, kind: str) -> None:
+    swarm.set_defaults(9)
     create(swarm, kind)
     swarm.deploy(files("app", kind))
     swarm.deploy(files("slow"), "--detach")
     swarm.run("service update -q s_web")
     assert 'stack "s", whose unfinished release 2' in swarm.run(f"{kind} rm old", 4)
     swarm.run("stack rollback -q s")
+
+
+def fail_slow_tasks(swarm: Swarm) -> None:
+    def starting() -> list[types.Task]:
+        snapshot = swarm.api.snapshot
+        slow = {each.id for each in snapshot.revisions if each.spec.task.container.image == "slow"}
+        return [task for task in snapshot.tasks if task.revision_id in slow and task.node_id]
+
+    failed = types.TaskStatus(state=types.TASK_STATE_FAILED, error="it crashed")
+    swarm.served.commit([SetTaskStatus(task.id, failed) for task in eventually(starting)])
+
+
+@pytest.mark.parametrize("kind", ["secret", "config"])
+def test_without_the_defaults_an_update_pauses_if_what_it_would_roll_back_to_was_removed(
+    swarm: Swarm, kind: str
+) -> None:
+    swarm.set_defaults(8)
+    create(swarm, kind)
+    swarm.run(f"service create -q --name web --{kind} old --update-monitor 1ms --update-failure-action rollback web")
+    swarm.run(f"service update --detach --update-order start-first --{kind}-rm old --image slow web")
+    assert "no rollback can return web to the previous version" in swarm.run(f"{kind} rm old")
+    fail_slow_tasks(swarm)
+    eventually(lambda: f'{kind} "old" of the previous version was removed' in swarm.run("service inspect --pretty web"))
+    assert swarm.api.snapshot.services.by_name("web").update_status.state == types.UPDATE_STATE_PAUSED
+    assert swarm.images() == {"web"}
+
+
+@pytest.mark.slow
+def test_without_the_defaults_a_release_ends_if_what_it_would_roll_back_to_was_removed(swarm: Swarm) -> None:
+    swarm.set_defaults(8)
+    create(swarm, "secret")
+    swarm.deploy(files("app", "secret"))
+    swarm.deploy(files("slow"), "--detach")
+    swarm.run("service update -q s_web")
+    swarm.run("secret rm old")
+    fail_slow_tasks(swarm)
+    eventually(lambda: all(map(is_finished, swarm.api.snapshot.releases.of_stack("s"))))
+    assert swarm.images() == {"app", "web"}
+    assert swarm.api.snapshot.services.by_name("s_worker").spec.task.container.image == "app"
+    assert 'Release 3: secret "old" was not found' in swarm.run("stack history s")
 
 
 @pytest.mark.slow
