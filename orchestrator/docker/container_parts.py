@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import operator
-import re
 from collections.abc import Iterable, Iterator
 
 from swarm.errors import InvalidArgument
 from swarm.specs.networking.ports import MAX_CONTAINER_PORTS, at_most, port_range, ports_of
+from swarm.specs.syntax import fields
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 
@@ -68,10 +68,9 @@ def with_host_ports(port: containers.LocalPort, text: str) -> containers.LocalPo
 
 def _read_host(text: str) -> str:
     """`NAME:ADDRESS` and `NAME=ADDRESS`; services have `ADDRESS NAME`."""
-    found = re.fullmatch(r"([^:=\s]+)[:=](\S+)", text)
-    if found is None:
+    if not all(fields.split_host(text)):
         raise InvalidArgument(f"bad format for add-host: {text[:80]!r}: write NAME:ADDRESS")
-    return f"{found[2].strip('[]')} {found[1]}"
+    return fields.host(text)
 
 
 def _show_host(line: str) -> str:

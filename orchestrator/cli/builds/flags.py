@@ -63,10 +63,8 @@ def host(text: str) -> str:
     """`NAME:ADDRESS`, which may also be written with `=`."""
     from swarm.specs.containers.settings import check_host
 
-    line = fields.host(text.replace("=", ":", 1), "--add-host")
-    check_host("--add-host", line)
-    address, _, name = line.partition(" ")
-    return f"{name}:{address}"
+    check_host("--add-host", fields.host(text, "--add-host"))
+    return fields.host_with_colon(text)
 
 
 def ulimit(text: str) -> str:

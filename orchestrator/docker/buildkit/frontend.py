@@ -12,6 +12,7 @@ from swarm.buildkit.control_pb2 import Exporter, SolveRequest
 from swarm.buildkit.gateway_pb2 import Definition, Input, Op, OpMetadata, SourceOp
 from swarm.builds.urls import is_url
 from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.specs.syntax.fields import host_with_colon
 from swarm.v1.builds_pb2 import BuildOptions
 
 from orchestrator.docker.images import as_typed
@@ -122,7 +123,7 @@ def options_of(attributes: Mapping[str, str], export: Export) -> BuildOptions:
         no_cache=attributes.get("no-cache") == "",
         no_cache_stages=_list(attributes, "no-cache"),
         pull=attributes.get("image-resolve-mode") == "pull",
-        hosts=[host.replace("=", ":", 1) for host in _list(attributes, "add-hosts")],
+        hosts=[host_with_colon(host) for host in _list(attributes, "add-hosts")],
         network=attributes.get("force-network-mode", ""),
         shm_size_bytes=_number(attributes, "shm-size"),
         memory_bytes=_number(attributes, "memory"),

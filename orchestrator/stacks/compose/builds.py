@@ -8,6 +8,7 @@ from dataclasses import replace
 from swarm.errors import InvalidArgument
 from swarm.specs.containers.secret_variables import secret_named
 from swarm.specs.images.references import parse_image_reference
+from swarm.specs.syntax.fields import host_with_colon
 from swarm.specs.syntax.quantities import byte_count
 
 from orchestrator.stacks.compose.finishing import no_service
@@ -99,7 +100,7 @@ def _build(key: str, project: Project, environment: Mapping[str, str], problems:
         secrets=_secrets(node, project, environment, problems),
         ssh={name: path or "" for name, path in (node.get("ssh") or {}).items()},
         network=node.get("network") or "",
-        hosts=tuple(line.replace("=", ":", 1) for line in node.get("extra_hosts") or ()),
+        hosts=tuple(map(host_with_colon, node.get("extra_hosts") or ())),
         shm_size_bytes=byte_count(node.get("shm_size") or "0", "shm_size"),
         ulimits=tuple(f"{name}={one['soft']}:{one['hard']}" for name, one in (node.get("ulimits") or {}).items()),
         pull=bool(node.get("pull")),

@@ -359,7 +359,7 @@ SERVICE = Record({
     "domainname": Text().refused("tasks have no separate domain name; write the full name under hostname"),
     "stop_signal": Text().to("stop-signal"),
     "stop_grace_period": _duration().to("stop-grace-period"),
-    "extra_hosts": Hosts().to("host", syntaxes.host_words),
+    "extra_hosts": Hosts().to("host"),
     "dns": Texts().to("dns", syntaxes.filled_words),
     "dns_search": Texts().to("dns-search", syntaxes.search_words),
     "dns_opt": Texts().to("dns-option", syntaxes.filled_words),

@@ -15,6 +15,7 @@ from typing import Any, Self
 
 from swarm.builds.urls import is_url
 from swarm.errors import InvalidArgument
+from swarm.specs.syntax.fields import split_host
 
 from orchestrator.stacks.compose import commands
 from orchestrator.stacks.compose.nodes import OVERRIDE, RESET, Node, Problems, plain
@@ -285,11 +286,9 @@ class Hosts(Texts):
             return node.with_value(entries)
         found = super().read(node, context)
         for entry in found.value:
-            if not re.fullmatch(r"[^=:]+[=:].+", entry.value):
+            if not all(split_host(entry.value)):
                 context.problems.error(entry, f"{entry.value!r} is not NAME=ADDRESS")
-        return found.with_value(
-            [entry.with_value(re.sub(r"^([^=:]+)[=:]\[?(.*?)\]?$", r"\1=\2", entry.value)) for entry in found.value]
-        )
+        return found.with_value([entry.with_value("=".join(split_host(entry.value))) for entry in found.value])
 
     def merged(self, old: Node, new: Node) -> Node:
         replaced = {_host_name(entry) for entry in new.value}

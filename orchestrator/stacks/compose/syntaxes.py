@@ -242,10 +242,6 @@ def ulimit_words(value: Mapping[str, Mapping[str, str]], names: Names) -> list[s
     return [f"{name}={limit['soft']}:{limit['hard']}" for name, limit in value.items()]
 
 
-def host_words(value: Sequence[str], names: Names) -> list[str]:
-    return [line.replace("=", ":", 1) for line in value]
-
-
 def preference_words(value: Sequence[Mapping[str, str]], names: Names) -> list[str]:
     return [f"spread={one['spread']}" for one in value]
 

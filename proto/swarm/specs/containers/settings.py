@@ -283,8 +283,8 @@ class Hosts(Many):
     """Lines for /etc/hosts. `--host-rm` removes a host name, or only one of its addresses."""
 
     def without(self, items: list[Any], word: str, context: SettingContext) -> list[Any]:
-        name, colon, address = word.partition(":")
-        return [line for line in items if line.split()[-1] != name or (colon and line.split()[0] != address)]
+        name, address = fields.split_host(word)
+        return [line for line in items if line.split()[-1] != name or (address and line.split()[0] != address)]
 
 
 class Mounts(Many):

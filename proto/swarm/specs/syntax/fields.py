@@ -188,12 +188,23 @@ def spread(text: str, where: str = "--placement-pref") -> str:
     return descriptor.strip()
 
 
+def split_host(text: str) -> tuple[str, str]:
+    """Splits `NAME:ADDRESS` or `NAME=ADDRESS`. The address may be in brackets. A missing part is empty."""
+    name, *address = re.split("[:=]", text, maxsplit=1)
+    return name, "".join(address).strip("[]")
+
+
 def host(text: str, where: str = "--host") -> str:
-    """`NAME:ADDRESS` → the line `ADDRESS NAME` of /etc/hosts."""
-    name, colon, address = text.partition(":")
-    if not name or not colon or not address:
+    """`NAME:ADDRESS` or `NAME=ADDRESS` → the line `ADDRESS NAME` of /etc/hosts."""
+    name, address = split_host(text)
+    if not name or not address:
         raise InvalidArgument(f"{where} {text!r} is not NAME:ADDRESS, as in db:10.1.2.3")
-    return f"{address.strip('[]')} {name}"
+    return f"{address} {name}"
+
+
+def host_with_colon(text: str) -> str:
+    """An extra host as `NAME:ADDRESS`, the only form that the builders of all releases read."""
+    return ":".join(split_host(text))
 
 
 def ulimit(text: str, where: str = "--ulimit") -> types.Ulimit:

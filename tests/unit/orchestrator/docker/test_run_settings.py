@@ -31,6 +31,7 @@ def at(message: Any, path: str) -> Any:
 CASES: list[tuple[dict[str, Any], str, Any]] = [
     ({"env": ["A=1", "HOME"], "env-file": ["x"]}, "task.container.env", ["F=x", "A=1", "HOME=/me"]),
     ({"add-host": ["db:10.0.0.1"]}, "task.container.hosts", ["10.0.0.1 db"]),
+    ({"add-host": ["db=10.0.0.1", "db=::1"]}, "task.container.hosts", ["10.0.0.1 db", "::1 db"]),
     ({"label": ["a=b"]}, "task.container.labels", {"a": "b"}),
     ({"hostname": "h"}, "task.container.hostname", "h"),
     ({"entrypoint": "sh -c"}, "task.container.command", ["sh", "-c"]),
