@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import re
+
 from swarm.filters import Filters, matches
 from swarm.v1 import containers_pb2 as containers
 
+from orchestrator.docker.images import as_typed
 from orchestrator.docker.parts import Json
 
 FILTERS = (
@@ -37,10 +40,9 @@ def is_wanted(event: containers.LocalEvent, filters: Filters) -> bool:
     def names(kind: str, word: str) -> bool:
         if event.type == kind and event.id.startswith(word):
             return True
-        if event.type == kind:
-            return word in (name, name.rpartition(":")[0]) if kind == "image" else name.startswith(word)
-        image = event.attributes.get("image", "") if kind == "image" else ""
-        return bool(image) and word in (image, image.partition(":")[0])
+        if kind == "image":
+            return _names_image(word, name if event.type == kind else event.attributes.get("image", ""))
+        return event.type == kind and name.startswith(word)
 
     fits = {
         "type": lambda word: word == event.type,
@@ -50,3 +52,11 @@ def is_wanted(event: containers.LocalEvent, filters: Filters) -> bool:
         **dict.fromkeys(("service", "node", "secret", "config", "plugin"), lambda word: False),
     }
     return matches(filters, fits, event.attributes)
+
+
+def _names_image(word: str, image: str) -> bool:
+    """Whether `word` is the reference `image`, which it may shorten by the digest, or by the digest and the tag."""
+    whole = as_typed(image)
+    tagged = whole.partition("@")[0]
+    repository = re.sub(":[^/]*$", "", tagged)  # a colon before a slash belongs to the registry's port
+    return bool(image) and as_typed(word) in (whole, tagged, repository)

@@ -104,6 +104,27 @@ def test_events() -> None:
         assert not events.is_wanted(event, {key: ["other"]})
 
 
+DIGEST = f"sha256:{'d' * 64}"
+
+
+@pytest.mark.parametrize(("kind", "attribute"), [("container", "image"), ("image", "name")])
+@pytest.mark.parametrize(
+    ("image", "matching", "others"),
+    [
+        ("host:5000/app:1", ["host:5000/app"], ["host", "host:5000", "host:5000/app:2"]),
+        ("host:5000/app", [], ["host", "host:5000"]),
+        (f"app@{DIGEST}", ["app"], ["app@sha256"]),
+        (f"host:5000/app:1@{DIGEST}", ["host:5000/app", "host:5000/app:1"], ["host", "host:5000/app:2"]),
+        ("docker.io/library/app:1", ["app", "app:1", "docker.io/library/app"], ["library", "other/app"]),
+        ("app:1", ["docker.io/library/app:1"], ["app:2"]),
+    ],
+)
+def test_events_of_an_image(kind: str, attribute: str, image: str, matching: list[str], others: list[str]) -> None:
+    event = containers.LocalEvent(type=kind, action="create", id="c" * 64, attributes={attribute: image})
+    wanted = [word for word in (image, *matching, *others) if events.is_wanted(event, {"image": [word]})]
+    assert wanted == [image, *matching]
+
+
 def test_a_bridge_cannot_have_the_name_of_an_overlay() -> None:
     check_bridge_name("shop", ["shopping"])
     check_bridge_name("host", ["host"])  # the node refuses it in Docker's words
