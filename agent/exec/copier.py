@@ -93,9 +93,10 @@ def _create_mount_point(target: str, is_directory: bool) -> None:
 def examine(path: str) -> tuple[str, dict[str, Any]]:
     """Returns the normalized path of a file, and its status. Docker's rules: a trailing slash follows a link, and a dot
     means only the content of a directory. Raises OSError."""
-    follow = path.endswith(("/", "/.")) or path == "."
+    only_content = path.rstrip("/").rpartition("/")[2] == "."
+    follow = only_content or path.endswith("/")
     place = os.path.normpath(f"/{path.lstrip('/')}")
-    name = "." if path.endswith("/.") or path == "." else place.rpartition("/")[2] or "/"
+    name = "." if only_content else place.rpartition("/")[2] or "/"
     found = os.stat(f"{place}/.") if follow else os.lstat(place)  # noqa: PTH116
     is_link = stat.S_ISLNK(found.st_mode)
     status = {
