@@ -19,7 +19,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, ClassVar
 
-from swarm.errors import FailedPrecondition, first_error
+from swarm.errors import FailedPrecondition, SwarmError, first_error
 from swarm.specs.syntax.fields import PRIVATE
 from swarm.v1 import types_pb2 as types
 
@@ -63,6 +63,7 @@ class Launch(ABC):
         )
         self.slot: AbstractAsyncContextManager[Any] = nullcontext()  # limits how many CPU-heavy steps run at once
         self.is_brief = False  # see `ImageStore.mount`
+        self.is_new = True  # false if the container was created earlier
         self.will_start = False
         self.notices: tuple[str, ...] = ()  # what the host cannot give the container
 
@@ -204,6 +205,11 @@ async def provide_mounts(launch: Launch) -> None:
         await host_files.check_source(f"the volume {volume.name}", source, advice, timeout)
         if volume.options.create_subpath:
             await asyncio.to_thread(create_subpath, source, volume.options.subpath)
+        if launch.is_new and content is not None and (subpath := volume.options.subpath):
+            try:
+                await launch.backends.volumes.fill_subpath(launch.id, volume.name, subpath, content)
+            except (SwarmError, OSError) as error:  # the container may not need these files
+                launch.notices += (f"{subpath} in the volume {volume.name} did not get the image's files: {error}",)
 
 
 async def copy_host_paths(launch: Launch) -> None:

@@ -34,6 +34,7 @@ class StandaloneLaunch(Launch):
         self._record, self._networks = record, networks
         self.image = Image(record.image_id, "", record.image, settings.image_config(record))
         self.is_brief = record.spec.auto_remove
+        self.is_new = not record.rootfs
         self.is_automatic = False  # its restart policy starts it, and no user
         self.attachment = StandaloneAttachment(ContainerNetwork(None, "", "", ()), ())
         mode = record.spec.network_mode

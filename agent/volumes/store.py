@@ -45,7 +45,7 @@ from agent.volumes.history import History
 from agent.volumes.mounting import COPY_TIMEOUT, check_same, fill, is_mounted, mount_volume
 from agent.volumes.plugins.drivers import Drivers
 from agent.volumes.plugins.mounts import Kill, PluginVolumes
-from agent.volumes.subpaths import release_subpaths
+from agent.volumes.subpaths import empty_subpath, fill_subpath, release_subpaths
 from agent.volumes.uses import VolumeUses
 
 RELEASE_TIMEOUT = 10.0  # for tasks that are stopping
@@ -148,6 +148,23 @@ class VolumeStore(VolumeUses):
                 raise ResourceExhausted(f"the volume {spec.name} cannot be prepared: {error}") from error
             finally:
                 self.swarm.changed()
+
+    async def fill_subpath(self, container_id: str, name: str, subpath: str, image: Path) -> None:
+        """Fills a directory of a provided volume from the directory `image`, if it is empty. Raises SwarmError, OSError."""
+
+        def fill() -> bool:
+            with empty_subpath(self.path(name), subpath) as target:
+                if target is None:
+                    return False
+                self._check_writer(container_id, spec := self._spec(name))
+                if self._has_version(name):
+                    self.history.before_writes(name)
+                fill_subpath(image, target, owner_of(spec))
+                return not is_empty(target)
+
+        async with self._lock(name):
+            if await self.change(fill):
+                await durable.sync_file_system(self.path(name))
 
     def path(self, name: str) -> Path:
         return self._directory / name

@@ -11,7 +11,7 @@ import errno
 import os
 import stat
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -23,6 +23,7 @@ from agent.host.mounting import bind, unmount
 from agent.runtime.interface import BindMount, TmpfsMount
 
 Mounts = Sequence[BindMount | TmpfsMount]
+_UNCHOSEN = (0, 0, 0o755)  # the owner, group and mode of a directory that root has just made
 
 
 @contextmanager
@@ -56,6 +57,42 @@ def create_subpath(volume: Path, subpath: str) -> None:
             if is_new:
                 os.fchown(descriptor, top.st_uid, top.st_gid)
                 os.fchmod(descriptor, stat.S_IMODE(top.st_mode))
+
+
+@contextmanager
+def empty_subpath(volume: Path, subpath: str) -> Iterator[Path | None]:
+    """Yields a path for the directory that no container can redirect. None if it is missing or has files."""
+    with ExitStack() as opened:
+        found = None
+        with suppress(OSError):  # `pinned_subpaths` reports it
+            descriptor = open_beneath(volume, subpath)
+            opened.callback(os.close, descriptor)
+            place = Path(f"/proc/self/fd/{descriptor}")
+            with os.scandir(place) as entries:
+                found = None if any(entries) else place
+        yield found
+
+
+def fill_subpath(image: Path, target: Path, owner: tuple[int, int] | None) -> None:
+    """Copies the files, directories and links of `image`. `owner` gets them all, else they keep their owners.
+
+    `target` takes the owner and mode of `image`, unless a user has chosen its own. Raises OSError."""
+    import tarfile  # few nodes need it
+
+    from swarm.host.unpacking import EXACT, Unpacker
+
+    found, top = target.stat(), image.stat()
+    if (found.st_uid, found.st_gid, stat.S_IMODE(found.st_mode)) == _UNCHOSEN:
+        os.chown(target, *(owner or (top.st_uid, top.st_gid)))
+        target.chmod(stat.S_IMODE(top.st_mode))
+    # `cp` would follow the links that another container puts into `target` meanwhile.
+    with Unpacker(str(target), owner, EXACT) as unpacker, tarfile.open(os.devnull, "w") as describer:
+        for directory, directories, files in os.walk(image):
+            for path in (Path(directory, name) for name in (*directories, *files)):
+                member = describer.gettarinfo(path, str(path.relative_to(image)))
+                if member is not None and not member.isdev():  # None: a socket
+                    with path.open("rb") if member.isreg() else nullcontext() as content:
+                        unpacker.add(member, content)
 
 
 def release_subpaths(places: Path) -> None:

@@ -62,6 +62,36 @@ def files_of(volume: Path) -> dict[str, str]:
     return {path.name: path.read_text() for path in volume.iterdir()}
 
 
+@pytest.mark.parametrize(
+    ("options", "own", "expected"),
+    [({}, {}, FILES), ({"no_copy": True}, {}, {}), ({}, {"own": "text"}, {"own": "text"})],
+)
+async def test_a_task_fills_an_empty_subpath(
+    host: FakeHost, tasks: TaskSupervisor, monkeypatch: pytest.MonkeyPatch, options: dict, own: dict, expected: dict
+) -> None:
+    monkeypatch.setattr("agent.volumes.subpaths.bind", Mock())
+    monkeypatch.setattr("agent.volumes.subpaths.unmount", Mock())
+    part = host.volumes.path("data") / "part"
+    part.mkdir(mode=0o700, parents=True)
+    for name, content in own.items():
+        (part / name).write_text(content)
+    revision = with_volume()
+    revision.spec.task.container.mounts[0].volume.MergeFrom(types.VolumeOptions(subpath="part", **options))
+    tasks.apply(mirror_of(revision, make_task("t1")))
+    await host.sink.until("t1", RUNNING)
+    assert files_of(part) == expected
+    assert (os.listdir(part.parent), part.stat().st_mode & 0o777) == (["part"], 0o700)
+
+
+async def test_filling_a_subpath_follows_no_link_out_of_the_volume(host: FakeHost, tmp_path: Path) -> None:
+    volume, outside = host.volumes.path("data"), tmp_path / "outside"
+    volume.mkdir(parents=True)
+    outside.mkdir()
+    (volume / "part").symlink_to(outside)
+    await host.volumes.fill_subpath("t1", "data", "part", tmp_path / "image/data")
+    assert not os.listdir(outside)
+
+
 async def test_replicas_that_share_a_new_volume_both_find_it_complete(
     host: FakeHost, tasks: TaskSupervisor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
