@@ -48,6 +48,7 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 
 KILL_TIMEOUT = 20.0  # seconds from SIGKILL to the exit
+VIEW_TIMEOUT = 5.0  # seconds from the clean-up until the controller publishes the exit
 SHIPPING_TIMEOUT = 5.0  # seconds that a removal waits for the log server
 RETRIES = Backoff(first=0.2, maximum=10.0)
 NO_PLACEHOLDERS = partial(Values, {})
@@ -160,6 +161,10 @@ class Container:
     async def until(self, condition: Callable[[], bool]) -> None:
         """Checks the condition whenever a view is published, and after the removal."""
         await self._changed.wait_until(condition)
+
+    async def until_exit_is_shown(self) -> None:
+        """Waits a moment if the container is cleaned up, but its view still says that it runs."""
+        await self._changed.wait_until(lambda: not (self.is_running and self.output_complete.is_set()), VIEW_TIMEOUT)
 
     def condition(self, wanted: int) -> Callable[[], bool]:
         """Whether the `WaitCondition` has been met since this call."""

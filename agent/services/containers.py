@@ -153,9 +153,13 @@ class NodeContainersService(NodeContainersServicer):
         with controller.clients.attach() as client:
             spec = controller.record.spec
             yield containers.AttachResponse(id=controller.id, terminal=spec.task.container.tty, stdin=spec.stdin)
-            streams = await client.streams
+            if (streams := await client.streams) is None:
+                return
+            exited = controller.container.output_complete
             yield containers.AttachResponse(socket=str(streams.socket), control=str(streams.control))
-            await anext(aiter(requests), None)
+            second = await anext(aiter(requests), None)
+        if second is not None and second.until_exit:
+            await exited.wait()
 
     async def Changes(self, request: ContainerRequest, context: Any) -> containers.ChangesResponse:
         found = await self._engine.backends.images.changes(self._standalone.find(request.reference).id)

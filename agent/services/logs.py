@@ -170,6 +170,9 @@ class NodeAgentService(NodeAgentServicer):
                 async for batch in part:
                     for record in writer.records(batch):
                         yield record
+        if request.follow:  # clients take the end of the stream for the exit
+            for container in filter(None, containers.values()):
+                await container.until_exit_is_shown()
 
 
 def _nanoseconds(value: Timestamp) -> int:

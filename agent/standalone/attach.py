@@ -16,10 +16,10 @@ TIMEOUT = 5.0  # seconds that a start waits for clients that want to see the fir
 
 
 class AttachClient:
-    """`streams` has a result when the client can connect. The client then sets `connected`."""
+    """`streams` has a result when the client can connect, or None if it waits in vain. The client then sets `connected`."""
 
     def __init__(self) -> None:
-        self.streams: asyncio.Future[Streams] = asyncio.get_running_loop().create_future()
+        self.streams: asyncio.Future[Streams | None] = asyncio.get_running_loop().create_future()
         self.connected = asyncio.Event()
 
 
@@ -56,3 +56,10 @@ class AttachClients:
                 await asyncio.gather(*(client.connected.wait() for client in clients))
         except TimeoutError:
             log.warning("%s starts although a client has not connected to its output", self._container)
+
+    def dismiss_waiting(self) -> None:
+        """Tells the waiting clients that no output will come, because the start has failed or the container is gone."""
+        clients, self._waiting = self._waiting, set()
+        for client in clients:
+            if not client.streams.cancelled():
+                client.streams.set_result(None)

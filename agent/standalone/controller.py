@@ -170,6 +170,7 @@ class StandaloneController:
                 self._save_stopped(
                     CREATED if self.record.state == CREATED else EXITED, exit_code=code, error=str(error)
                 )
+            self.clients.dismiss_waiting()
             raise
         self.save(
             state=RUNNING,
@@ -424,6 +425,7 @@ class StandaloneController:
         self._records.remove(self.id)
         self.networks.forget(self.id)
         await self.container.remove()
+        self.clients.dismiss_waiting()
 
     def _check_present(self) -> None:
         if self.record.state == REMOVING:

@@ -2,6 +2,8 @@
 
 The bytes go straight between the client and the container's monitor. The node only reports the monitor's socket, possibly
 long after the client connected: `docker run` attaches before it starts the container.
+
+Clients take the end of the stream for the container's exit. So the stream ends only when the node has cleaned up and shows it.
 """
 
 from __future__ import annotations
@@ -13,7 +15,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument
+from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, SwarmError
 from swarm.http.messages import Document, Pairs, Stream
 from swarm.rpc.cancellation import cancelled
 from swarm.v1 import containers_pb2 as containers
@@ -29,6 +31,7 @@ from orchestrator.docker_api.router import Routes, frame, raw_stream
 routes = Routes()
 KEYS = "ctrl-p,ctrl-q"
 ATTACH_TIMEOUT = 10.0  # seconds
+EXIT_TIMEOUT = 10.0  # seconds from the end of the output until the node shows the exit
 
 
 @routes.add("POST", "/containers/{name}/attach")
@@ -60,7 +63,7 @@ async def _prepare(call: Call, *, framed: bool) -> tuple[Callable[[Stream], Awai
     async def requests() -> AsyncIterator[containers.AttachRequest]:
         yield containers.AttachRequest(reference=call.name)
         await connected.wait()
-        yield containers.AttachRequest(connected=True)
+        yield containers.AttachRequest(connected=True, until_exit=True)
 
     responses: Any = call.node.containers.Attach(requests())
     first = await anext(responses)
@@ -80,11 +83,15 @@ async def _prepare(call: Call, *, framed: bool) -> tuple[Callable[[Stream], Awai
                 return
             second = await anext(responses, None)
             if second is None:
-                return  # the container was removed
-            with await connect(second.socket) as monitor:
+                return  # the start failed, or the container was removed
+            typing = DetachKeys(keys if terminal else b"") if call.flag("stdin") and first.stdin else None
+            with suppress(FailedPrecondition), await connect(second.socket) as monitor:  # it may have just exited
                 connected.set()
-                typing = DetachKeys(keys if terminal else b"") if call.flag("stdin") and first.stdin else None
-                await _connected(stream, monitor, write, typing)
+                if not await _connected(stream, monitor, write, typing):
+                    return
+            connected.set()
+            with suppress(SwarmError, TimeoutError):  # the client has all output, whatever happens to `swarmd`
+                await asyncio.wait_for(anext(responses, None), EXIT_TIMEOUT)
 
     return carry, terminal
 
@@ -94,15 +101,17 @@ async def _connected(
     monitor: Attachment,
     write: Callable[[int, bytes | bytearray], Awaitable[None]],
     typing: DetachKeys | None,
-) -> None:
-    """Relays bytes until the container exits or the client types the detach keys. `typing`: None without input."""
+) -> bool:
+    """Relays bytes until the container exits or the client detaches. Returns whether it exited. `typing`: None without input."""
 
-    async def show() -> None:
+    async def show() -> bool:
         try:
             while (piece := await monitor.read()) is not None:
                 await write(*piece)
         except DeadlineExceeded as error:  # the client would take the end of the stream for the end of the output
             await write(2, f"Error: {error}\n".encode())
+            return False
+        return True
 
     async def listen() -> None:
         """Returns when the client detaches."""
@@ -120,8 +129,7 @@ async def _connected(
     listening = asyncio.create_task(listen()) if typing is not None else showing
     try:
         await asyncio.wait([showing, listening], return_when=asyncio.FIRST_COMPLETED)
-        if showing.done():
-            showing.result()
+        return showing.done() and showing.result()
     finally:
         await cancelled(showing, listening)
 

@@ -13,13 +13,17 @@ from collections.abc import AsyncGenerator, AsyncIterator, Iterable
 from contextlib import aclosing
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from swarm.errors import InvalidArgument, ResourceExhausted
 from swarm.log_lines import Line, grep_filter
 from swarm.v1 import node_pb2 as node
+from swarm.v1.containers_pb2 import LocalContainer
 
+from agent.containers.events import EXITED, RUNNING
 from agent.host.disk import scratch
+from agent.host.layout import Owner
 from agent.images import contexts
 from agent.services import archives
 from agent.services.images import ImagesService
@@ -342,6 +346,23 @@ async def test_a_log_that_cannot_be_followed_says_why(tmp_path: Path, monkeypatc
     log = log_of(tmp_path, "a")
     with pytest.raises(ResourceExhausted, match="max_user_instances"):
         await collected(one_by_one(following([log, log], 0, None)))
+
+
+async def test_following_ends_only_when_a_stopped_task_shows_its_exit(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    engine = FakeHost(tmp_path).engine()
+    container = engine.add("t1", Owner.TASK, Mock())
+    container.publish(LocalContainer(id="t1", state=RUNNING))  # it is cleaned up, and its record is being written
+
+    async def nothing_new(*_: object) -> AsyncIterator[list[Line]]:
+        asyncio.get_running_loop().call_soon(container.publish, LocalContainer(id="t1", state=EXITED))
+        yield []
+
+    monkeypatch.setattr("agent.services.logs.following", nothing_new)
+    monkeypatch.setattr("agent.services.logs.merged", lambda *_, **__: pieces())
+    await collected(NodeAgentService(engine).TaskLogs(node.TaskLogsRequest(task_ids=["t1"], follow=True), None))
+    assert not container.is_running
 
 
 async def test_a_task_that_is_not_here_is_noted(tmp_path: Path) -> None:

@@ -155,6 +155,40 @@ async def test_a_paused_container_can_be_stopped(host: Host) -> None:
     assert controller.record.state == EXITED
 
 
+async def attach(host: Host, **second: bool) -> AsyncIterator[containers.AttachResponse]:
+    """The responses after the first."""
+
+    async def requests() -> AsyncIterator[containers.AttachRequest]:
+        yield containers.AttachRequest(reference="web")
+        yield containers.AttachRequest(connected=True, **second)
+
+    responses = host.service.Attach(requests(), None)
+    await anext(responses)
+    return responses
+
+
+async def test_an_attach_call_lasts_until_the_exit_only_on_request(host: Host) -> None:
+    agent = await host.agent()
+    await started(agent)
+    controller = agent.find("web")
+    assert len([each async for each in await attach(host)]) == 1
+
+    responses = await attach(host, until_exit=True)
+    await anext(responses)
+    stopping = asyncio.create_task(controller.stop())
+    assert await anext(responses, None) is None
+    assert controller.record.state == EXITED
+    await stopping
+
+
+async def test_an_attach_call_ends_if_the_container_is_removed_before_its_start(host: Host) -> None:
+    agent = await host.agent()
+    await agent.create(request("web"))
+    responses = await attach(host)
+    await agent.find("web").remove(force=False, volumes=False)
+    assert await anext(responses, None) is None
+
+
 async def test_attached_clients_see_the_first_output(host: Host) -> None:
     agent = await host.agent()
     await agent.create(request("web"))
