@@ -284,6 +284,45 @@ def logs(engine: Engine) -> None:
     engine.ask("GET /containers/silent/logs", stdout=1)
 
 
+def streams_end_after_the_exit(engine: Engine) -> None:
+    attach = {"stream": 1, "stdout": 1, "stderr": 1}
+    for request, query, config in (
+        ("POST /containers/app/attach", attach, {}),
+        ("POST /containers/app/attach", attach, {"Tty": True}),
+        ("POST /containers/app/attach", attach | {"stdin": 1}, {"OpenStdin": True}),
+        ("GET /containers/app/attach/ws", attach, {}),
+        ("GET /containers/app/logs", {"follow": 1, "stdout": 1}, {}),
+        ("POST /containers/app/wait", {}, {}),
+    ):
+        about = f"after {request} {config}"
+        engine.must("POST /networks/create", {"Name": "own"})
+        script = "trap 'echo bye; exit 3' USR1; >/ready; while sleep 0.1; do :; done"
+        engine.start("app", ["sh", "-c", script], {"NetworkMode": "own"}, **config)
+        engine.inside("app", "until [ -e /ready ]; do sleep 0.1; done")
+        with engine.following(request, **query):
+            engine.must("POST /containers/app/kill", signal="USR1")
+        engine.ask("GET /containers/app/json", about=about, pick=lambda found: found["State"])
+        engine.ask("DELETE /networks/own", about=about)
+        engine.must("DELETE /containers/app", force=1)
+        engine.send("DELETE /networks/own")
+
+
+def a_stream_from_before_the_start(engine: Engine) -> None:
+    for name, command in (("exits", ["sh", "-c", "exit 3"]), ("fails", ["nonsense"])):
+        engine.create(name, command)
+        with engine.following(f"POST /containers/{name}/attach", stream=1, stdout=1):
+            engine.ask(f"POST /containers/{name}/start")
+        engine.ask(f"GET /containers/{name}/json", pick=lambda found: found["State"] | {"Error": ""})
+
+
+def extra_hosts(engine: Engine) -> None:
+    host = {"ExtraHosts": ["db:192.0.2.1", "db:2001:db8::1"]}
+    engine.note("lines", engine.run("app", "grep -w db /etc/hosts", host).split())
+    for entry in ("db=192.0.2.1", "db=2001:db8::1", "db:[2001:db8::1]"):
+        body = {"Image": IMAGE, "Cmd": IDLE, "HostConfig": {"ExtraHosts": [entry]}}
+        engine.ask("POST /containers/create", body, about=f"the extra host {entry}", pick=bool)
+
+
 def lists_of_containers(engine: Engine) -> None:
     engine.run("first", "exit 3", Labels={"tier": "old"})
     second = engine.start(
@@ -328,5 +367,8 @@ SCENES = (
     health_checks,
     a_health_check_starts_anew,
     logs,
+    streams_end_after_the_exit,
+    a_stream_from_before_the_start,
+    extra_hosts,
     lists_of_containers,
 )

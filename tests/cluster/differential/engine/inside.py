@@ -119,4 +119,40 @@ def archives(engine: Engine) -> None:
     engine.ask("GET /containers/fixed/changes")
 
 
-SCENES = (commands, a_detached_command, a_command_outlives_its_client, archives)
+def spellings_of_a_path(engine: Engine) -> None:
+    def outline(content: bytes) -> list[str]:
+        """The first name, and those of our files. The rest of `/` depends on the engine."""
+        (first, _), *others = members(content).items()
+        return [first, *sorted(f"{name} {link}" for name, (*_, link) in others if "our-" in name)]
+
+    engine.run("app", "mkdir -p /d/sub; >/d/our-file; ln /d/our-file /d/our-link; ln -s d /to-d", WorkingDir="/bin")
+    for path in (
+        *(".", "./", ".//", "./.", "/", "//", "/.", "/./", "..", "../", "/../."),
+        *("d", "./d", "d/", "d//", "d/.", "d/./", "d/.//", "d/sub/..", "d/sub/../", "d/sub/../."),
+        *("to-d/.", "to-d/./", "d/our-file/.", "d/our-file/./"),
+    ):
+        engine.ask("GET /containers/app/archive", pick=outline, path=path)
+        status = json.loads(base64.b64decode(engine.headers.get("X-Docker-Container-Path-Stat", "e30=")))
+        engine.note(f"the name of {path}", status.get("name"))
+    for number, path in enumerate((".", "./", "/.", "d/.", "d/./", "to-d/./")):
+        engine.ask("PUT /containers/app/archive", tar_of({f"our-{number}": b""}), path=path)
+    engine.ask("GET /containers/app/archive", about="afterwards", pick=outline, path="/")
+
+
+def a_stream_ends_after_its_command(engine: Engine) -> None:
+    engine.start("app")
+    for terminal in (False, True):
+        body = {"Cmd": ["sh", "-c", "exit 3"], "Tty": terminal, **ATTACHED}
+        id_ = engine.must("POST /containers/app/exec", body)["Id"]
+        engine.must(f"POST /exec/{id_}/start", {"Tty": terminal})
+        engine.ask(f"GET /exec/{id_}/json", pick=lambda found: [found["Running"], found["ExitCode"]])
+
+
+SCENES = (
+    commands,
+    a_detached_command,
+    a_command_outlives_its_client,
+    a_stream_ends_after_its_command,
+    archives,
+    spellings_of_a_path,
+)

@@ -13,6 +13,7 @@ KNOWN = {
     "a `Hostname` in another container's network; more CPUs than the host has; a reservation above the memory limit": (
         r"('Hostname': 'own'|'MemoryReservation'|'NanoCpus': 4096).* Docker 400, ours 201"
     ),
+    "an entry of `ExtraHosts` with `=`, or with brackets around its address": r"extra host .* Docker 400, ours 201",
     "a malformed platform": r"platform=a/b/c/d → status: Docker 400, ours 404",
     "a start with a missing network or subpath": r"/start( none)? → status: Docker 404, ours 400",
     "an update that conflicts with another limit": r"update \{'(Memory|NanoCpus)': \d+\} → status: Docker 409, ours 400",
@@ -25,6 +26,9 @@ KNOWN = {
     "a second network with the driver `host`": r"'Driver': 'host'\} → status: Docker 403, ours 404",
     "an overlay outside a swarm": r"'Driver': 'overlay'\} → status: Docker 403, ours 503",
     "`connect` to the network `host`": r"/networks/host/connect .* Docker 400, ours 403",
+    # Files
+    "an empty subpath whose owner or mode was changed": r"^owned → : Docker .\. drwxr-x--- 7:8.* ours .\. drwxr-xr-x 5:5.*text",
+    "a mount with a subpath creates its volume": r"^new-volume → ",
     # Fields
     "`Driver`, `GraphDriver`": r"body\.(Driver: Docker 'overlay2'|GraphDriver\.)",
     "`MaskedPaths`": r"MaskedPaths: Docker \[.*, ours \[.*/proc/interrupts",

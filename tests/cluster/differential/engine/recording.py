@@ -19,6 +19,13 @@ from tests.support.waiting import eventually
 IMAGE = "box"
 IDLE = ["sleep", "1000"]
 JSON, TAR = "application/json", "application/x-tar"
+WEBSOCKET = {
+    "Connection": "Upgrade",
+    "Upgrade": "websocket",
+    "Sec-WebSocket-Key": "A" * 22 + "==",
+    "Sec-WebSocket-Version": "13",
+}
+CLOSE_FRAME = 0x88  # its first byte
 # Programs look for these words in errors. If Docker's message has them, ours must have them too.
 PHRASES = (
     *("No such container", "No such image", "No such exec instance", "no such volume", r"network \S+ not found"),
@@ -122,6 +129,22 @@ class Engine:
             connection.request(method, path, json.dumps(body), {"Content-Type": JSON})
             with connection.getresponse() as response:
                 assert response.read(1)
+
+    @contextlib.contextmanager
+    def following(self, request: str, **query: Any) -> Iterator[None]:
+        """Opens a stream for the block, which must make it end. Returns as soon as it has ended."""
+        method, path = request.split()
+        with contextlib.closing(_Connection("docker")) as connection:
+            connection.path = self._socket_path
+            connection.request(method, f"/v1.45{path}?{urlencode(query)}", headers=WEBSOCKET if "/ws" in path else {})
+            with connection.getresponse() as response:
+                assert response.status in (101, 200), response.read()
+                yield
+                if response.status == 200:
+                    response.read()
+                    return
+                while (head := response.fp.read(2)) and head[0] != CLOSE_FRAME:
+                    response.fp.read(head[1])  # the scenes' frames are short
 
     def wait_for(self, request: str, condition) -> None:
         eventually(lambda: condition(self.must(request)), timeout=60, period=0.1)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from datetime import datetime
 
 from tests.cluster.differential.engine.recording import IDLE, IMAGE, Engine
@@ -150,6 +151,40 @@ def subpaths(engine: Engine) -> None:
             engine.ask(f"GET /containers/c{number}/logs", about=subpath, stdout=1)
 
 
+def empty_subpaths(engine: Engine) -> None:
+    def mounted(subpath: str, target: str = "/site", *, volume: str = "one", read_only=False, **options) -> dict:
+        mount = {"Type": "volume", "Source": volume, "Target": target, "ReadOnly": read_only}
+        return {"Mounts": [mount | {"VolumeOptions": {"Subpath": subpath, **options}}]}
+
+    def look(name: str, directory: str, volume: str = "one") -> None:
+        script = f"cd /data/{directory}; stat -c '%N %A %u:%g %h' $(find . | sort) | sed '/ d/s/ [0-9]*$//'; cat page"
+        engine.note(name, engine.run(f"sees-{name}", f"({script}) 2>/dev/null", {"Binds": [f"{volume}:/data"]}))
+
+    script = "mkdir -p /site/sub /bare; cd /site; echo text >page; ln page sub/same; ln -s /etc link; chmod 4750 page"
+    engine.run("source", f"{script}; chown 7:8 . sub /bare; chmod 750 . /bare")
+    engine.must("POST /commit", container="source", repo="site")
+    script = "cd /data; mkdir plain nocopy used read-only bare missing emptied real owned; >used/own; ln -s real linked"
+    engine.run("prepares", f"{script}; chown 5:5 owned", {"Binds": ["one:/data"]})
+    for name, host in {
+        "plain": mounted("plain"),
+        "nocopy": mounted("nocopy", NoCopy=True),
+        "used": mounted("used"),
+        "read-only": mounted("read-only", read_only=True),
+        "bare": mounted("bare", "/bare"),
+        "missing": mounted("missing", "/missing"),
+        "linked": mounted("linked"),
+        "owned": mounted("owned"),
+    }.items():
+        engine.create(name, host=host, Image="site")
+        look(name, name)
+    engine.note("inside", engine.run("emptied", "cat /site/page; rm -r /site/*", mounted("emptied"), Image="site"))
+    engine.must("GET /containers/emptied/archive", path="/site")
+    engine.must("POST /containers/emptied/start")
+    engine.ask("POST /containers/emptied/wait", about="the second run finds nothing to remove")
+    engine.create("new", host=mounted("sub", volume="two"), Image="site")
+    look("new-volume", ".", "two")
+
+
 def networks(engine: Engine) -> None:
     def names(found: list[dict]) -> list[str]:
         return sorted(each["Name"] for each in found)
@@ -232,4 +267,28 @@ def filters_of_events(engine: Engine) -> None:
         engine.ask("GET /events", **query)
 
 
-SCENES = (an_image_through_its_life, a_commit, lists_of_images, volumes, subpaths, networks, filters_of_events)
+def events_by_image(engine: Engine) -> None:
+    since = f"{time.time():.9f}"
+    for number, (repository, tag) in enumerate((
+        ("host:5000/app", ":1"), ("host:5000/app", ""), ("host", ":5000"), ("docker.io/library/app", ":2"),
+    )):  # fmt: skip
+        engine.must(f"POST /images/{IMAGE}/tag", repo=repository, tag=tag[1:])
+        engine.create(f"c{number}", Image=repository + tag)
+    until = f"{time.time():.9f}"
+    for word in ("host:5000/app", "host:5000/app:1", "host:5000/app:2", "host:5000", "host", "app"):
+        found = engine.must("GET /events", since=since, until=until, filters={"image": [word]}) or []
+        events = found if isinstance(found, list) else [found]
+        engine.note(f"events of {word}", [each["Actor"]["Attributes"]["name"] for each in events])
+
+
+SCENES = (
+    an_image_through_its_life,
+    a_commit,
+    lists_of_images,
+    volumes,
+    subpaths,
+    empty_subpaths,
+    networks,
+    filters_of_events,
+    events_by_image,
+)
