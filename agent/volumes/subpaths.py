@@ -15,7 +15,7 @@ from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import replace
 from pathlib import Path
 
-from swarm.errors import NotFound
+from swarm.errors import FailedPrecondition, NotFound
 from swarm.host.paths import exists
 
 from agent.host.mount_calls import open_beneath
@@ -76,23 +76,32 @@ def empty_subpath(volume: Path, subpath: str) -> Iterator[Path | None]:
 def fill_subpath(image: Path, target: Path, owner: tuple[int, int] | None) -> None:
     """Copies the files, directories and links of `image`. `owner` gets them all, else they keep their owners.
 
-    `target` takes the owner and mode of `image`, unless a user has chosen its own. Raises OSError."""
+    `target` takes the owner and mode of `image`, unless a user has chosen its own. Raises OSError, FailedPrecondition."""
     import tarfile  # few nodes need it
 
     from swarm.host.unpacking import EXACT, Unpacker
 
     found, top = target.stat(), image.stat()
     if (found.st_uid, found.st_gid, stat.S_IMODE(found.st_mode)) == _UNCHOSEN:
-        os.chown(target, *(owner or (top.st_uid, top.st_gid)))
-        target.chmod(stat.S_IMODE(top.st_mode))
+        with suppress(OSError):  # a file server may not allow it
+            os.chown(target, *(owner or (top.st_uid, top.st_gid)))
+            target.chmod(stat.S_IMODE(top.st_mode))
     # `cp` would follow the links that another container puts into `target` meanwhile.
-    with Unpacker(str(target), owner, EXACT) as unpacker, tarfile.open(os.devnull, "w") as describer:
-        for directory, directories, files in os.walk(image):
-            for path in (Path(directory, name) for name in (*directories, *files)):
+    try:
+        with Unpacker(str(target), owner, EXACT) as unpacker, tarfile.open(os.devnull, "w") as describer:
+            for path in _tree(image):
                 member = describer.gettarinfo(path, str(path.relative_to(image)))
                 if member is not None and not member.isdev():  # None: a socket
                     with path.open("rb") if member.isreg() else nullcontext() as content:
                         unpacker.add(member, content)
+    except tarfile.TarError as error:
+        raise FailedPrecondition(str(error)) from error
+
+
+def _tree(top: Path) -> Iterator[Path]:
+    """All below `top`, each directory before its content. Follows no link."""
+    for directory, directories, files in os.walk(top):
+        yield from (Path(directory, name) for name in (*directories, *files))
 
 
 def release_subpaths(places: Path) -> None:

@@ -62,12 +62,9 @@ def files_of(volume: Path) -> dict[str, str]:
     return {path.name: path.read_text() for path in volume.iterdir()}
 
 
-@pytest.mark.parametrize(
-    ("options", "own", "expected"),
-    [({}, {}, FILES), ({"no_copy": True}, {}, {}), ({}, {"own": "text"}, {"own": "text"})],
-)
+@pytest.mark.parametrize(("no_copy", "own"), [(False, {}), (True, {}), (False, {"own": "text"})])
 async def test_a_task_fills_an_empty_subpath(
-    host: FakeHost, tasks: TaskSupervisor, monkeypatch: pytest.MonkeyPatch, options: dict, own: dict, expected: dict
+    host: FakeHost, tasks: TaskSupervisor, monkeypatch: pytest.MonkeyPatch, no_copy: bool, own: dict
 ) -> None:
     monkeypatch.setattr("agent.volumes.subpaths.bind", Mock())
     monkeypatch.setattr("agent.volumes.subpaths.unmount", Mock())
@@ -76,11 +73,11 @@ async def test_a_task_fills_an_empty_subpath(
     for name, content in own.items():
         (part / name).write_text(content)
     revision = with_volume()
-    revision.spec.task.container.mounts[0].volume.MergeFrom(types.VolumeOptions(subpath="part", **options))
+    revision.spec.task.container.mounts[0].volume.MergeFrom(types.VolumeOptions(subpath="part", no_copy=no_copy))
     tasks.apply(mirror_of(revision, make_task("t1")))
     await host.sink.until("t1", RUNNING)
-    assert files_of(part) == expected
-    assert (os.listdir(part.parent), part.stat().st_mode & 0o777) == (["part"], 0o700)
+    assert files_of(part) == (own if own or no_copy else FILES)
+    assert (list(part.parent.iterdir()), part.stat().st_mode & 0o777) == ([part], 0o700)
 
 
 async def test_filling_a_subpath_follows_no_link_out_of_the_volume(host: FakeHost, tmp_path: Path) -> None:
@@ -89,7 +86,7 @@ async def test_filling_a_subpath_follows_no_link_out_of_the_volume(host: FakeHos
     outside.mkdir()
     (volume / "part").symlink_to(outside)
     await host.volumes.fill_subpath("t1", "data", "part", tmp_path / "image/data")
-    assert not os.listdir(outside)
+    assert not files_of(outside)
 
 
 async def test_replicas_that_share_a_new_volume_both_find_it_complete(
