@@ -92,11 +92,11 @@ class InsideService(NodeInsideServicer):
             )
             try:
                 await asyncio.wait((starting, client.streams), return_when=asyncio.FIRST_COMPLETED)
-                if not client.streams.done():
+                if not client.streams.done() or (streams := client.streams.result()) is None:
                     await starting
                     raise FailedPrecondition(f"another client started container {controller.record.name}; attach to it")
                 stdin = opening.stdin and controller.record.spec.stdin
-                session = await self._attend(opening, client.streams.result(), terminal, stdin=stdin)
+                session = await self._attend(opening, streams, terminal, stdin=stdin)
                 client.connected.set()
                 await starting
             finally:

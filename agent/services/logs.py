@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Iterable, Sequence
 from contextlib import AsyncExitStack, aclosing
 from dataclasses import dataclass
 from operator import itemgetter
@@ -25,6 +25,7 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 from swarm.v1.node_pb2_grpc import NodeAgentServicer
 
+from agent.containers.container import Container
 from agent.containers.engine import Engine
 from agent.containers.listeners import read_listeners
 from agent.host.layout import Owner
@@ -129,12 +130,15 @@ class NodeAgentService(NodeAgentServicer):
             for log in await self._archive.all()
         }
 
+    def _access_lines(self, request: node.TaskLogsRequest) -> list[Log]:
+        if request.HasField("access") and self._access_log is not None:
+            return [AccessLines(self._access_log, request.access)]
+        return []
+
     async def TaskLogs(self, request: node.TaskLogsRequest, context: Any) -> AsyncGenerator[control.LogRecord, None]:
         if len(request.task_ids) > MAX_LOG_TASKS:
             raise InvalidArgument(f"the logs of at most {MAX_LOG_TASKS} tasks can be asked for at once")
-        logs: list[Log] = []
-        if request.HasField("access") and self._access_log is not None:
-            logs.append(AccessLines(self._access_log, request.access))
+        logs = self._access_lines(request)
         containers = {task_id: self._engine.get(task_id) for task_id in request.task_ids}
         all_run = all(container is not None and container.is_running for container in containers.values())
         archived = {} if all_run else await self._archived()
@@ -171,8 +175,12 @@ class NodeAgentService(NodeAgentServicer):
                     for record in writer.records(batch):
                         yield record
         if request.follow:  # clients take the end of the stream for the exit
-            for container in filter(None, containers.values()):
-                await container.until_exit_is_shown()
+            await _exits_shown(containers.values())
+
+
+async def _exits_shown(containers: Iterable[Container | None]) -> None:
+    for container in filter(None, containers):
+        await container.until_exit_is_shown()
 
 
 def _nanoseconds(value: Timestamp) -> int:

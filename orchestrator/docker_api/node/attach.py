@@ -102,7 +102,9 @@ async def _connected(
     write: Callable[[int, bytes | bytearray], Awaitable[None]],
     typing: DetachKeys | None,
 ) -> bool:
-    """Relays bytes until the container exits or the client detaches. Returns whether it exited. `typing`: None without input."""
+    """Relays bytes until the container exits or the client detaches. Returns whether it exited.
+
+    `typing`: None without input."""
 
     async def show() -> bool:
         try:
