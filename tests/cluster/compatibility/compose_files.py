@@ -11,6 +11,7 @@ import textwrap
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -55,6 +56,7 @@ class Project:
         }
 
 
+@cache
 def projects_of(program: Program) -> list[Project]:
     """`program` must be unpacked with its tests and documents."""
     found = (*_examples(program.root), *_written_out(program.root), *_loaded_by_tests(program))
@@ -100,7 +102,7 @@ def _loaded_by_tests(program: Program) -> Iterator[Project]:
     record = program.root / "loads.jsonl"
     path = f"{program.environment['PYTHONPATH']}:{SCRIPTS}"
     subprocess.run(
-        [sys.executable, "-m", "pytest", "-q", "-p", "record_loads", f"--basetemp={program.root / 'tmp'}", *tests],
+        [sys.executable, "-m", "pytest", "-q", "-p", "record_loads", f"--basetemp={program.root}-tests", *tests],
         cwd=program.root,
         env={**program.environment, "PYTHONPATH": path, "RECORDED_LOADS": str(record)},
         timeout=900,

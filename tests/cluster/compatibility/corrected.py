@@ -7,9 +7,38 @@ The patterns match the lines of `outcomes.breaks`.
 from __future__ import annotations
 
 import re
+from typing import NamedTuple
 
-CORRECTED = {}
+
+class Correction(NamedTuple):
+    level: int  # of the first release with the right result
+    reason: str
+    pattern: str
 
 
-def is_corrected(line: str) -> bool:
-    return any(re.search(pattern, line) for pattern in CORRECTED.values())
+CORRECTIONS = (
+    Correction(
+        9,
+        "`stack config` and `stack diff` passed files that could never deploy",
+        r"^stack (config|diff) .* became \d+: .*Error: ((services?|secret) \"|\S+ x-release.allow-egress: )",
+    ),
+    Correction(
+        9,
+        "`stack config` printed a count of replicas that a manifest does not state, so its output undid `service scale`",
+        r"^stack config .* no field \.services\.[^.]+\.deploy(\.replicas)?$",
+    ),
+    Correction(9, "A start of a paused container said that it runs", r"start around a pause → 304 became 409"),
+    Correction(9, "A malformed filter or mode was ignored, even by a prune", r"nonsense.* → 20[01] became 400"),
+    Correction(
+        9,
+        "The filters `before` and `since` matched nothing for an unknown name, which looked like an empty host",
+        r"filters=\{'(before|since)'.* → 200 became 404",
+    ),
+    Correction(9, "An image could be named like an id", r"tag repo=sha256 → 201 became 400"),
+    Correction(9, "An image in use was reported as removed, and stayed", r"DELETE /images/one in use → 200 became 409"),
+)
+
+
+def is_corrected(line: str, level: int) -> bool:
+    """Whether this difference from the release with this feature level is intended."""
+    return any(level < each.level and re.search(each.pattern, line) for each in CORRECTIONS)

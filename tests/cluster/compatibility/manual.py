@@ -15,13 +15,13 @@ from tests.unit.orchestrator.cli.test_documents import BLOCK, COMMENT, PRINTED_A
 
 # One image of busybox stands in for all of these.
 IMAGES = ("web", "web:2", "api", "app", "shop:2", "nginx", "nginx:1.27", "redis", "postgres:17", "alpine", "busybox")
-SERVER = 'CMD ["/bin/sh", "-c", "trap exit TERM; httpd -f -p 80 & wait"]'
+SERVER = """-c 'EXPOSE 80' -c 'CMD ["/bin/sh", "-c", "trap exit TERM; httpd -f -p 80 & wait"]'"""
 _QUICK = "{update_config: {monitor: 0s}, rollback_config: {monitor: 0s}}"
 FILES = {
     "compose.yaml": f"""
-name: shop
+version: "3.9"
 services:
-  web: {{image: web, ports: ["8099:80"], deploy: {_QUICK}}}
+  web: {{image: web, ports: ["8099:80"], environment: [V], deploy: {_QUICK}}}
   db: {{image: "postgres:17", volumes: ["data:/data"], deploy: {_QUICK}}}
 volumes: {{data: }}
 """,
@@ -36,11 +36,12 @@ GIVEN = {
     "web": f"{_CREATE} web --publish 8098:80 web",
     "db": f"{_CREATE} db --mount source=data,target=/data postgres:17",
     "shop": f"{_CREATE} shop web",
-    r"(stack \S+ .*shop|shop_\w+)": "swarmctl stack deploy -c compose.yaml shop",
+    r"(stack \S+ .*shop|shop_\w+)": "for v in 1 2; do V=$v swarmctl stack deploy -c compose.yaml shop; done",
 }
 # What removes the objects of a page, by a word of the commands that create them.
 _REMOVE_ALL = "swarmctl {0} ls -q | xargs -r swarmctl {0} rm"
 CLEAN_UP = {
+    "swarm update --backup-to": "swarmctl swarm update --backup-to none",
     "stack": _REMOVE_ALL.format("stack"),
     "service": _REMOVE_ALL.format("service"),
     "run -d": "swarmctl ps -aq | xargs -r swarmctl rm -f",
@@ -49,6 +50,7 @@ CLEAN_UP = {
     "network": "swarmctl network prune -f",
     "stack|volume|mount": _REMOVE_ALL.format("volume"),
     "trust": _REMOVE_ALL.format("trust"),
+    "user": _REMOVE_ALL.format("user"),
     "team": _REMOVE_ALL.format("team"),
     "drain|availability": "for node in m1 w1 w2; do swarmctl node update --availability active $node; done",
 }
@@ -61,7 +63,7 @@ _RUNS = re.compile(
 )
 _FLAGS_THAT_DO_NOT_RUN = re.compile(
     r"--follow|(logs|events|tail) .*-f\b|stats(?!.*--no-stream)|&$|--full|--firewall|--allow-from|--autolock|"
-    r"--default-registry|--dispatcher-heartbeat|--role manager|--privileged|/make"
+    r"--default-registry|--proxy-address|--dispatcher-heartbeat|--role manager|--privileged|/make"
 )
 _CALL = re.compile(
     r"(?:^|[|(] ?|xargs (?:-\w \w+ )?)(?:\w+=\S+ )*(?:swarmctl|docker) (?:--node \w+ )?(\S+(?: \S+){0,2})"
@@ -82,7 +84,7 @@ class Script:
 
     @property
     def files(self) -> dict[str, str]:
-        return dict.fromkeys(_INPUT_FILE.findall(" ".join(self.lines)), "sesame\n") | FILES
+        return dict.fromkeys(_INPUT_FILE.findall(" ".join(self.lines)), "RESTIC_PASSWORD=sesame\n") | FILES
 
     @property
     def clean_up(self) -> list[str]:
@@ -103,7 +105,11 @@ def survey(root: Path) -> Script:
     """Lists and inspects each kind of object that the release's reference has."""
     kinds = [name.removesuffix(" ls") for name in flags_by_command(root) if re.fullmatch(r"\w+ ls", name)]
     lines = [*GIVEN.values(), "swarmctl run -d --name box web", "swarmctl config create file compose.yaml"]
-    lines += ["swarmctl team create survey", "swarmctl user create survey", "swarmctl cert issue -o survey survey"]
+    lines += [
+        "swarmctl team create survey",
+        "swarmctl user create --admin survey",
+        "swarmctl cert issue -o survey survey",
+    ]
     reads = ["status", "info", "version", "system df", "service ps web", "service history web", "stack history shop"]
     reads += ["stack services shop", "stack ps shop", "node ps m1", "events --since 1h", "audit", "stats --no-stream"]
     for kind in sorted(set(kinds) - {"lab", "context"}):
@@ -125,14 +131,14 @@ def flags_by_command(root: Path) -> dict[str, set[str]]:
 
 
 def _lines(page: str) -> Iterator[str]:
-    """The commands of a page that may run. Their absolute paths are moved into the working directory."""
+    """The commands of a page that may run. They get no terminal, and their absolute paths lead into the working directory."""
     for block in BLOCK.findall(page):
         lines = [line.strip() for line in PRINTED_ADVICE.sub("", block).replace("\\\n", " ").splitlines()]
         prompted = [line[2:] for line in lines if line.startswith("$ ")]  # the other lines of such a block are output
         for line in (COMMENT.sub("", each).strip() for each in prompted or lines):
             calls = _CALL.findall(line)
             if calls and all(map(_RUNS.match, calls)) and not _FLAGS_THAT_DO_NOT_RUN.search(line):
-                yield _ABSOLUTE_PATH.sub("$HOME/", line)
+                yield _ABSOLUTE_PATH.sub("$HOME/", line).replace(" -it ", " -i ")
 
 
 def _given(lines: list[str]) -> list[str]:

@@ -8,8 +8,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from tests.cluster.compatibility.corrected import is_corrected
-
+_NO_ENTRIES = "[]"  # marks an empty list, whose entries may have any field
 _VARYING_KEY = re.compile(r"[0-9a-z]{25}|[0-9a-f]{12,}|\d+(\.\d+){3}")  # ids and addresses
 
 
@@ -36,21 +35,26 @@ def fields_of(value: Any, path: str = "") -> Iterator[str]:
         for key, inner in value.items():
             yield (name := f"{path}.{_VARYING_KEY.sub('*', key)}")
             yield from fields_of(inner, name)
+    elif value == []:
+        yield path + _NO_ENTRIES
     elif isinstance(value, list):
         for inner in value:
             yield from fields_of(inner, path)
 
 
 def breaks(title: str, before: Outcome, now: Outcome) -> list[str]:
-    """A line for each break, such as `swarmctl node ls --format json → no field .ID`. Corrected results are left out."""
+    """A line for each break, such as `swarmctl node ls --format json → no field .ID`."""
     if not before.succeeded:
         return []
     if now.code != before.code:
         found = [f"{before.code} became {now.code}: {' '.join(now.said.split())[-400:]}"]
     else:
-        missing = before.fields - now.fields
+        empty = tuple(name.removesuffix(_NO_ENTRIES) + "." for name in now.fields if name.endswith(_NO_ENTRIES))
+        missing = {
+            name for name in before.fields - now.fields if not (name.startswith(empty) or name.endswith(_NO_ENTRIES))
+        }
         found = [f"no field {name}" for name in sorted(missing) if name.rpartition(".")[0] not in missing]
-    return [line for each in found if not is_corrected(line := f"{title} → {each}")]
+    return [f"{title} → {each}" for each in found]
 
 
 def _documents(output: str) -> Any:

@@ -17,6 +17,7 @@ import pytest
 
 from tests.cluster.compatibility import manual
 from tests.cluster.compatibility.compose_files import Project, distinct, projects_of
+from tests.cluster.compatibility.corrected import is_corrected
 from tests.cluster.compatibility.outcomes import Outcome, breaks
 from tests.cluster.compatibility.swarms import SCRIPTS, Pair, Swarm, pair_of
 from tests.cluster.differential.engine.test_responses import busybox
@@ -44,11 +45,11 @@ def last(tmp_path_factory: pytest.TempPathFactory) -> Program:
     return Program.of(max(RELEASES), tmp_path_factory.mktemp("last"))
 
 
-def check(found: list[str], outcomes: list[Outcome], at_least: float) -> None:
+def check(pair: Pair, found: list[str], outcomes: list[Outcome], at_least: float) -> None:
     """Fails for any break, and if so few inputs succeeded with the release that the comparison says little."""
     succeeded = sum(outcome.succeeded for outcome in outcomes)
     print(f"{succeeded} of {len(outcomes)} inputs succeeded with the release")
-    if found:
+    if found := [line for line in found if not is_corrected(line, pair.level)]:
         pytest.fail("\n".join(found), pytrace=False)
     assert succeeded >= at_least * len(outcomes)
 
@@ -67,7 +68,7 @@ def test_the_scenes_for_dockers_api(pair: Pair, last: Program) -> None:
 
     before, now = pair.on_both(play)
     found = [line for title in before if title in now for line in breaks(title, before[title], now[title])]
-    check(found, list(before.values()), at_least=0.3)
+    check(pair, found, list(before.values()), at_least=0.3)
 
 
 def test_compose_files(pair: Pair, last: Program, tmp_path: Path) -> None:
@@ -83,13 +84,13 @@ def test_compose_files(pair: Pair, last: Program, tmp_path: Path) -> None:
         for (directory, project), old, new in zip(places.items(), before, now, strict=True):
             found += breaks(f"{words} in {directory}, from {project.origin}", old, new)
         outcomes += before
-    check(found, outcomes, at_least=0.1)
+    check(pair, found, outcomes, at_least=0.1)
 
 
 def test_the_commands_of_the_manual_and_the_examples(pair: Pair, tmp_path: Path) -> None:
     root = pair.released.program.root
     (image := tmp_path / "busybox.tar").write_bytes(busybox())
-    imports = [f"swarmctl image import -c '{manual.SERVER}' {image} {name}" for name in manual.IMAGES]
+    imports = [f"swarmctl image import {manual.SERVER} {image} {name}" for name in manual.IMAGES]
     imports.append(f"swarmctl image import {base_image()} examples")
     found, outcomes = [], []
     for number, script in enumerate([manual.Script("images", imports), manual.survey(root), *manual.scripts_of(root)]):
@@ -98,16 +99,16 @@ def test_the_commands_of_the_manual_and_the_examples(pair: Pair, tmp_path: Path)
         timeout = PAGE_TIMEOUT if script.page.startswith("docs/") else EXAMPLE_TIMEOUT
         for line in script.lines:
             before, broken = pair.compare(line, str(number), timeout)
-            print(f"{script.page}: {line} → {before.code} {'' if before.succeeded else before.said[-200:]}")
+            print(f"{script.page}: {line} → {before.code}", "" if before.succeeded else repr(before.said[-200:]))
             found += [f"{script.page}: {each}" for each in broken]
             outcomes.append(before)
         pair.run("; ".join(script.clean_up), str(number), EXAMPLE_TIMEOUT)
-    check(found, outcomes, at_least=0.4)
+    check(pair, found, outcomes, at_least=0.4)
 
 
 def prepare(directory: Path, script: manual.Script, root: Path) -> None:
     """Creates the working directory of a script. That of an example has its files, and the others."""
-    directory.mkdir()
+    (directory / "root").mkdir(parents=True)
     for name, text in script.files.items():
         (directory / name).write_text(text)
     if (root / "compose-examples").exists():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import re
 
 from tests.cluster.differential.engine.recording import IDLE, IMAGE, Engine
@@ -129,7 +130,8 @@ def wrong_settings(engine: Engine) -> None:
     for query in ({"name": "taken"}, {"name": "a b"}, {"platform": "linux/s390x"}, {"platform": "a/b/c/d"}):
         engine.ask("POST /containers/create", good, **query)
     for kind in ("text/plain", "application/x-www-form-urlencoded"):
-        engine.ask("POST /containers/create", good, about=kind, kind=kind)
+        engine.ask("POST /containers/create", good, about=kind, kind=kind, pick=bool, name="wrong")
+        engine.send("DELETE /containers/wrong")
     engine.ask("POST /containers/create", b"{", about="no JSON", kind="application/json")
     engine.ask("POST /containers/create", about="no body")
     engine.ask("GET /containers/json", pick=len, all=1)
@@ -207,7 +209,6 @@ def updates(engine: Engine) -> None:
         for change in (
             {"CpuQuota": 50_000, "PidsLimit": 50},
             {"CpuShares": 512},
-            {"NanoCpus": SECOND},
             {"CpuQuota": -1},
             {"PidsLimit": 0},
             {"PidsLimit": 40},
@@ -224,6 +225,10 @@ def updates(engine: Engine) -> None:
             limits = engine.inside("app", f"cd /sys/fs/cgroup; cat {files} 2>/dev/null").split()
             limits = [limit for limit in limits if limit in ("40", "50", "50000", str(64 * MIB), str(256 * MIB))]
             engine.note(f"after {change}", {"in force": limits, **{key: shown[key] for key in keys}})
+    for first, second in itertools.permutations(({"CpuQuota": 50_000}, {"NanoCpus": SECOND})):
+        engine.start("limited", host=first)
+        engine.ask("POST /containers/limited/update", second, about=f"{second} in place of the other form")
+        engine.must("DELETE /containers/limited", force=1)
 
 
 def health_checks(engine: Engine) -> None:

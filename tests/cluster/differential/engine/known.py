@@ -16,7 +16,14 @@ KNOWN = {
     "an entry of `ExtraHosts` with `=`, or with brackets around its address": r"extra host .* Docker 400, ours 201",
     "a malformed platform": r"platform=a/b/c/d → status: Docker 400, ours 404",
     "a start with a missing network or subpath": r"/start( none)? → status: Docker 404, ours 400",
-    "an update that conflicts with another limit": r"update \{'(Memory|NanoCpus)': \d+\} → status: Docker 409, ours 400",
+    "an update that conflicts with another limit": r"update \{'Memory': \d+\} → status: Docker 409, ours 400",
+    "an update with `CpuQuota` after `NanoCpus`, or the reverse": r"the other form → status: Docker 409, ours 200",
+    "`NanoCpus` beside `CpuQuota`; DNS servers, extra hosts or `PublishAllPorts` in another container's network": (
+        r"('NanoCpus': \d+, 'CpuQuota'|'container:taken', '(Dns|ExtraHosts|PublishAllPorts)').* Docker 400, ours 201"
+    ),
+    "JSON with another `Content-Type`": r"create (text/plain|application/x-www-form-urlencoded) → .* ours 201",
+    "the logs of a container with the log driver `none`": r"silent/logs.* Docker 501, ours 200",
+    "events with `since` after `until`": r"since=2 until=1 → status: Docker 400, ours 200",
     "a malformed `tail` or `name` filter; an unknown filter of events": (
         r"(tail=nonsense|'name': \['\('\]|GET /events filters).* Docker 200, ours 400"
     ),
