@@ -145,7 +145,9 @@ class Proxy:
             advice = "correct it with `swarmctl service update`; the other routes work"
         else:
             return []
-        return [HostProblem(kind=PROXY, problem=text, advice=advice)]
+        is_down = self._error is not None and not self._process
+        cause = HostProblem.CAUSE_NO_PROXY if is_down else HostProblem.CAUSE_STALE_PROXY
+        return [HostProblem(kind=PROXY, problem=text, advice=advice, cause=cause)]
 
     async def ask(self, command: str) -> str:
         """The answer of HAProxy's runtime API. Raises Unavailable."""

@@ -16,7 +16,12 @@ from swarm.v1 import control_pb2, types_pb2
 from orchestrator.api import views
 from orchestrator.api.calls import Calls, Context, require_written
 from orchestrator.api.services.port_conflicts import check_proxy_ports
-from orchestrator.api.site_calls import check_acme_change, check_address_change, check_console_change
+from orchestrator.api.site_calls import (
+    check_acme_change,
+    check_address_change,
+    check_console_change,
+    constraint_warnings,
+)
 from orchestrator.findings.network.encryption import mesh_progress
 from orchestrator.identity import rotation, unlock_key
 from orchestrator.identity.authority import Subject, join_token
@@ -27,6 +32,7 @@ from orchestrator.identity.certificates import (
     revoke_certificates,
 )
 from orchestrator.identity.membership import manager_addresses, require_cluster, split_advertised
+from orchestrator.identity.named_proxies import check_unambiguous, remember_names
 from orchestrator.identity.signing import new_authority, sign
 from orchestrator.images import catalog
 from orchestrator.objects import backups
@@ -62,8 +68,8 @@ class ClusterCalls(Calls):
         self, request: control_pb2.UpdateClusterRequest, context: Context
     ) -> control_pb2.UpdateClusterResponse:
         check_cluster_spec(request.spec)
-        trusted = require_cluster(self.store.snapshot()).spec.proxy.trusted
-        added = [subnet for subnet in request.spec.proxy.trusted if subnet not in trusted]
+        old_proxy = require_cluster(self.store.snapshot()).spec.proxy
+        added = [subnet for subnet in request.spec.proxy.trusted if subnet not in old_proxy.trusted]
         old_console, console = map(console_spec, (require_cluster(self.store.snapshot()).spec, request.spec))
         warnings: list[str] = []
         if console.routes and console != old_console:
@@ -86,12 +92,15 @@ class ClusterCalls(Calls):
             if before.HasField("encryption") and not request.spec.HasField("encryption"):
                 cluster.spec.encryption.CopyFrom(before.encryption)  # the client does not know it
             check_encryption_change(snapshot, before, cluster.spec)
+            for named in remember_names(cluster, snapshot.nodes):
+                check_unambiguous(named)
             cluster.meta.version = request.version
             return [Update(unlock_key.renewed(cluster))]
 
         written = await self._write(types_pb2.Cluster, request.request_id, decide)
         after = self.store.snapshot()
         warnings += trusted_warnings(after, added)
+        warnings += constraint_warnings(require_cluster(after), old_proxy)
         if console != old_console:
             warnings += console_warnings(after, (service.spec for service in after.services.routed()))
             await self.until_served(console)

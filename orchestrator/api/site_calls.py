@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from swarm.errors import AlreadyExists, FailedPrecondition, NotFound
 from swarm.host.labs import in_lab
 from swarm.rpc.servers import current_peer
 from swarm.specs.https.console import console_spec
+from swarm.specs.https.proxies import FORGEABLE, forgeable_constraints, remembered
 from swarm.specs.networking.domains import parse_domain
+from swarm.specs.scheduling.constraints import parse_constraint
 from swarm.v1 import control_pb2, types_pb2
 from swarm.v1.routes_pb2 import AcmeSpec, ProxySpec
 from swarm.v1.site_certificates_pb2 import SiteCertificate, SiteProblem
@@ -40,6 +44,18 @@ def check_address_change(snapshot: Snapshot, old: ProxySpec, new: ProxySpec) -> 
     secret = new.address_secret
     if secret not in ("", old.address_secret) and not snapshot.table(kinds.SECRET).named(secret):
         raise NotFound(f'proxy.address_secret: there is no secret "{secret}"; `swarmctl secret create` makes one')
+
+
+def constraint_warnings(cluster: types_pb2.Cluster, old: ProxySpec) -> Iterator[str]:
+    """Warns of each new constraint of the proxies that relies on a host's word, or that names no node."""
+    forgeable, before = forgeable_constraints(cluster), set(map(parse_constraint, old.constraints))
+    for text in cluster.spec.proxy.constraints:
+        if (constraint := parse_constraint(text)) in before:
+            continue
+        if text in forgeable:
+            yield f"{FORGEABLE.format(text)}; only administrators can change node.labels, node.id and node.role"
+        elif (named := remembered(cluster, constraint)) is not None and not named.node_ids:
+            yield f"{text}: no node has that name; it will mean the next node that joins under it"
 
 
 def check_console_change(snapshot: Snapshot, old: types_pb2.ClusterSpec, new: types_pb2.ClusterSpec) -> None:

@@ -100,9 +100,9 @@ class RecordKeeper:
         snapshot = self.store.snapshot()
         if not dns_names(snapshot):
             return {}
-        proxy = require_cluster(snapshot).spec.proxy
+        cluster = require_cluster(snapshot)
         addresses = sorted(
-            {each for node in snapshot.nodes if is_proxy_node(proxy, node) for each in public_addresses(node)}
+            {each for node in snapshot.nodes if is_proxy_node(cluster, node) for each in public_addresses(node)}
         )
         found = await asyncio.gather(*map(self.check, addresses))
         return {each: (*before.get(each, ()), now)[-AGREEING:] for each, now in zip(addresses, found, strict=True)}

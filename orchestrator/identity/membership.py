@@ -28,6 +28,7 @@ from orchestrator.allocator import Rotation, step
 from orchestrator.allocator.hosts import network_around
 from orchestrator.identity import unlock_key
 from orchestrator.identity.authority import NODE_VALIDITY, RootAuthority
+from orchestrator.identity.named_proxies import note_join, remember_names
 from orchestrator.store import Change, Create, Snapshot, Update, copy_of, features
 from orchestrator.validation.clusters import check_cluster_spec
 
@@ -54,6 +55,7 @@ def join_changes(
     )
     node.behind_nat, node.description.data_path_address = behind_nat, data_path_address
     use_mesh_address(node)
+    note_join(cluster, snapshot, node)
     return [Update(cluster), Create(node)]
 
 
@@ -220,6 +222,7 @@ def bootstrap_objects(
     )
     node.description.data_path_address = data_path_address
     node.description.host_networks.extend(host_networks)
+    remember_names(cluster, [node])
     ingress = types_pb2.NetworkSpec(name=INGRESS_NETWORK, driver=OVERLAY_DRIVER, ingress=True)
     default = types_pb2.NetworkSpec(name=DEFAULT_NETWORK, driver=OVERLAY_DRIVER, attachable=True)
     changes: list[Change] = [

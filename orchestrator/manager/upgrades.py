@@ -20,6 +20,7 @@ from swarm.rpc.cancellation import raise_if_cancelled
 
 from orchestrator.consensus import Member
 from orchestrator.identity.membership import require_cluster
+from orchestrator.identity.named_proxies import remember_names
 from orchestrator.store import Store, Transactions, Update, copy_of, features
 
 log = logging.getLogger(__name__)
@@ -63,6 +64,7 @@ class FeatureKeeper:
         if common <= max(cluster.feature_level, features.FIRST) or members != tuple(self.members()):
             return False
         cluster.feature_level = common
+        remember_names(cluster, self.store.snapshot().nodes)
         await self.transactions.commit([Update(cluster)])
         log.info("all managers support feature level %d, which is written from now on", common)
         return True

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 from swarm.advice import Origin, node_word
-from swarm.names import STACK_LABEL
+from swarm.names import STACK_LABEL, some_of
 from swarm.v1.types_pb2 import Node
 
 from orchestrator.store import Snapshot, kinds
@@ -24,3 +24,8 @@ def reference(snapshot: Snapshot, node: Node) -> str:
     """As `node_word`, but also the id if the name could mean another node. A host that has joined again has two."""
     name = node_word(node)
     return name if len(snapshot.nodes.named(name)) == 1 else node.id
+
+
+def references(snapshot: Snapshot, nodes: Iterable[Node]) -> str:
+    """The nodes as a list, for a sentence of advice."""
+    return some_of(sorted(reference(snapshot, node) for node in nodes))

@@ -29,7 +29,7 @@ def election_of(snapshot: Snapshot) -> Election | None:
     if cluster is None or not cluster.spec.proxy.addresses or is_on_standby(cluster):
         return None
     proxy = cluster.spec.proxy
-    candidates = (node for node in snapshot.nodes if is_proxy_node(proxy, node) and not exclusion_of(node))
+    candidates = (node for node in snapshot.nodes if is_proxy_node(cluster, node) and not exclusion_of(node))
     secret = snapshot.table(kinds.SECRET).by_name(proxy.address_secret)
     return Election(
         addresses=proxy.addresses,

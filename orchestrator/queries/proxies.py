@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from swarm.names import NO_PROXY
 from swarm.specs.https.proxies import is_proxy_node
-from swarm.v1.types_pb2 import Node
+from swarm.task_causes import problem_cause_of
+from swarm.v1.types_pb2 import HostProblem, Node
 
 from orchestrator.queries.routes import all_routed
 from orchestrator.store.snapshot import Snapshot
@@ -14,8 +14,9 @@ def proxy_nodes(snapshot: Snapshot) -> list[Node]:
     """The nodes that must run a proxy, also those that are down."""
     if snapshot.cluster is None or not all_routed(snapshot):
         return []
-    return [node for node in snapshot.nodes if is_proxy_node(snapshot.cluster.spec.proxy, node)]
+    return [node for node in snapshot.nodes if is_proxy_node(snapshot.cluster, node)]
 
 
 def cannot_run_proxy(node: Node) -> bool:
-    return any(each.problem.startswith(NO_PROXY) for each in node.description.problems)
+    """Whether the node reports that its proxy does not run."""
+    return HostProblem.CAUSE_NO_PROXY in map(problem_cause_of, node.description.problems)

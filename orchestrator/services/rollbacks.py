@@ -17,11 +17,12 @@ from swarm.specs.https.conflicts import route_conflicts
 from swarm.specs.https.guards import changed_guards, guards_of, prefix_of, table_with, with_guards_of
 from swarm.specs.https.proxies import publishes_proxy_port
 from swarm.specs.https.routes import Routes, match_labels, needs_default_port, route_secrets, show_route
-from swarm.v1.routes_pb2 import ProxySpec, Route
+from swarm.v1.routes_pb2 import Route
 from swarm.v1.stacks_pb2 import RELEASE_STATE_PENDING, RELEASE_STATE_UPDATING
 from swarm.v1.types_pb2 import (
     UPDATE_ORDER_UNSPECIFIED,
     UPDATE_STATE_UPDATING,
+    Cluster,
     Service,
     ServiceRevision,
     ServiceSpec,
@@ -125,9 +126,9 @@ def _problem(snapshot: Snapshot, service: Service, spec: ServiceSpec) -> str:
         return f"{prefix} would lose its basic-auth, login or allow"
     holders = [other.spec for other in routed]
     if not holders:
-        proxy = snapshot.cluster.spec.proxy if snapshot.cluster else ProxySpec()
+        cluster = snapshot.cluster or Cluster()
         for other in snapshot.services:
-            if not other.removing and (port := publishes_proxy_port(other.spec, proxy, snapshot.nodes)):
+            if not other.removing and (port := publishes_proxy_port(other.spec, cluster, snapshot.nodes)):
                 return f'service "{other.spec.name}" publishes port {port}, which the proxy needs'
     # These services may roll back in the same transaction. The store would refuse it again and again.
     updating = (other for other in snapshot.services if other.update_status.state == UPDATE_STATE_UPDATING)

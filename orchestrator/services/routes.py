@@ -13,7 +13,6 @@ from swarm.specs.https.routes import ADMINS, route_secrets, without_routes
 from swarm.specs.https.secrets import check_contents
 from swarm.specs.syntax.checks import in_field
 from swarm.v1 import types_pb2 as types
-from swarm.v1.routes_pb2 import ProxySpec
 
 from orchestrator.queries.lookup import find
 from orchestrator.queries.routes import all_routed
@@ -78,10 +77,10 @@ def check_routes(snapshot: Snapshot, spec: types.ServiceSpec, before: types.Serv
         raise AlreadyExists(f'service "{spec.name}": {conflict}; {conflict.advice}')
     if not others and not spec.routes:
         return
-    proxy = snapshot.cluster.spec.proxy if snapshot.cluster else ProxySpec()
+    cluster = snapshot.cluster or types.Cluster()
     is_first = not others and not before.routes
-    port = publishes_proxy_port(spec, proxy, snapshot.nodes)
-    if port and (is_first or port != publishes_proxy_port(before, proxy, snapshot.nodes)):
+    port = publishes_proxy_port(spec, cluster, snapshot.nodes)
+    if port and (is_first or port != publishes_proxy_port(before, cluster, snapshot.nodes)):
         domain = (spec if spec.routes else others[0]).routes[0].domain
         raise AlreadyExists(
             f'service "{spec.name}": the proxy needs port {port}/tcp for {domain}; '
@@ -92,7 +91,7 @@ def check_routes(snapshot: Snapshot, spec: types.ServiceSpec, before: types.Serv
     for other in snapshot.services:
         if other.removing or other.spec.name == spec.name:
             continue
-        if port := publishes_proxy_port(other.spec, proxy, snapshot.nodes):
+        if port := publishes_proxy_port(other.spec, cluster, snapshot.nodes):
             raise AlreadyExists(
                 f'service "{spec.name}": a domain needs port {port}/tcp, which service "{other.spec.name}" publishes; '
                 "remove that port, or publish it in host mode on nodes that --proxy-constraint does not select"

@@ -13,7 +13,6 @@ from swarm.specs.https.proxies import publishes_proxy_port
 from swarm.specs.storage.volumes import volume_mounts
 from swarm.specs.syntax.checks import check_labels, check_name, in_field
 from swarm.v1 import types_pb2 as types
-from swarm.v1.routes_pb2 import ProxySpec
 
 from orchestrator.stacks.checks import policy_refusals, refusals
 from orchestrator.stacks.handover import overlap, port_conflicts
@@ -109,7 +108,7 @@ def _conflicts(stack: Stack) -> Iterator[SwarmError]:
             )
     domain = next((route.domain for spec in stack.services for route in spec.routes), "")
     for place, spec in enumerate(stack.services):
-        if domain and (port := publishes_proxy_port(spec, ProxySpec(), ())):
+        if domain and (port := publishes_proxy_port(spec, types.Cluster(), ())):
             yield AlreadyExists(
                 f'service "{spec.name}": the proxy needs port {port}/tcp for {domain}; publish another port'
             )

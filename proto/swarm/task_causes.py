@@ -1,4 +1,4 @@
-"""The causes in the statuses of tasks and nodes. Decisions read them, and never a status's sentences.
+"""The causes in the statuses of tasks and nodes, and in the problems of hosts. Decisions read them, and never a sentence.
 
 Agents always write a cause. Managers write one from feature level 7, because an older leader would keep it when it replaces
 the sentence. A status without a cause is translated, by the sentences of the releases before that level. These are stored
@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 
+from swarm.names import NO_PROXY
 from swarm.v1 import types_pb2 as types
 
 _STEP_STATES = (types.TASK_STATE_PREPARING, types.TASK_STATE_READY)
@@ -39,6 +40,12 @@ _OLD_SENTENCES_BY_STATE = {
     state: [(words, cause) for states, words, cause in _OLD_SENTENCES if state in states]
     for state in types.TaskState.values()
 }
+# Only managers write these, and only into the one state. An agent cannot report that state.
+_STATES_OF_MANAGERS = {
+    types.TASK_CAUSE_TAKES_OLD_ADDRESS: types.TASK_STATE_NEW,
+    types.TASK_CAUSE_NO_SUITABLE_NODE: types.TASK_STATE_PENDING,
+    types.TASK_CAUSE_AWAITS_DATA: types.TASK_STATE_PENDING,
+}
 _FAULTS = {
     types.HostFault.KIND_DISK_HANGS: "its disk hangs ({})",
     types.HostFault.KIND_DISK_FAILS: "its disk refuses writes ({})",
@@ -51,12 +58,12 @@ _OLD_NODE_SENTENCES = {
 
 
 def cause_of(status: types.TaskStatus) -> types.TaskCause.ValueType:
-    """UNSPECIFIED if none applies; never NONE."""
+    """UNSPECIFIED if none applies, or if a node has reported a cause that is for managers to write; never NONE."""
     state = status.state
     if status.cause == types.TASK_CAUSE_NONE or state == types.TASK_STATE_ORPHANED:
         return types.TASK_CAUSE_UNSPECIFIED  # an orphan has the cause that its node reported last
     if status.cause:
-        return status.cause
+        return status.cause if _STATES_OF_MANAGERS.get(status.cause, state) == state else types.TASK_CAUSE_UNSPECIFIED
     sentence = status.error if state >= types.TASK_STATE_COMPLETE else status.message
     for words, cause in _OLD_SENTENCES_BY_STATE.get(state, ()):
         if re.match(words, sentence):
@@ -66,6 +73,13 @@ def cause_of(status: types.TaskStatus) -> types.TaskCause.ValueType:
 
 def node_cause_of(status: types.NodeStatus) -> types.NodeCause.ValueType:
     return status.cause or _OLD_NODE_SENTENCES.get(status.message, types.NODE_CAUSE_UNSPECIFIED)
+
+
+def problem_cause_of(problem: types.HostProblem) -> types.HostProblem.Cause.ValueType:
+    """Translates the sentence of an agent before level 10."""
+    if not problem.cause and problem.problem.startswith(NO_PROXY):
+        return types.HostProblem.CAUSE_NO_PROXY
+    return problem.cause
 
 
 def has_left(node: types.Node) -> bool:

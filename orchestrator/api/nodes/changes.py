@@ -18,6 +18,7 @@ from orchestrator.consensus import ConsensusStatus
 from orchestrator.controllers.volumes.primaries import successor_copy
 from orchestrator.controllers.volumes.removed_nodes import remember_volumes
 from orchestrator.identity.membership import require_cluster
+from orchestrator.identity.named_proxies import note_removal
 from orchestrator.identity.revocation import revoke
 from orchestrator.images import catalog
 from orchestrator.queries.advice import reference
@@ -72,6 +73,7 @@ def remove_node(
         )
     cluster = copy_of(require_cluster(snapshot))
     revoke(cluster, node.id, now)
+    note_removal(cluster, snapshot, node.id)
     volumes = dict(remember_volumes(snapshot, node, now, given_up=True))
     return [Remove(kinds.NODE, node.id), Update(cluster), *volumes.values()]
 

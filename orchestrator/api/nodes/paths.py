@@ -50,9 +50,9 @@ def _paths(snapshot: Snapshot, chosen: Collection[str], partners: Mapping[str, S
     managers = [node for node in nodes if node.manager.address and node.status.state == types.NODE_STATE_READY]
     serving = (service for service in snapshot.services if snapshot.tasks.serving(service.id))
     ingress = [port for one in serving for port in one.published_ports if port.mode != types.PUBLISH_MODE_HOST]
-    proxy = (snapshot.cluster or types.Cluster()).spec.proxy
+    cluster = snapshot.cluster or types.Cluster()
     # Behind outer load balancers, the ports may be open to these alone.
-    has_public_proxies = bool(all_routed(snapshot)) and not proxy.trusted
+    has_public_proxies = bool(all_routed(snapshot)) and not cluster.spec.proxy.trusted
     for sender, others in partners.items():
         if not nodes[sender].behind_nat:  # calls from and to such nodes use the mesh, which has its own probes
             direct = (other for other in others if not nodes[other].behind_nat)
@@ -67,7 +67,7 @@ def _paths(snapshot: Snapshot, chosen: Collection[str], partners: Mapping[str, S
             continue
         sender = min(partners[target], key=lambda other: (other < target, other))  # the next one, so each sends few
         yield from (Path(sender, target, port, PUBLISHED) for port in _published(snapshot, nodes[target], ingress))
-        if has_public_proxies and is_proxy_node(proxy, nodes[target]):
+        if has_public_proxies and is_proxy_node(cluster, nodes[target]):
             yield from (Path(sender, target, port, PROXY) for port in PROXY_PORTS)
 
 

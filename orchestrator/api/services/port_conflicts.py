@@ -94,7 +94,7 @@ async def check_proxy_ports(snapshot: Snapshot, agent_channel: AgentChannel) -> 
     if all_routed(snapshot) or snapshot.cluster is None:
         return []
     ready = map(snapshot.nodes.__getitem__, snapshot.nodes.ids_in(types.NODE_STATE_READY))
-    nodes = [node for node in ready if is_proxy_node(snapshot.cluster.spec.proxy, node)]
+    nodes = [node for node in ready if is_proxy_node(snapshot.cluster, node)]
     ports = [types.PortConfig(published_port=port) for port in PROXY_PORTS]
     found = await port_users(nodes, ports, agent_channel)
     if not found:

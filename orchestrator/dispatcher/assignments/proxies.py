@@ -18,7 +18,6 @@ from swarm.specs.https.proxies import is_proxy_node
 from swarm.specs.https.routes import route_secrets
 from swarm.v1 import types_pb2 as types
 from swarm.v1.proxy_pb2 import Election, ProxyLogin, ProxySettings, RoutedService
-from swarm.v1.routes_pb2 import ProxySpec
 from swarm.v1.site_certificates_pb2 import SiteCertificate, SiteCertificateSpec
 
 from orchestrator.dispatcher.assignments import wire
@@ -41,7 +40,7 @@ class Proxies:
     def __init__(self, needs: Needs, faults: Faults) -> None:
         self._guard = partial(faults.guard, STEP)
         self._needs = needs
-        self._spec: ProxySpec | None = None
+        self._selection: object = None  # what `is_proxy_node` reads of the cluster
         self._election: Election | None = None
         self._nodes: set[str] = set()
         self._held = Section("proxies")
@@ -79,8 +78,8 @@ class Proxies:
         changes, self._changes = self._changes, {}
         sent = dict.fromkeys(self._nodes, changes) if changes else {}
         node_ids = touched.get(kinds.NODE, [])
-        if cluster.spec.proxy != self._spec:
-            self._spec, node_ids = cluster.spec.proxy, [*node_ids, *snapshot.nodes.ids()]
+        if (selection := (cluster.spec.proxy, cluster.named_proxies)) != self._selection:
+            self._selection, node_ids = selection, [*node_ids, *snapshot.nodes.ids()]
         for node_id in node_ids:
             node = snapshot.nodes.get(node_id)
             selected = node is not None and _runs_proxy(cluster, node)
@@ -147,7 +146,7 @@ def _touched_sessions(snapshot: Snapshot, touched: Mapping[Kind[Any], list[str]]
 
 
 def _runs_proxy(cluster: types.Cluster, node: types.Node) -> bool:
-    return level_of_node(node.description) >= features.ROUTES and is_proxy_node(cluster.spec.proxy, node)
+    return level_of_node(node.description) >= features.ROUTES and is_proxy_node(cluster, node)
 
 
 def _settings(cluster: types.Cluster, election: Election | None) -> ProxySettings:

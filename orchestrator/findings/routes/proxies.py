@@ -8,13 +8,23 @@ from swarm.advice import swarmctl
 from swarm.feature_levels import level_of_node
 from swarm.names import some_of
 from swarm.specs.https.console import ENABLE
-from swarm.specs.https.proxies import ADDRESS_LABEL, DEFAULT_CONSTRAINTS, is_proxy_node, public_addresses
+from swarm.specs.https.proxies import (
+    ADDRESS_LABEL,
+    DEFAULT_CONSTRAINTS,
+    FORGEABLE,
+    forgeable_constraints,
+    is_proxy_node,
+    meets,
+    public_addresses,
+    remembered,
+)
+from swarm.specs.scheduling.constraints import parse_constraint
 from swarm.v1.overview_pb2 import Finding
-from swarm.v1.types_pb2 import NODE_STATE_DOWN, Cluster, Node
+from swarm.v1.types_pb2 import NODE_ROLE_MANAGER, NODE_STATE_DOWN, Cluster, Node
 
-from orchestrator.findings.finding import CRITICAL, Observed, finding
+from orchestrator.findings.finding import CRITICAL, NOTE, Observed, finding
 from orchestrator.https.records import dns_names
-from orchestrator.queries.advice import reference
+from orchestrator.queries.advice import reference, references
 from orchestrator.queries.proxies import cannot_run_proxy, proxy_nodes
 from orchestrator.queries.routes import all_routed, closed_logins, console_service
 from orchestrator.store import Snapshot, features
@@ -30,6 +40,43 @@ def proxy_findings(snapshot: Snapshot) -> Iterator[Finding]:
     if missing or (alive and all(map(cannot_run_proxy, alive))):
         yield from unserved_routes(snapshot, "")  # the finding about the nodes has the advice
     yield from _login_findings(snapshot, alive)
+    if snapshot.cluster is not None:
+        yield from _forgeable(snapshot, snapshot.cluster)
+        yield from _changed_names(snapshot, snapshot.cluster)
+
+
+def _forgeable(snapshot: Snapshot, cluster: Cluster) -> Iterator[Finding]:
+    """A note if only its own reports keep a worker from being a proxy."""
+    if not (forgeable := forgeable_constraints(cluster)):
+        return
+    others = [text for text in cluster.spec.proxy.constraints if text not in forgeable]
+    workers = (node for node in snapshot.nodes if node.role != NODE_ROLE_MANAGER and not is_proxy_node(cluster, node))
+    if any(all(meets(cluster, text, node) for text in others) for node in workers):
+        problem = f"Proxies are chosen by their own reports: {FORGEABLE.format(' and '.join(forgeable))}"
+        label = swarmctl("node update --label-add KEY=VALUE NODE")
+        replace = swarmctl("swarm update --proxy-constraint-rm {} --proxy-constraint node.labels.KEY==VALUE", forgeable)
+        advice = f"label each proxy node with `{label}`; then: {replace}"
+        yield finding("swarm", "", "proxy-constraint", problem, advice, severity=NOTE)
+
+
+def _changed_names(snapshot: Snapshot, cluster: Cluster) -> Iterator[Finding]:
+    """A note if a host name does not select the one node that has it now. The advice leaves the choice to the reader."""
+    for text in cluster.spec.proxy.constraints:
+        constraint = parse_constraint(text)
+        if not constraint.equal or (named := remembered(cluster, constraint)) is None:
+            continue
+        chosen, bearers = sorted(named.node_ids), sorted(node.id for node in snapshot.nodes if constraint.allows(node))
+        if chosen != bearers or len(chosen) > 1:
+            problem = (
+                f"The proxy constraint {text} selects {_nodes(chosen)}, and that name belongs to {_nodes(bearers)}"
+            )
+            by_id = swarmctl("swarm update --proxy-constraint-rm {} --proxy-constraint node.id==ID", text)
+            advice = f"any host can take a name, so choose the proxy by its id: {by_id}"
+            yield finding("swarm", "", "proxy-constraint", problem, advice, severity=NOTE)
+
+
+def _nodes(ids: list[str]) -> str:
+    return f"{'nodes' if len(ids) > 1 else 'node'} {some_of(ids)}" if ids else "no node"
 
 
 def record_findings(snapshot: Snapshot, observed: Observed) -> Iterator[Finding]:
@@ -79,7 +126,7 @@ def missing_proxies(snapshot: Snapshot) -> Iterator[Finding]:
     if snapshot.cluster is None:
         return
     proxy = snapshot.cluster.spec.proxy
-    selected = [node for node in snapshot.nodes if is_proxy_node(proxy, node)]
+    selected = [node for node in snapshot.nodes if is_proxy_node(snapshot.cluster, node)]
     # After an election, nodes are neither ready nor down for a moment.
     alive = [node for node in selected if node.status.state != NODE_STATE_DOWN]
     if any(level_of_node(node.description) >= features.ROUTES for node in alive):
@@ -89,7 +136,7 @@ def missing_proxies(snapshot: Snapshot) -> Iterator[Finding]:
     if alive:
         reason, advice = f"the swarmd of {names} is too old", swarmctl("swarm upgrade")
     elif selected:
-        reason, advice = "all proxy nodes are down", f"bring back {names}, or {others}"
+        reason, advice = "all proxy nodes are down", f"bring back {references(snapshot, selected)}, or {others}"
     else:
         reason = f"no node meets {' and '.join(proxy.constraints or DEFAULT_CONSTRAINTS)}"
         advice = f"label a node with `{swarmctl('node update --label-add KEY=VALUE NODE')}`, or {others}"

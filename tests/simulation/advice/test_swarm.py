@@ -49,6 +49,25 @@ def no_node_is_a_proxy() -> World:
     return with_proxies(constraints=["node.labels.edge==yes"])
 
 
+@case("swarm:proxy-constraint", "--proxy-constraint", ID="n3")
+def a_host_has_joined_under_the_name_of_the_proxy() -> World:
+    world = with_proxies(constraints=["node.hostname==edge"])
+    for node_id in ("n2", "n3"):
+        change(world, world.snapshot.nodes[node_id], description={"hostname": "edge"})
+    named = {"constraint": "node.hostname==edge", "node_ids": ["n2"], "successor_ids": ["n3"]}
+    change(world, world.snapshot.cluster, named_proxies=[named])
+    return world
+
+
+@follows("swarm:proxy-constraint")
+def test_proxies_that_choose_themselves_get_a_label(finding: str) -> None:
+    world = with_proxies(constraints=["engine.labels.edge==yes"])
+    change(world, world.snapshot.nodes["n2"], description={"engine_labels": {"edge": "yes"}})
+    with opened(world) as terminal, advised(terminal, finding) as advice:
+        advice.enter("--label-add", KEY="edge", VALUE="yes", NODE="n2")
+        advice.enter("--proxy-constraint", KEY="edge", VALUE="yes")
+
+
 @case("node:proxy-dns", "--label-add", IP="203.0.113.7")
 def a_proxy_has_no_public_address() -> World:
     return with_proxies(constraints=["node.id==n2"], dns_names=["proxies.test"])

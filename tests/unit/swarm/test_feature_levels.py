@@ -101,3 +101,8 @@ def test_nodes_of_each_release_are_distinguished() -> None:
     described.feature_level = 4
     assert level_of_node(described) == 4
     assert known_to_nodes() >= 3
+
+
+def test_agents_and_clients_report_the_level_of_the_managers() -> None:
+    """`swarm upgrade` waits for the level that the agents of the managers report, and `version` shows it."""
+    assert known_to_nodes() == features.SUPPORTED

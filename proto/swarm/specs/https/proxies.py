@@ -8,11 +8,11 @@ from ipaddress import ip_address
 from swarm.errors import InvalidArgument
 from swarm.mesh import is_mesh_address
 from swarm.specs.networking.domains import MAX_SUBNETS, check_stored, parse_domain, parse_subnet
-from swarm.specs.scheduling.constraints import MAX_CONSTRAINTS, check_constraint, parse_constraint
+from swarm.specs.scheduling.constraints import MAX_CONSTRAINTS, Constraint, check_constraint, parse_constraint
 from swarm.specs.syntax.checks import check_count, check_name, check_text, in_field, refuse
 from swarm.subnets import is_public
 from swarm.v1.routes_pb2 import ProxySpec
-from swarm.v1.types_pb2 import PORT_PROTOCOL_UDP, PUBLISH_MODE_HOST, Node, ServiceSpec
+from swarm.v1.types_pb2 import PORT_PROTOCOL_UDP, PUBLISH_MODE_HOST, Cluster, NamedNodes, Node, ServiceSpec
 
 PROXY_PORTS = (80, 443)  # TCP
 CHALLENGE_PATH = "/.well-known/acme-challenge"  # of HTTP-01; a slash and the token follow
@@ -23,13 +23,33 @@ ADDRESS_LABEL = "proxy.address"  # of a node: its addresses for DNS, with commas
 DEFAULT_CONSTRAINTS = ("node.role==manager",)
 MAX_ADDRESSES = 8  # floating ones
 MAX_DNS_NAMES = 32
+FORGEABLE = "a host can claim to meet {}, and then gets the keys of all sites"
 HEALTH_PATH = "/.well-known/swarm/health"
 HEALTH_CHECKER = "swarm-health"  # the User-Agent of our own requests for that path; they are not logged
 
 
-def is_proxy_node(proxy: ProxySpec, node: Node) -> bool:
+def is_proxy_node(cluster: Cluster, node: Node) -> bool:
     """Whether the constraints select the node, whatever its state and availability."""
-    return all(parse_constraint(text).allows(node) for text in proxy.constraints or DEFAULT_CONSTRAINTS)
+    return all(meets(cluster, text, node) for text in cluster.spec.proxy.constraints or DEFAULT_CONSTRAINTS)
+
+
+def meets(cluster: Cluster, text: str, node: Node) -> bool:
+    """Whether the node meets one constraint of the proxies. A node can leave by a new name, but it cannot enter."""
+    constraint = parse_constraint(text)
+    if (named := remembered(cluster, constraint)) is None:
+        return constraint.allows(node)
+    return node.id in named.node_ids if constraint.equal else node.id not in named.node_ids and constraint.allows(node)
+
+
+def remembered(cluster: Cluster, constraint: Constraint) -> NamedNodes | None:
+    """The nodes that the constraint's host name means. None for other keys, and below feature level 10."""
+    return next((each for each in cluster.named_proxies if each.constraint == constraint.normalized), None)
+
+
+def forgeable_constraints(cluster: Cluster) -> list[str]:
+    """The constraints of the proxies that a node can meet by a false report."""
+    parsed = {text: parse_constraint(text) for text in cluster.spec.proxy.constraints}
+    return [text for text, each in parsed.items() if each.is_self_reported and remembered(cluster, each) is None]
 
 
 def public_addresses(node: Node) -> list[str]:
@@ -45,13 +65,13 @@ def public_addresses(node: Node) -> list[str]:
     return [node.description.address] if is_usable else []
 
 
-def publishes_proxy_port(spec: ServiceSpec, proxy: ProxySpec, nodes: Iterable[Node]) -> int:
+def publishes_proxy_port(spec: ServiceSpec, cluster: Cluster, nodes: Iterable[Node]) -> int:
     """A port of the proxy that the service publishes on a proxy node, or 0. In host mode, other nodes may publish it."""
     for port in spec.ports:
         if port.published_port in PROXY_PORTS and port.protocol != PORT_PROTOCOL_UDP:
             constraints = list(map(parse_constraint, spec.task.placement.constraints))
             places = (node for node in nodes if all(each.allows(node) for each in constraints))
-            if port.mode != PUBLISH_MODE_HOST or any(is_proxy_node(proxy, node) for node in places):
+            if port.mode != PUBLISH_MODE_HOST or any(is_proxy_node(cluster, node) for node in places):
                 return port.published_port
     return 0
 

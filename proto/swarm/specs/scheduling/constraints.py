@@ -17,6 +17,7 @@ from swarm.specs.syntax.checks import check_line, in_field, refuse
 from swarm.v1.types_pb2 import NODE_ROLE_MANAGER, Node
 
 MAX_CONSTRAINTS = 256
+HOST_NAME = "node.hostname"
 _EXPRESSION = re.compile(r"([A-Za-z][\w.\-/]*)\s*(==|!=)(.*)")
 _PLAIN_KEYS = ("node.id", "node.hostname", "node.role", "node.platform.os", "node.platform.arch")
 _LABEL_PREFIXES = ("node.labels.", "engine.labels.")
@@ -31,7 +32,21 @@ class Constraint:
     value: str
 
     def allows(self, node: Node) -> bool:
-        return (attribute(node, self.key).casefold() == self.value.casefold()) == self.equal
+        return self.has_value(node) == self.equal
+
+    def has_value(self, node: Node) -> bool:
+        """Whether the node's attribute is the value, whatever the operator."""
+        return attribute(node, self.key).casefold() == self.value.casefold()
+
+    @property
+    def normalized(self) -> str:
+        """The same text for all spellings of the constraint."""
+        return f"{self.key}{'==' if self.equal else '!='}{self.value.casefold()}"
+
+    @property
+    def is_self_reported(self) -> bool:
+        """Whether a node chooses the attribute itself. Otherwise the managers or an administrator do."""
+        return self.key not in ("node.id", "node.role") and not self.key.startswith("node.labels.")
 
 
 @lru_cache(maxsize=4096)

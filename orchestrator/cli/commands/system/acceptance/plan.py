@@ -9,13 +9,13 @@ from itertools import chain, zip_longest
 from swarm.advice import node_word
 from swarm.feature_levels import BUSYBOX_IMAGES
 from swarm.specs.https.proxies import is_proxy_node, public_addresses
-from swarm.v1.routes_pb2 import ProxySpec
 from swarm.v1.types_pb2 import (
     AVAILABILITY_DRAIN,
     AVAILABILITY_PAUSE,
     NODE_CAUSE_UNFIT,
     NODE_STATE_READY,
     BackupPlan,
+    Cluster,
     Node,
 )
 
@@ -43,7 +43,7 @@ class Plan:
     options: Options
     all_nodes: Sequence[Node]
     nodes: Sequence[Node]
-    proxy: ProxySpec
+    cluster: Cluster
     ssh_hosts: Mapping[str, str] = field(default_factory=dict)  # by node id
 
     def address_of(self, node: Node) -> str:
@@ -59,7 +59,7 @@ class Plan:
 
     @property
     def proxies(self) -> list[Node]:
-        return [node for node in self.entrances if is_proxy_node(self.proxy, node)]
+        return [node for node in self.entrances if is_proxy_node(self.cluster, node)]
 
     def label(self, node: Node) -> str:
         """Hosts may have the same name, and must not share their results."""
@@ -107,12 +107,12 @@ class Plan:
             yield f"Only on request: {', '.join(flags)}."
 
 
-def sample(nodes: Sequence[Node], proxy: ProxySpec) -> list[Node]:
+def sample(nodes: Sequence[Node], cluster: Cluster) -> list[Node]:
     """Takes nodes of each kind in turn, beginning with proxies, and last those that cannot run tasks."""
     kinds: dict[tuple[object, ...], list[Node]] = {}
-    for node in sorted(nodes, key=lambda each: (not is_proxy_node(proxy, each), name_of(each))):
+    for node in sorted(nodes, key=lambda each: (not is_proxy_node(cluster, each), name_of(each))):
         host, zone = node.description, node.spec.labels.get("zone")
-        kind = is_proxy_node(proxy, node), host.architecture, host.kernel, zone, node.behind_nat
+        kind = is_proxy_node(cluster, node), host.architecture, host.kernel, zone, node.behind_nat
         kinds.setdefault(kind, []).append(node)
     in_turn = [node for node in chain(*zip_longest(*kinds.values())) if node is not None]
     return sorted(sorted(in_turn, key=lambda node: obstacle(node) is not None)[:SAMPLE], key=name_of)

@@ -42,10 +42,10 @@ def make_plan(client: Session, references: Sequence[str], options: Options, cont
         get_object(managers, "secret", options.backups.secret)
     nodes = [node for page in listed(managers, lambda stub: stub.ListNodes) for node in page.nodes]
     named = {get_node(managers, reference).id for reference in references}
-    chosen = [node for node in nodes if node.id in named] if named else sample(nodes, cluster.spec.proxy)
+    chosen = [node for node in nodes if node.id in named] if named else sample(nodes, cluster)
     known = contexts.read(context_name).nodes
     ssh_hosts = {node.id: ssh.parse(f"ssh://{known[node.id]}").hostname() for node in chosen if node.id in known}
-    return Plan(options, nodes, chosen, cluster.spec.proxy, ssh_hosts)
+    return Plan(options, nodes, chosen, cluster, ssh_hosts)
 
 
 def run_checks(client: Session, plan: Plan, diagnosis: DiagnoseResponse, say: Say) -> Verdict:

@@ -232,3 +232,14 @@ async def test_proxy_nodes_follow_the_console_and_the_logins() -> None:
     newer = types.Secret(id="newer", number=2, spec=secret("pem").spec)
     await swarm.commit(Create(newer), Remove(kinds.USER, "u"))
     assert swarm.held("n1").keys() == {"proxy", "web", "console", "newer"}
+
+
+async def test_the_keys_follow_the_node_that_a_name_means() -> None:
+    swarm = await Swarm().start()
+    await swarm.commit(Create(certificate("c1", "a.test")), swarm.select("node.hostname==edge"))
+    for holder, other in (("n2", "n3"), ("n3", "n2")):
+        cluster = copy_of(swarm.snapshot.cluster)
+        cluster.ClearField("named_proxies")
+        cluster.named_proxies.add(constraint="node.hostname==edge", node_ids=[holder])
+        await swarm.commit(Update(cluster))
+        assert "c1" in swarm.held(holder) and not swarm.held(other)
