@@ -15,6 +15,7 @@ from pathlib import Path
 from swarm.clock import timestamp
 from swarm.identity.peers import Peer
 from swarm.names import DISK_FILLING, DISK_FULL
+from swarm.reports import FREE_SPACE
 from swarm.v1.types_pb2 import HostProblem
 
 from agent.host.disk import file_reserve, reserve, used_percent
@@ -39,7 +40,6 @@ MAX_SKEW = 5.0  # seconds
 LATE_SHARE = 0.25  # a certificate that was not renewed is reported if less of its lifetime is left
 HYSTERESIS = 1.2  # a reported problem is gone when its figure is better than the limit by this factor
 _MOUNTED = ("", "images", "volumes", "containers", "manager")  # directories of STATE that may be separate disks
-_FREE_SPACE = "`swarmctl system df` shows what takes the space, and `swarmctl system prune` frees some"
 
 
 def disk_problems(state: Path, known: Collection[str] = ()) -> Iterator[HostProblem]:
@@ -58,16 +58,16 @@ def _of_disk(place: Path, disk: os.statvfs_result, known: Collection[str]) -> It
     percent = int(used_percent(disk))
     full, filling = (HYSTERESIS if kind in known else 1.0 for kind in (DISK_FULL, DISK_FILLING))
     if free < reserve(disk) * full:
-        yield HostProblem(kind=DISK_FULL, problem=f"has a full disk ({place}, {percent} %)", advice=_FREE_SPACE)
+        yield HostProblem(kind=DISK_FULL, problem=f"has a full disk ({place}, {percent} %)", advice=FREE_SPACE)
     elif disk.f_favail < file_reserve(disk) * full:
         text = f"has a full disk ({place} has room for only {disk.f_favail} more files)"
-        yield HostProblem(kind=DISK_FULL, problem=text, advice=_FREE_SPACE)
+        yield HostProblem(kind=DISK_FULL, problem=text, advice=FREE_SPACE)
     elif free < min(FILLING_BYTES, size * FILLING_SHARE) * filling:
         text = f"has little room on its disk ({place} is {percent} % full)"
-        yield HostProblem(kind=DISK_FILLING, problem=text, advice=_FREE_SPACE)
+        yield HostProblem(kind=DISK_FILLING, problem=text, advice=FREE_SPACE)
     elif disk.f_favail < min(FILLING_FILES, disk.f_files * FILLING_SHARE) * filling:
         text = f"has little room on its disk ({place} has used {percent} % of its inodes)"
-        yield HostProblem(kind=DISK_FILLING, problem=text, advice=_FREE_SPACE)
+        yield HostProblem(kind=DISK_FILLING, problem=text, advice=FREE_SPACE)
 
 
 def memory_problems(

@@ -7,9 +7,10 @@ long as the node repeats the request unchanged. A request for an encrypted netwo
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from functools import cache, partial
 
 from swarm.errors import FailedPrecondition, NotFound, SwarmError
-from swarm.v1.types_pb2 import AttachmentRequest, ContainerAttachment, Network, Node
+from swarm.v1.types_pb2 import NODE_STATE_DOWN, AttachmentRequest, ContainerAttachment, Network, Node
 
 from orchestrator.allocator.networks import AddressPool
 from orchestrator.queries.mesh_keys import is_too_old, key_for_network
@@ -20,7 +21,9 @@ def attach_containers(snapshot: Snapshot, pool_of: Callable[[str], AddressPool |
     """Allocates for new requests and releases the addresses of withdrawn ones. `pool_of` returns a network's addresses."""
     if features.level_of(snapshot.cluster) < features.ATTACHMENTS:
         return
-    for node in sorted(snapshot.nodes.with_attachments(), key=lambda node: node.id):
+    nodes = sorted(snapshot.nodes.with_attachments(), key=lambda node: node.id)
+    owners = cache(partial(_owners, nodes))  # most rounds have no new request
+    for node in nodes:
         wanted = list(node.description.attachments)
         if wanted == [result.request for result in node.attachments]:
             continue
@@ -33,15 +36,28 @@ def attach_containers(snapshot: Snapshot, pool_of: Callable[[str], AddressPool |
         del changed.attachments[:]
         for request in wanted:
             known = next((result for result in kept if result.request == request), None)
-            if (answer := known or _allocate(snapshot, node, request, pool_of)) is not None:
+            if (answer := known or _allocate(snapshot, node, request, pool_of, owners())) is not None:
                 changed.attachments.append(answer)
         if changed != node:
             yield Update(changed)
 
 
+def _owners(nodes: Iterable[Node]) -> dict[str, str]:
+    """The id of the node of each container that has an address. A node that is down may have joined again as another one."""
+    alive = (node for node in nodes if node.status.state != NODE_STATE_DOWN)
+    return {
+        each.request.container_id: node.id for node in alive for each in node.attachments if each.attachment.address
+    }
+
+
 def _allocate(
-    snapshot: Snapshot, node: Node, request: AttachmentRequest, pool_of: Callable[[str], AddressPool | None]
+    snapshot: Snapshot,
+    node: Node,
+    request: AttachmentRequest,
+    pool_of: Callable[[str], AddressPool | None],
+    owners: dict[str, str],
 ) -> ContainerAttachment | None:
+    """Adds the container to `owners`. Endpoints are known by its id, so a second node would replace those of the first."""
     result = ContainerAttachment(request=request)
     network = snapshot.networks.get(request.network) or snapshot.networks.by_name(request.network)
     pool = pool_of(network.id) if network is not None else None
@@ -50,6 +66,8 @@ def _allocate(
         kind, result.error = NotFound, f"network {request.network} not found"  # older agents read this sentence
     elif not network.spec.attachable:
         result.error = f"Could not attach to network {network.spec.name}: it is not manually attachable"
+    elif owners.setdefault(request.container_id, node.id) != node.id:
+        result.error = f"node {owners[request.container_id]} has a container with this id; create the container again"
     elif _lacks_key(snapshot, node, request, network):
         why = "its version is too old" if is_too_old(node) else node.description.mesh.error
         if not why:

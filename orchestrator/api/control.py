@@ -98,10 +98,11 @@ class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUp
     async def TransferLeadership(
         self, request: control_pb2.TransferLeadershipRequest, context: Context
     ) -> control_pb2.TransferLeadershipResponse:
-        node = find_node(await self._read(), request.reference)
+        snapshot = await self._read()
+        node = find_node(snapshot, request.reference)
         if node.id == self.node_id:
             return control_pb2.TransferLeadershipResponse()
-        nodes.check_can_lead(node, self.consensus.status())
+        nodes.check_can_lead(snapshot, node, self.consensus.status())
         await self.consensus.transfer_leadership(node.id, timeout=WRITE_TIMEOUT)
         # The forwarder now asks the new leader. So the call succeeds only if the chosen node has won the election.
         raise NotLeader("this manager has handed over its leadership")

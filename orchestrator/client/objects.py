@@ -38,6 +38,10 @@ def get_service(managers: Caller[ControlStub], reference: str) -> types.Service:
     return managers.call(lambda stub: stub.GetService, control.GetRequest(reference=reference)).summary.service
 
 
+def list_nodes(managers: Caller[ControlStub]) -> list[types.Node]:
+    return [node for page in listed(managers, lambda stub: stub.ListNodes) for node in page.nodes]
+
+
 def list_services(managers: Caller[ControlStub], wanted: Iterable[control.Filter] = ()) -> list[types.Service]:
     pages = listed(managers, lambda stub: stub.ListServices, wanted)
     return [summary.service for page in pages for summary in page.services]

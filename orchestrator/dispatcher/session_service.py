@@ -129,13 +129,14 @@ class SessionServicer:
             end = dispatcher.SessionEnd(reason=refusal.reason, message=refusal.message)
             await _write_all(context, [dispatcher.ManagerMessage(end=end).SerializeToString()])
             return
-        check_move(self._hub.snapshot, node_id, hello.description.address, caller_address(context))
+        source = caller_address(context)
+        check_move(self._hub.snapshot, node_id, hello.description.address, source)
         wait = self._session_rate.take(node_id, self._hub.clock.monotonic())
         if wait:
             raise ResourceExhausted(f"node {node_id} began too many sessions; it may begin another in {wait:.0f} s")
         session = self._hub.begin(node_id, hello)
         del hello  # the session has a smaller one
-        reader = asyncio.create_task(self._read(session, requests, check_caller))
+        reader = asyncio.create_task(self._read(session, source, requests, check_caller))
         try:
             while messages := await _next_messages(session):
                 check_caller()
@@ -184,7 +185,11 @@ class SessionServicer:
         )
 
     async def _read(
-        self, session: Session, requests: AsyncIterator[dispatcher.AgentMessage], check_caller: Callable[[], None]
+        self,
+        session: Session,
+        source: str,
+        requests: AsyncIterator[dispatcher.AgentMessage],
+        check_caller: Callable[[], None],
     ) -> None:
         """Handles the agent's messages until the stream ends or fails, then ends the session."""
         outbox = session.outbox
@@ -193,7 +198,7 @@ class SessionServicer:
                 check_caller()
                 self._hub.alive(session)
                 await self._throttle(session.node_id, 1 + message.ByteSize() / MESSAGE_BYTES)
-                self._handle(session, message)
+                self._handle(session, source, message)
         except ResourceExhausted as error:
             outbox.end(dispatcher.SESSION_END_REASON_OVERLOADED, str(error))
         except SwarmError as error:
@@ -213,7 +218,8 @@ class SessionServicer:
                 return
             await asyncio.sleep(wait)
 
-    def _handle(self, session: Session, message: dispatcher.AgentMessage) -> None:
+    def _handle(self, session: Session, source: str, message: dispatcher.AgentMessage) -> None:
+        """`source` is the IP address from which the node calls."""
         match message.WhichOneof("message"):
             case "statuses":
                 if len(message.statuses.updates) > STATUS_BATCH_LIMIT:
@@ -234,6 +240,7 @@ class SessionServicer:
                 self._hub.leaving(session)
             case "description":
                 check_description(message.description)
+                check_move(self._hub.snapshot, session.node_id, message.description.address, source)
                 self._hub.description_changed(session, message.description)
             case "hello":
                 raise InvalidArgument("an agent says hello once in a session")

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple, NewType
 
+from swarm.advice import without_arrow
 from swarm.clock import timestamp
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.site_certificates_pb2 import SiteProblem
@@ -104,6 +105,7 @@ def finding(
     """`problem` completes a sentence that begins with type and name. `swarm.advice` makes the commands in `advice`.
 
     `kind` never changes: it identifies the finding in alerts and notifications. `since` is a wall-clock time, or 0."""
+    name, problem = without_arrow(name), without_arrow(problem)  # nodes write parts of both
     made = Finding(
         type=type_, name=name, kind=kind, problem=problem, advice=advice, severity=severity, note=severity == NOTE
     )

@@ -12,6 +12,7 @@ from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.findings.cluster.nodes import node_state
 from orchestrator.findings.finding import CRITICAL, NOTE, most_urgent_first
+from orchestrator.queries.advice import reference
 from orchestrator.store import Snapshot
 from orchestrator.store.states import is_wanted
 from orchestrator.store.tables import node_name
@@ -70,7 +71,7 @@ def _of_nodes(snapshot: Snapshot, findings: Sequence[Finding], seen: Snapshot, n
         if found is not None and found.type == "node" and found.kind in _NODE_ADVICE:
             shown = Finding()
             shown.CopyFrom(found)
-            shown.advice = _NODE_ADVICE[found.kind].format(node=found.name)
+            shown.advice = _NODE_ADVICE[found.kind].format(node=reference(snapshot, nodes[each.name]))
             if shown.severity != CRITICAL:  # the member's tasks still work, so `status` must not fail their scripts
                 shown.severity, shown.note = NOTE, True
             yield shown

@@ -16,6 +16,7 @@ from swarm.v1.inside_pb2 import LookRequest, TaskUsage
 from swarm.v1.traffic_pb2 import Traffic
 from swarm.v1.types_pb2 import Service
 
+from orchestrator.api.nodes.inside import asked_usage
 from orchestrator.api.nodes.reads import AgentReader
 from orchestrator.api.traffic import read_traffic
 from orchestrator.controllers import scaling
@@ -82,8 +83,8 @@ class Autoscaler:
                     asked[task.node_id].references.append(task.id)
         nodes = filter(None, map(snapshot.nodes.get, asked))
         responses, _ = await self.agents.read(reads.LOOK, ((node, asked[node.id]) for node in nodes), TIMEOUT)
-        answers = (response for _, response in responses if not isinstance(response, SwarmError))
-        return {usage.task_id: usage for answer in answers for usage in answer.tasks}
+        answers = ((node, response) for node, response in responses if not isinstance(response, SwarmError))
+        return {usage.task_id: usage for node, answer in answers for usage in asked_usage(asked[node.id], answer)}
 
     async def _traffic(self, snapshot: Snapshot, services: Sequence[Service]) -> Traffic:
         ids = [each.id for each in services if each.spec.autoscale.requests]

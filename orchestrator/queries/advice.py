@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from swarm.advice import Origin, node_word
+from swarm.advice import Origin, node_word, quotation
 from swarm.names import STACK_LABEL, some_of
-from swarm.v1.types_pb2 import Node
+from swarm.reports import FREE_SPACE, SHORTEN
+from swarm.v1.types_pb2 import NODE_ROLE_MANAGER, Node
 
 from orchestrator.store import Snapshot, kinds
+from orchestrator.store.tables import node_name
 
 
 def origin_of(snapshot: Snapshot, labels: Mapping[str, str]) -> Origin:
@@ -21,11 +23,18 @@ def origin_of(snapshot: Snapshot, labels: Mapping[str, str]) -> Origin:
 
 
 def reference(snapshot: Snapshot, node: Node) -> str:
-    """As `node_word`, but also the id if the name could mean another node. A host that has joined again has two."""
-    name = node_word(node)
-    return name if len(snapshot.nodes.named(name)) == 1 else node.id
+    """How advice names the node: by its name if that means no other node, else by its id."""
+    name = node_name(node)
+    return node.id if name in snapshot.nodes else node_word(node, snapshot.nodes.named(name))
 
 
-def references(snapshot: Snapshot, nodes: Iterable[Node]) -> str:
-    """The nodes as a list, for a sentence of advice."""
-    return some_of(sorted(reference(snapshot, node) for node in nodes))
+def references(snapshot: Snapshot, node_ids: Iterable[str]) -> str:
+    """The nodes as a list, for a sentence of advice. Removed ones have only their ids."""
+    return some_of(sorted(reference(snapshot, snapshot.nodes.get(id_) or Node(id=id_)) for id_ in node_ids))
+
+
+def reported_advice(snapshot: Snapshot, node: Node, advice: str) -> str:
+    """Advice that a node has written. A worker's becomes a quotation, unless the managers know its very words."""
+    if node.role == NODE_ROLE_MANAGER or advice in ("", FREE_SPACE, SHORTEN):
+        return advice
+    return f"node {reference(snapshot, node)} advises: {quotation(advice)}"

@@ -3,6 +3,8 @@
 Advice is a sentence with commands, and `swarmctl` makes each of them. Its template is a literal, so that a test can parse
 all templates with the real command line. Capitals in a template, such as NODE, are for the reader to fill in.
 
+Nodes write no commands of ours. Advice names a node with `node_word`, and has a node's own sentences only as a `quotation`.
+
 The next deployment of a stack undoes a manual change. So advice that changes a setting goes through the object's `Origin`.
 """
 
@@ -10,9 +12,10 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, LiteralString, NamedTuple
 
+from swarm.escaping import visible
 from swarm.ids import SHORT_ID_LENGTH
 
 if TYPE_CHECKING:
@@ -43,12 +46,34 @@ def swarmctl(template: LiteralString, *values: Value) -> str:
     return " ".join(words)
 
 
-def node_word(node: Node) -> str:
-    """How a command names the node: by its id if the name is unusual.
+def is_plain_name(name: str) -> bool:
+    """Whether a node's name can stand in advice. A host may call itself `a; b`, `--force`, `self`, or like a node's id."""
+    return _PLAIN_NAME.fullmatch(name) is not None
 
-    A host may call itself `a; b`, `--force`, `self`, or like the id of another node."""
+
+def node_word(node: Node, nodes: Iterable[Node]) -> str:
+    """How advice names the node: by its id if the name is unusual, or if it could mean another one of `nodes`."""
     name = node.spec.name or node.description.hostname
-    return name if _PLAIN_NAME.fullmatch(name) else node.id
+    others = ((each.id, each.spec.name or each.description.hostname) for each in nodes if each.id != node.id)
+    return name if is_plain_name(name) and not any(name in each for each in others) else node.id
+
+
+def node_constraint(node: Node, nodes: Iterable[Node], operator: str = "==") -> str:
+    """A constraint that names the node, and no other one of `nodes`."""
+    name = node.description.hostname
+    others = (each.description.hostname.casefold() for each in nodes if each.id != node.id)
+    is_clear = is_plain_name(name) and name.casefold() not in others
+    return f"node.hostname{operator}{name}" if is_clear else f"node.id{operator}{node.id}"
+
+
+def quotation(text: str) -> str:
+    """A node's text as one line in quotation marks, which it cannot close."""
+    return "“{}”".format(" ".join(re.sub("[“”]", '"', without_arrow(visible(text))).split()))
+
+
+def without_arrow(text: str) -> str:
+    """Replaces the arrow that begins advice wherever findings are shown, so that the text cannot imitate advice."""
+    return text.replace("→", "->")
 
 
 class Origin(NamedTuple):

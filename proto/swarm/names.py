@@ -148,7 +148,7 @@ def superseded_volume(volume: str, at: float) -> str:
 
 def is_superseded_volume(volume: str) -> bool:
     """Whether a volume has contents that a promotion, a move or a restore has replaced. No prune removes it."""
-    return re.search(r"\.before-\d{4}-\d\d-\d\dT\d{6}$", volume) is not None
+    return is_volume_name(volume) and re.search(r"\.before-\d{4}-\d\d-\d\dT\d{6}$", volume) is not None
 
 
 def endpoint_mac(address: str) -> str:

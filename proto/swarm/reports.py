@@ -23,6 +23,7 @@ MAX_LABEL_BYTES = 60 << 10  # of a node's engine labels, which are never cut
 MAX_STATUS_BYTES = 8 << 10  # a normal status has a few hundred
 MAX_STATUS_TEXT = 500  # characters that are kept of each text if the status is too large
 INCOMPLETE = "report-incomplete"  # the kind of the problem
+FREE_SPACE = f"`{swarmctl('system df')}` shows what takes the space, and `{swarmctl('system prune')}` frees some"
 SHORTEN = (
     f"remove volumes that you no longer need with `{swarmctl('volume rm --node NODE VOLUME')}`, "
     "or give its swarmd shorter --labels"

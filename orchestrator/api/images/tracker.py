@@ -14,7 +14,6 @@ from dataclasses import KW_ONLY, dataclass
 from typing import Any
 
 import grpc
-from swarm.advice import node_word
 from swarm.clock import Clock
 from swarm.errors import FailedPrecondition, PermissionDenied, SwarmError
 from swarm.feature_levels import FINISH_UPGRADE
@@ -30,6 +29,7 @@ from orchestrator.api.nodes.agents import AgentChannel, map_limited
 from orchestrator.images import catalog
 from orchestrator.images.tracker import Advice, Key, Tracker, period_for
 from orchestrator.images.tracker_rights import is_alike, likely_holders, may_have, variant_for
+from orchestrator.queries.advice import reference
 from orchestrator.store import Snapshot, features
 from orchestrator.store.tables import node_name
 
@@ -103,7 +103,7 @@ class TrackerService(ImageTrackerServicer):
         if not self._may_have(node, digest):
             if not own:
                 raise PermissionDenied(f"node {node_name(node)} has no task with the image {digest}")
-            response.refusal = _refusal(node, "NAME")
+            response.refusal = _refusal(snapshot, node, "NAME")
             return response
         if not self._tracker.knows(key):
             self._tracker.add_holders(key, sorted(likely_holders(snapshot, node, digest)), now)
@@ -196,7 +196,7 @@ class TrackerService(ImageTrackerServicer):
         if image is None:
             return messages.ResolveImageNameResponse()
         if not self._may_have(node, digest or image.id):
-            raise PermissionDenied(f"image {request.reference}: {_refusal(node, request.reference)}")
+            raise PermissionDenied(f"image {request.reference}: {_refusal(snapshot, node, request.reference)}")
         variants = [each for each in image.variants if digest in ("", image.id, each.image_id)]
         image_ids = {each.platform.architecture: each.image_id for each in variants}
         return messages.ResolveImageNameResponse(digest=digest or image.id, image_ids=image_ids)
@@ -270,8 +270,8 @@ def _is_news(response: messages.ImageAdvice) -> bool:
     return bool(response.HasField("peer") or response.pull or response.exhausted or response.refusal)
 
 
-def _refusal(node: Node, reference: str) -> str:
+def _refusal(snapshot: Snapshot, node: Node, image: str) -> str:
     return (
         "it is one of the swarm's own images, and a worker gets only those of its tasks; "
-        f"run `swarmctl image pull {reference} --node {node_word(node)}` as an administrator"
+        f"run `swarmctl image pull {image} --node {reference(snapshot, node)}` as an administrator"
     )

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from swarm.advice import node_word, swarmctl
+from swarm.advice import swarmctl
 from swarm.clock import seconds_of
 from swarm.errors import AlreadyExists, Conflict, FailedPrecondition
 from swarm.specs.scheduling.schedules import show_time
@@ -78,12 +78,12 @@ def remove_node(
     return [Remove(kinds.NODE, node.id), Update(cluster), *volumes.values()]
 
 
-def check_can_lead(node: types_pb2.Node, status: ConsensusStatus) -> None:
+def check_can_lead(snapshot: Snapshot, node: types_pb2.Node, status: ConsensusStatus) -> None:
     """Raises FailedPrecondition unless the node is a manager that votes and that the leader reaches."""
     name = node_name(node)
     if not _is_manager(node):
         raise FailedPrecondition(
-            f'node "{name}" is a worker; promote it first with `swarmctl node promote {node_word(node)}`'
+            f'node "{name}" is a worker; promote it first with `swarmctl node promote {reference(snapshot, node)}`'
         )
     member = next((member for member in status.members if member.member.node_id == node.id), None)
     if member is None or member.learner:

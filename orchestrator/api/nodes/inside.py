@@ -165,7 +165,10 @@ class InsideService(InsideServicer):
         def take(number: int, result: list[inside.LookResponse] | SwarmError) -> None:
             if not result or not isinstance(result, list):
                 return
-            (node, _), response = rest.pop(number), result[0]
+            (node, request), answer = rest.pop(number), result[0]
+            response = inside.LookResponse(
+                tasks=asked_usage(request, answer), hosts=answer.hosts, notices=answer.notices
+            )
             for usage in response.tasks:
                 usage.task_name, usage.node_name = names[usage.task_id], node_name(node)
             for host in response.hosts:
@@ -255,3 +258,9 @@ def access_event(who: str, opening: inside.Opening, task: types_pb2.Task, snapsh
     elif what == "forward":
         attributes["port"] = str(opening.forward.port)
     return types_pb2.Event(type="task", action=action, id=task.id, attributes=attributes)
+
+
+def asked_usage(request: inside.LookRequest, response: inside.LookResponse) -> list[inside.TaskUsage]:
+    """The usage of the tasks that a node was asked about. Its word does not count for the tasks of other nodes."""
+    asked = set(request.references)
+    return [usage for usage in response.tasks if usage.task_id in asked]

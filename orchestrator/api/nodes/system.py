@@ -12,7 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from swarm.addresses import join_address
-from swarm.advice import swarmctl
+from swarm.advice import swarmctl, without_arrow
 from swarm.clock import Clock
 from swarm.errors import SwarmError
 from swarm.ids import IdSource
@@ -43,6 +43,7 @@ from orchestrator.findings.cluster.fitness import unfit_finding
 from orchestrator.findings.cluster.managers import has_expired, way_back
 from orchestrator.findings.network.encryption import inability
 from orchestrator.findings.network.paths import MESH_PORTS, path_findings
+from orchestrator.queries.advice import reported_advice
 from orchestrator.queries.lookup import find_node
 from orchestrator.queries.tunnels import has_ipv6_tunnel, has_keys, tunnel_address
 from orchestrator.store import Snapshot, Store
@@ -185,9 +186,10 @@ class SystemService(SystemServicer):
             verdict = Finding(type="fitness", problem=unfit.problem, advice=unfit.advice)
             findings = [verdict, *findings] if takes_calls(node) else [verdict]
         for _, diagnosis in answered.responses:
-            findings += [*diagnosis.findings, *clock_findings(diagnosis, asked, self._clock.wall())]
+            findings += [_reported(self._store.snapshot(), node, each) for each in diagnosis.findings]
+            findings += clock_findings(diagnosis, asked, self._clock.wall())
         for finding in findings:
-            finding.name = node_name(node)
+            finding.name = without_arrow(node_name(node))
         return findings
 
     async def _connect(
@@ -228,7 +230,7 @@ class SystemService(SystemServicer):
         mtu = (snapshot.cluster.mesh.path_mtu or SMALLEST_PATH_MTU) - WIREGUARD_OVERHEAD
         received = await self._exchange(snapshot, peers, addresses, snapshot.cluster.spec.data_path_port, mesh_mtu=mtu)
         findings = [
-            *filter(None, (inability(nodes[id_]) for id_ in chosen)),
+            *filter(None, (inability(snapshot, nodes[id_]) for id_ in chosen)),
             *path_findings(snapshot, closed_mesh_paths(received)),
         ]
         for finding in findings:
@@ -303,3 +305,9 @@ def _diagnosis(part: Part[list[Finding]], of_network: Iterable[Finding]) -> syst
         nodes=[node_name(node) for node, _ in part.responses],
         waiting_for=part.waiting_for,
     )
+
+
+def _reported(snapshot: Snapshot, node: types_pb2.Node, found: Finding) -> Finding:
+    """A finding of the node's agent, in a form that cannot pass for the managers' advice."""
+    advice = reported_advice(snapshot, node, found.advice)
+    return Finding(type=without_arrow(found.type), problem=without_arrow(found.problem), advice=advice, note=found.note)

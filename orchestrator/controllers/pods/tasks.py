@@ -37,7 +37,8 @@ def reconcile_sidecar(view: ServiceView, main: Service) -> Decision:
     decisions = []
     for task in sorted(filter(is_wanted, tasks.of_service(view.service.id)), key=lambda task: not task.partner_id):
         partner_id = task.partner_id or task.status.partner_id
-        if (partner := alone.pop(partner_id, None)) is not None:
+        if partner_id in alone and alone[partner_id].node_id == task.node_id:  # a node may report any partner
+            partner = alone.pop(partner_id)
             decisions.append(_follow(view, task, partner) if task.partner_id else _adopt(task, partner))
         elif not partner_id and is_live(task) and task.status.state >= TASK_STATE_STARTING and task.node_id in nodes:
             unreported.add(task.node_id)

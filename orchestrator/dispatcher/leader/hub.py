@@ -368,7 +368,7 @@ class LeaderSide:
 
     async def _wait_for_descriptions(self, batch: StatusBatch) -> None:
         """A description may say why a task failed, such as a dead plugin. The scheduler needs it to place the successor."""
-        nodes = {node_id for node_id, status in batch.statuses.values() if status.state > types.TASK_STATE_RUNNING}
+        nodes = {node_id for (_, node_id), status in batch.statuses.items() if status.state > types.TASK_STATE_RUNNING}
         for written in set(filter(None, map(self._descriptions_written.get, nodes))):
             await written.wait()
 

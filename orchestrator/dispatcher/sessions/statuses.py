@@ -1,6 +1,7 @@
 """Queues the task statuses that agents report until they are committed.
 
-Only the newest status of a task matters, so `StatusQueue` keeps one for each task. For each reporter it also keeps the
+Only the newest status of a task matters, so `StatusQueue` keeps one for each task and node: a node that
+reports on the task of another must not displace the real status. For each reporter it also keeps the
 sequence number to acknowledge after the commit. A reporter is a session or, on the leader, a follower's relay. The
 queue survives a change of leadership: statuses that were taken but not committed return to it. Pure.
 """
@@ -25,19 +26,21 @@ _AGENT_STATES = frozenset(  # managers write the other states; unknown numbers a
     state for state in types.TaskState.values() if types.TASK_STATE_ACCEPTED <= state <= types.TASK_STATE_REJECTED
 )
 
+Statuses = dict[tuple[str, str], types.TaskStatus]  # by the ids of the task and of the reporting node
+
 
 @dataclass
 class StatusBatch:
     """Statuses that are committed together, and the sequence number to acknowledge to each reporter."""
 
     number: int
-    statuses: dict[str, tuple[str, types.TaskStatus]] = field(default_factory=dict)  # task → (reporting node, status)
+    statuses: Statuses = field(default_factory=dict)
     sequences: dict[str, int] = field(default_factory=dict)
 
     def by_node(self) -> list[dispatcher.NodeStatuses]:
         """The statuses grouped by node, as the relay sends them."""
         nodes: dict[str, dispatcher.NodeStatuses] = {}
-        for task_id, (node_id, status) in self.statuses.items():
+        for (task_id, node_id), status in self.statuses.items():
             part = nodes.setdefault(node_id, dispatcher.NodeStatuses(node_id=node_id))
             part.updates.add(task_id=task_id, status=status)
         return list(nodes.values())
@@ -46,7 +49,7 @@ class StatusBatch:
 @dataclass
 class StatusQueue:
     capacity: int = MAXIMUM_PENDING
-    _pending: dict[str, tuple[str, types.TaskStatus]] = field(default_factory=dict)
+    _pending: Statuses = field(default_factory=dict)
     _sequences: dict[str, int] = field(default_factory=dict)
     _numbers: int = 0
 
@@ -71,9 +74,9 @@ class StatusQueue:
         self._sequences[reporter] = max(sequence, self._sequences.get(reporter, 0))
 
     def _merge(self, task_id: str, node_id: str, status: types.TaskStatus) -> None:
-        known = self._pending.get(task_id)
-        if known is None or known[0] != node_id or known[1].state <= status.state:
-            self._pending[task_id] = (node_id, status)
+        known = self._pending.get((task_id, node_id))
+        if known is None or known.state <= status.state:
+            self._pending[task_id, node_id] = status
 
     def take(self) -> StatusBatch:
         """Removes and returns the next batch. Only a batch that empties the queue acknowledges reports."""
@@ -84,12 +87,12 @@ class StatusQueue:
             self._pending, self._sequences = {}, {}
             return batch
         chosen = list(islice(self._pending, fitting))
-        return StatusBatch(self._numbers, {task_id: self._pending.pop(task_id) for task_id in chosen})
+        return StatusBatch(self._numbers, {key: self._pending.pop(key) for key in chosen})
 
     def _fitting(self) -> int:
         """How many of the oldest statuses fit into a batch. At least one."""
         size = number = 0
-        for _, status in islice(self._pending.values(), MAXIMUM_BATCH):
+        for status in islice(self._pending.values(), MAXIMUM_BATCH):
             size += status.ByteSize()
             if number and size > MAXIMUM_BATCH_BYTES:
                 break
@@ -99,7 +102,7 @@ class StatusQueue:
     def requeue(self, batch: StatusBatch) -> None:
         """Returns a batch that was not committed to the queue. Newer statuses stay."""
         newer, self._pending = self._pending, batch.statuses
-        for task_id, (node_id, status) in newer.items():
+        for (task_id, node_id), status in newer.items():
             self._merge(task_id, node_id, status)
         for reporter, sequence in batch.sequences.items():
             self._sequences[reporter] = max(sequence, self._sequences.get(reporter, 0))
@@ -115,7 +118,7 @@ def status_changes(snapshot: Snapshot, batch: StatusBatch) -> list[SetTaskStatus
     A node may only report on its own tasks, and a task's state only moves forward.
     """
     changes = []
-    for task_id, (node_id, status) in batch.statuses.items():
+    for (task_id, node_id), status in batch.statuses.items():
         task = snapshot.tasks.get(task_id)
         if task is None or task.node_id != node_id or status.state not in _AGENT_STATES:
             continue

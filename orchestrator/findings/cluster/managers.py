@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from swarm.advice import swarmctl
+from swarm.advice import quotation, swarmctl
 from swarm.clock import seconds_of
 from swarm.task_causes import why_unfit
 from swarm.v1 import types_pb2 as types
@@ -57,7 +57,7 @@ def way_back(node: types.Node | None, now: float) -> str:
     if node is not None and has_expired(node, now):
         return f"its certificate has expired: start swarmd there, and run `{swarmctl('swarm rejoin')}`"
     if node is not None and why_unfit(node):
-        return f"repair that host, and reboot it: {why_unfit(node)}"
+        return f"repair that host, and reboot it: {quotation(why_unfit(node))}"
     return "start swarmd there"
 
 

@@ -15,7 +15,7 @@ from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.findings.cluster.managers import lost_managers, to_give_up, way_back
 from orchestrator.findings.finding import CRITICAL, NOTE, STEP, WARNING, Kind, Observed, OpenKind, finding
-from orchestrator.queries.advice import reference
+from orchestrator.queries.advice import reference, reported_advice
 from orchestrator.store import Snapshot, kinds
 from orchestrator.store.history import History
 from orchestrator.store.tables import node_name
@@ -44,7 +44,7 @@ def node_findings(snapshot: Snapshot, observed: Observed, now: float) -> Iterato
 
 
 def _of_node(snapshot: Snapshot, observed: Observed, node: types.Node) -> Iterator[Finding]:
-    yield from _host_problems(node, observed.problems.get(node.id, ()))
+    yield from _host_problems(snapshot, node, observed.problems.get(node.id, ()))
     if node.status.state == types.NODE_STATE_READY:
         yield from _port_conflicts(node)
         if (
@@ -100,7 +100,7 @@ def node_state(snapshot: Snapshot, node: types.Node, now: float) -> Finding | No
     return finding("node", name, kind, problem, advice, severity=severity, since=since)
 
 
-def _host_problems(node: types.Node, observed: Sequence[types.HostProblem]) -> Iterator[Finding]:
+def _host_problems(snapshot: Snapshot, node: types.Node, observed: Sequence[types.HostProblem]) -> Iterator[Finding]:
     is_current = node.status.state == types.NODE_STATE_READY or has_only_lost_tunnels(node)
     reported = node.description.problems if is_current else ()
     known = {problem.kind for problem in observed}
@@ -111,7 +111,7 @@ def _host_problems(node: types.Node, observed: Sequence[types.HostProblem]) -> I
             node_name(node),
             OpenKind(problem.kind),
             problem.problem + (", so it gets no new tasks" if full else ""),
-            problem.advice,
+            reported_advice(snapshot, node, problem.advice),
             severity=CRITICAL if full else NOTE if problem.kind in (MEMORY_RAN_OUT, NO_MEMORY_RESERVE) else WARNING,
             since=seconds_of(problem.since),
         )

@@ -18,6 +18,7 @@ from swarm.v1.overview_pb2 import Finding
 from orchestrator.controllers.mesh import awaited_nodes
 from orchestrator.findings.finding import NOTE, finding
 from orchestrator.findings.network.paths import MAX_NAMED
+from orchestrator.queries.advice import reported_advice
 from orchestrator.queries.mesh_keys import cannot_encrypt, is_too_old, key_for_tasks
 from orchestrator.queries.task_networks import needs_ingress
 from orchestrator.queries.tunnels import has_ipv6_tunnel, has_keys
@@ -36,7 +37,7 @@ def encryption_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
     if not cluster.spec.encryption.enabled and len(snapshot.nodes) > 1:
         yield from _ipv6(ready)
     if cluster.HasField("mesh"):
-        yield from filter(None, map(inability, ready))
+        yield from filter(None, (inability(snapshot, node) for node in ready))
         yield from _stuck(snapshot, cluster.mesh, now)
         yield from _relay(ready, cluster.mesh)
         yield from _userspace(ready)
@@ -52,12 +53,13 @@ def mesh_progress(snapshot: Snapshot) -> MeshProgress | None:
     return MeshProgress(waiting_for=_names(awaited), unable=_names(unable))
 
 
-def inability(node: types.Node) -> Finding | None:
+def inability(snapshot: Snapshot, node: types.Node) -> Finding | None:
     """Why a node of a swarm with a mesh cannot create its keys. None if it can."""
     if is_too_old(node):
         reason, advice = "its version is too old", swarmctl("swarm upgrade")
     elif node.description.mesh.error:
         reason, _, advice = node.description.mesh.error.partition("; ")
+        advice = reported_advice(snapshot, node, advice)
     else:
         return None
     effect = (

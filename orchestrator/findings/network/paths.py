@@ -6,11 +6,11 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
-from swarm.addresses import with_default_port
+from swarm.addresses import split_address, with_default_port
 from swarm.advice import swarmctl
 from swarm.clock import seconds_of
 from swarm.feature_levels import TUNNEL_ECHO, level_of_node
-from swarm.names import WIREGUARD_PORTS, some_of
+from swarm.names import AGENT_PORT, ENROLMENT_PORT, VXLAN_PORT, WIREGUARD_PORTS, some_of
 from swarm.task_causes import has_only_lost_tunnels
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
@@ -65,7 +65,9 @@ class Path(NamedTuple):
 
 
 def reported_paths(snapshot: Snapshot, now: float) -> dict[Path, str]:
-    """The closed paths that agents report, with their errors. Leaves out nodes that are down or have just returned."""
+    """The closed paths that agents report, with their errors. Leaves out nodes that are down or have just returned.
+
+    Only the swarm's own ports count, because the advice is to open them."""
 
     def is_settled(node: types.Node) -> bool:
         if has_only_lost_tunnels(node):  # the paths say which port is closed
@@ -75,6 +77,7 @@ def reported_paths(snapshot: Snapshot, now: float) -> dict[Path, str]:
     # Older nodes do not answer the probes of tunnels, and the reports about them last a few seconds beyond their upgrade.
     level = features.level_of(snapshot.cluster)
     ingress = snapshot.networks.ingress()  # the probes of tunnels use it
+    tunnel_port = (snapshot.cluster or types.Cluster()).spec.data_path_port or VXLAN_PORT
     found = {}
     for node in snapshot.nodes:
         for closed in node.description.closed_paths:
@@ -84,16 +87,24 @@ def reported_paths(snapshot: Snapshot, now: float) -> dict[Path, str]:
                 continue
             path = Path(node.id, target.id, closed.port, use)
             if use == TCP:
-                counts = True
+                counts = closed.port in _tcp_ports(target)
             elif ingress is not None and ingress.encrypted:
                 path = path._replace(port=0, use=MESH_MTU if closed.only_large else MESH)
                 counts = has_keys(node) and has_keys(target)
             else:
                 answers = min(level, level_of_node(target.description)) >= TUNNEL_ECHO
-                counts = answers and not (has_ipv6_tunnel(node) or has_ipv6_tunnel(target))
+                counts = (
+                    answers and closed.port == tunnel_port and not (has_ipv6_tunnel(node) or has_ipv6_tunnel(target))
+                )
             if counts:
                 found[path] = closed.error
     return found
+
+
+def _tcp_ports(node: types.Node) -> set[int]:
+    """The ports at which other nodes call the node."""
+    of_manager = (ENROLMENT_PORT, split_address(node.manager.address)[1]) if node.manager.address else ()
+    return {node.description.agent_port or AGENT_PORT, *of_manager}
 
 
 def path_findings(snapshot: Snapshot, closed: dict[Path, str]) -> Iterator[Finding]:

@@ -11,6 +11,7 @@ from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, Node
 
 from orchestrator.findings.finding import CRITICAL, Kind, finding
+from orchestrator.queries.advice import references
 from orchestrator.queries.floating import exclusion_of
 from orchestrator.queries.proxies import proxy_nodes
 from orchestrator.queries.routes import all_routed
@@ -33,7 +34,8 @@ def floating_findings(snapshot: Snapshot) -> Iterator[Finding]:
         advice = "give a service a domain: " + swarmctl("service update --domain-add DOMAIN SERVICE")
         yield finding("swarm", "", UNHELD, problem, advice)
         return
-    for node in sorted(proxy_nodes(snapshot), key=node_name):
+    proxies = proxy_nodes(snapshot)
+    for node in sorted(proxies, key=node_name):
         if reason := exclusion_of(node):
             implied = (
                 () if cluster.spec.proxy.constraints else DEFAULT_CONSTRAINTS
@@ -47,13 +49,13 @@ def floating_findings(snapshot: Snapshot) -> Iterator[Finding]:
             )
     by_holders: dict[tuple[str, ...], list[str]] = {}  # they move together, so they usually share one finding
     for address in addresses:
-        node_ids = tuple(node.id for node in snapshot.nodes if address in node.description.proxy_addresses)
+        node_ids = tuple(node.id for node in proxies if address in node.description.proxy_addresses)
         by_holders.setdefault(node_ids, []).append(address)
     for node_ids, held in by_holders.items():
-        yield from _holder_findings(some_of(held), [node for node in snapshot.nodes if node.id in node_ids])
+        yield from _holder_findings(snapshot, some_of(held), [node for node in proxies if node.id in node_ids])
 
 
-def _holder_findings(addresses: str, holders: Sequence[Node]) -> Iterator[Finding]:
+def _holder_findings(snapshot: Snapshot, addresses: str, holders: Sequence[Node]) -> Iterator[Finding]:
     """`holders` include nodes that are down. Their last report may be outdated."""
     alive = sorted(node_name(node) for node in holders if node.status.state != NODE_STATE_DOWN)
     if len(alive) > 1:
@@ -67,6 +69,6 @@ def _holder_findings(addresses: str, holders: Sequence[Node]) -> Iterator[Findin
         advice = "only a node with a healthy proxy and keepalived can; see the problems of the proxy nodes"
         yield finding("swarm", "", UNHELD, f"no node holds {addresses}", advice, severity=CRITICAL)
     elif not alive:
-        names = some_of(sorted(map(node_name, holders)))
+        names = references(snapshot, (node.id for node in holders))
         problem = f"no node is known to hold {addresses}: {names} held it last, and is down"
         yield finding("swarm", "", UNHELD, problem, f"bring back {names}; if only its swarmd is down, it still serves")

@@ -136,7 +136,10 @@ def missing_proxies(snapshot: Snapshot) -> Iterator[Finding]:
     if alive:
         reason, advice = f"the swarmd of {names} is too old", swarmctl("swarm upgrade")
     elif selected:
-        reason, advice = "all proxy nodes are down", f"bring back {references(snapshot, selected)}, or {others}"
+        reason, advice = (
+            "all proxy nodes are down",
+            f"bring back {references(snapshot, (node.id for node in selected))}, or {others}",
+        )
     else:
         reason = f"no node meets {' and '.join(proxy.constraints or DEFAULT_CONSTRAINTS)}"
         advice = f"label a node with `{swarmctl('node update --label-add KEY=VALUE NODE')}`, or {others}"

@@ -22,7 +22,7 @@ from orchestrator.controllers.volumes.copies import awaited_until, can_receive
 from orchestrator.controllers.volumes.primaries import successor_copy
 from orchestrator.findings.finding import CRITICAL, NOTE, STEP, WARNING, Kind, finding
 from orchestrator.findings.storage.data import return_to_snapshots
-from orchestrator.queries.advice import origin_of, reference
+from orchestrator.queries.advice import origin_of, reference, references
 from orchestrator.scheduler.volumes.contents import candidates, conflict_on, on_node
 from orchestrator.scheduler.volumes.placement import (
     Copy,
@@ -133,7 +133,8 @@ def _lost(snapshot: Snapshot, volume: types.Volume) -> Finding:
 def _moving(snapshot: Snapshot, volume: types.Volume) -> Finding:
     source, target = map(snapshot.nodes.name_of, (volume.home.node_id, volume.home.next_node_id))
     problem, node = _problem(snapshot, volume), snapshot.nodes.get(volume.home.node_id)
-    back = swarmctl("service move SERVICE {}", reference(snapshot, node) if node else source)
+    here = references(snapshot, [volume.home.node_id])
+    back = swarmctl("service move SERVICE {}", here)
     if node is not None and node.spec.availability == types.AVAILABILITY_DRAIN:
         back = swarmctl("node update --availability active {}", reference(snapshot, node))
     return finding(
@@ -141,7 +142,7 @@ def _moving(snapshot: Snapshot, volume: types.Volume) -> Finding:
         volume.spec.name,
         "moving",
         f"cannot move from {source} to {target}: {problem}" if problem else f"moves from {source} to {target}",
-        f"to keep it on {source}: {back}" if problem else "",
+        f"to keep it on {here}: {back}" if problem else "",
         severity=WARNING if problem else NOTE,
     )
 
@@ -227,8 +228,8 @@ def _replaced(snapshot: Snapshot, volume: types.Volume) -> Finding:
     advice = ""
     if others:
         lost = snapshot.nodes[max(others)[1]]
-        there = snapshot.nodes.name_of(lost.id)
-        command = _to_read(reference(snapshot, lost), name)
+        there = reference(snapshot, lost)
+        command = _to_read(there, name)
         advice = f"{there} still has its own contents. To read them{_when_back(lost)}: {command}"
     return finding(
         "volume",

@@ -14,6 +14,7 @@ from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, finding
 from orchestrator.findings.workloads.outages import STALLED_AFTER
 from orchestrator.images import catalog
 from orchestrator.images.holders import can_hold
+from orchestrator.queries.advice import references
 from orchestrator.store import Snapshot
 from orchestrator.store.tables import node_name
 
@@ -50,8 +51,8 @@ def _of_variant(snapshot: Snapshot, image: Image, variant: ImageVariant, now: fl
     subject = f"for {show_platform(variant.platform)} " if image.index else ""
     others = [each for each in variant.holders if all(each.node_id != node.id for node in holders)]
     if not holders:
-        away = [snapshot.nodes.name_of(each.node_id) for each in others if each.confirmed]
-        advice = f"bring back node {some_of(away)}; or {_AGAIN}" if away else _AGAIN
+        away = references(snapshot, (each.node_id for each in others if each.confirmed))
+        advice = f"bring back node {away}; or {_AGAIN}" if away else _AGAIN
         problem = f"{subject}is on no ready node that keeps it, and {need} it"
         if catalog.is_only_for_rollbacks(snapshot, image):
             yield finding("image", name, "image-lost", f"{problem}; backups leave it out", "", severity=NOTE)
@@ -60,7 +61,7 @@ def _of_variant(snapshot: Snapshot, image: Image, variant: ImageVariant, now: fl
         return
     problem = f"{subject}is only on node {node_name(holders[0])}, and {need} it"
     asked = [each for each in others if not each.confirmed and can_hold(snapshot.nodes.get(each.node_id))]
-    names = some_of([snapshot.nodes.name_of(each.node_id) for each in asked]) if asked else ""
+    names = references(snapshot, (each.node_id for each in asked))
     if asked and all(now < seconds_of(each.since) + STALLED_AFTER for each in asked):
         yield finding("image", name, "image-one-holder", f"{problem}; {names} is fetching it", "", severity=NOTE)
     elif asked:

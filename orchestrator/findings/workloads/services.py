@@ -252,7 +252,7 @@ def _left_data(
             f"{swarmctl('volume backup --node {} {}', old, volume)} | "
             f"{swarmctl('volume restore --restart --node {} {}', new, volume)}. "
             f"Afterwards, or to discard them: {swarmctl('volume rm --node {} {}', old, volume)}, "
-            f"or if {there} is gone: {swarmctl('node rm {}', old)}",
+            f"or if {old} is gone: {swarmctl('node rm {}', old)}",
             since=since,
         )
     elif is_live(current) and now - since < MOVED_FOR:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from collections.abc import Iterator
 
@@ -22,13 +23,16 @@ from orchestrator.store.tables import node_name
 
 NAMED = 3  # destinations
 FULL = 0.98  # of a limit; a write fails before the last byte is used
+_DESTINATION = re.compile(r"[0-9]{1,3}(\.[0-9]{1,3}){3}:[0-9]{1,5}")  # one port of one address, and never a subnet
+
+Reports = list[tuple[types.Node, types.LimitReport]]
 
 
 def team_limit_findings(snapshot: Snapshot) -> Iterator[Finding]:
     if not snapshot.teams:
         return
     yield from _offer(snapshot.cluster)
-    reports: dict[str, list[tuple[types.Node, types.LimitReport]]] = defaultdict(list)
+    reports: dict[str, Reports] = defaultdict(list)
     for node in snapshot.nodes:
         if node.status.state != types.NODE_STATE_DOWN:
             for report in node.description.limit_reports:
@@ -36,11 +40,17 @@ def team_limit_findings(snapshot: Snapshot) -> Iterator[Finding]:
     for service in sorted(snapshot.services, key=lambda each: each.spec.name):
         if (team := snapshot.teams.owner_of(service.spec.name)) is None:
             continue
-        own = sorted(reports[service.id], key=lambda pair: node_name(pair[0]))
+        own = sorted(_of_its_nodes(snapshot, service, reports[service.id]), key=lambda pair: node_name(pair[0]))
         yield from (_large_volume(team.spec, service, *pair) for pair in own if pair[1].volume)
-        if refused := {_destination(snapshot, report) for _, report in own if report.refused}:
+        if refused := {_destination(snapshot, report) for _, report in own if _DESTINATION.fullmatch(report.refused)}:
             yield _refused(team.spec, service, sorted(refused))
         yield from _misplaced(snapshot, team.spec, service)
+
+
+def _of_its_nodes(snapshot: Snapshot, service: types.Service, reports: Reports) -> Reports:
+    """The reports of the nodes that were given a task of the service."""
+    node_ids = {task.node_id for task in snapshot.tasks.of_service(service.id)} if reports else set()
+    return [(node, report) for node, report in reports if node.id in node_ids]
 
 
 def _offer(cluster: types.Cluster | None) -> Iterator[Finding]:

@@ -12,7 +12,7 @@ from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.stacks.model import Stack
-from orchestrator.store import Update, copy_of, features
+from orchestrator.store import SetTaskStatus, Update, copy_of, features
 from orchestrator.store.states import is_live
 from tests.simulation.control_plane.pods import PodWorld, pod
 
@@ -278,6 +278,24 @@ def test_running_sidecars_are_adopted_when_the_last_node_is_upgraded(seed: int, 
     assert all(task.sidecars or task.partner_id == world.joined[task.id] for task in world.snapshot.tasks)
     release(world, pod("B", "B", replicas=replicas))
     assert world.pods() == [("B", "B")] * len(pods)
+
+
+def test_a_sidecar_is_not_adopted_by_a_task_of_another_node() -> None:
+    world = PodWorld(1, nodes=2)
+    world.set_node_level("n2", PODS - 1)
+    release(world, pod("A", "A", replicas=0))
+    tasks = {(task.service_name, task.node_id): task for task in world.snapshot.tasks if is_live(task)}
+    for node_id, other in (("n1", "n2"), ("n2", "n1")):
+        lying = copy_of(tasks["shop_proxy", node_id])
+        lying.status.partner_id = world.joined[lying.id] = tasks["shop_web", other].id
+        world.commit("dispatcher", [SetTaskStatus(lying.id, lying.status)])
+    world.set_node_level("n2", features.SUPPORTED)
+    world.run(30)
+    bound = [task for task in world.snapshot.tasks if task.partner_id and is_live(task)]
+    assert sorted((task.node_id, world.snapshot.tasks[task.partner_id].node_id) for task in bound) == [
+        ("n1", "n1"),
+        ("n2", "n2"),
+    ]
 
 
 @pytest.mark.slow

@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
 from swarm.specs.scheduling.modes import current_replicas
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
+from swarm.v1.inside_pb2 import LookRequest, LookResponse, TaskUsage
 
 from orchestrator.controllers.scaling import CALM, INTERVAL
+from orchestrator.manager.autoscaler import Autoscaler
 from orchestrator.services.changes import update_service
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_outcome
 from orchestrator.store import features
-from tests.simulation.control_plane.meters import Meters
+from tests.simulation.control_plane.meters import MeteredAutoscaler, Meters
 from tests.simulation.control_plane.pods import pod
 from tests.simulation.control_plane.test_pods import deployed, release
 
@@ -197,3 +201,23 @@ def test_a_target_that_no_task_can_reach_gets_a_warning(limit: float, target: fl
     old = world.service("web")
     warnings = update_service(world.snapshot, old, spec, old.meta.version, ids=world.new_id).warnings
     assert any("never grows" in each for each in warnings) == warns
+
+
+def test_only_the_node_of_a_task_says_what_it_uses(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each node reports that its own tasks are idle, and that all others are overloaded."""
+    scaled = Scaled(shop())
+    world = scaled.world
+
+    async def read(_: object, asked: Iterable[tuple[types.Node, LookRequest]], timeout: float) -> Any:
+        def usage(node: types.Node) -> Iterator[TaskUsage]:
+            for task in world.snapshot.tasks:
+                yield TaskUsage(task_id=task.id, at=world.now, cpu_seconds=9 * world.now * (task.node_id != node.id))
+
+        return [(node, LookResponse(tasks=usage(node))) for node, _ in asked], []
+
+    monkeypatch.setattr(MeteredAutoscaler, "_cpu", Autoscaler._cpu)
+    monkeypatch.setattr(
+        MeteredAutoscaler, "agents", property(lambda _: SimpleNamespace(read=read), lambda *_: None), False
+    )
+    world.run(10 * INTERVAL)
+    assert current_replicas(world.snapshot.services.by_name("shop_web")) == 2

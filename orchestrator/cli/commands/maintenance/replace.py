@@ -25,7 +25,7 @@ from orchestrator.cli.progress.flags import show_warnings
 from orchestrator.cli.progress.hosts import HostProgress
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client import contexts, labs
-from orchestrator.client.objects import change_node, get_node, list_services, resolve_self
+from orchestrator.client.objects import change_node, get_node, list_nodes, list_services, resolve_self
 from orchestrator.servers.maintenance import replacement
 from orchestrator.servers.maintenance.replacement import is_down
 from orchestrator.servers.maintenance.shortages import new_shortages
@@ -150,7 +150,7 @@ def _take_step(context: typer.Context, old_id: str, new_id: str, *, is_given_up:
         if change.availability == types.AVAILABILITY_DRAIN and old.spec.availability != change.availability:
             effects = read_forecast(context, ForecastRequest(drain=old_id)).effects
             if names := [each.name for each in effects if each.ready_before and not each.ready_after and each.advice]:
-                drain = swarmctl("node drain --dry-run {}", node_word(old))
+                drain = swarmctl("node drain --dry-run {}", node_word(old, list_nodes(managers)))
                 return f"Waiting: no other node can run {some_of(names)}; `{drain}` says why"
         change_node(managers, step.node.id, lambda spec: spec.MergeFrom(change))
         return step.text

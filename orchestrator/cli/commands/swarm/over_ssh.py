@@ -30,6 +30,7 @@ from orchestrator.cli.progress.hosts import HostProgress
 from orchestrator.client import contexts
 from orchestrator.client.calls import listed
 from orchestrator.client.contexts import Context
+from orchestrator.client.objects import list_nodes
 from orchestrator.client.target import Target
 from orchestrator.servers import hosts
 from orchestrator.servers.package.choice import Packages
@@ -379,7 +380,7 @@ def _cluster(managers: Managers) -> types.Cluster:
 
 def read_swarm(managers: Managers) -> Swarm:
     info = managers.call(lambda stub: stub.GetInfo, control.GetInfoRequest())
-    nodes = [node for page in listed(managers, lambda stub: stub.ListNodes) for node in page.nodes]
+    nodes = list_nodes(managers)
     cluster = _cluster(managers)
     return Swarm(
         info.version,

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import IO, Annotated, Any
 
 import typer
-from swarm.advice import swarmctl
+from swarm.advice import node_constraint, swarmctl
 from swarm.errors import FailedPrecondition, InternalError, InUse, InvalidArgument, NotFound, SwarmError
 from swarm.feature_levels import RESTORE_QUESTION, has_defaults
 from swarm.names import STACK_LABEL, is_volume_name, some_of
@@ -36,7 +36,7 @@ from orchestrator.cli.invocation import Managers, session
 from orchestrator.cli.objects.generic import ObjectCommands
 from orchestrator.cli.objects.volumes import OF_TASKS, all_volumes, summary_of
 from orchestrator.cli.startup.lazy import takes
-from orchestrator.client.objects import get_node, get_service
+from orchestrator.client.objects import get_node, get_service, list_nodes
 from orchestrator.client.stacks.current import of_stack, read_current
 from orchestrator.wording import words
 
@@ -248,7 +248,7 @@ def restore(
         output.note(f"Tasks that used {volume} on {' or '.join(elsewhere)} stay there, without these contents")
         service = get_service(managers, summary.services[0]).spec
         if most_replicas(service) == 1:  # the constraint would take other slots from their data
-            constraint = f"node.hostname=={get_node(managers, node_id).description.hostname}"
+            constraint = node_constraint(get_node(managers, node_id), list_nodes(managers))
             output.note(f"To use them: {swarmctl('service update --constraint-add {} {}', constraint, service.name)}")
     output.line(volume)
 

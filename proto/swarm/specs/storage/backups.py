@@ -6,7 +6,7 @@ import re
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from swarm.advice import swarmctl
+from swarm.advice import is_plain_name, swarmctl
 from swarm.errors import InvalidArgument
 from swarm.specs.scheduling.schedules import Cron
 from swarm.specs.syntax.checks import check_text, refuse
@@ -109,9 +109,10 @@ def left_behind(volume: Volume, node: str) -> LeftBehind | None:
     there = status.node_name
     if not (target.startswith("/") and status.stored_in == target and there) or node in (status.node_id, there):
         return None
+    there = there if is_plain_name(there) else status.node_id
     return LeftBehind(
         f"its backups stayed behind on {there}, unless the nodes share {target}",
         f"copy {target.rstrip('/')}/volumes/{name} from {there} to the same place on the volume's node, or mount {target} "
         f"on both; then: {swarmctl('volume backups --now {}', name)}. "
-        f"To list them where they are: {swarmctl('volume backups --node {} {}', there, name)}",
+        f"To list them where they are: {swarmctl('volume backups --node {} {}', status.node_id, name)}",
     )

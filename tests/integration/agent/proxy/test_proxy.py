@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 from swarm.errors import SwarmError
+from swarm.v1.types_pb2 import HostProblem
 
 from agent.proxy import configuration, process
 from agent.proxy import proxy as proxy_module
@@ -196,6 +197,7 @@ def test_a_start_that_fails_is_reported_and_retried(node: Node, one: int, monkey
         patch.setattr(shutil, "which", lambda *_, **__: None)
         node.apply(shop(one))
         assert "apt-get install haproxy" in node.proxy.problems()[0].advice
+        assert node.proxy.problems()[0].cause == HostProblem.CAUSE_NO_PROXY
     eventually(lambda: node.proxy.pid and not node.problems())
     with monkeypatch.context() as patch:
         patch.setattr(process, "SOCKET_VARIABLE", "ANOTHER_NAME")

@@ -48,6 +48,15 @@ def test_a_restarted_agent_asks_for_the_addresses_that_its_containers_have() -> 
     assert answers(ask(snap, request("web", "open", address="10.7.0.2"))) == ["10.7.0.2/29"]
 
 
+def test_a_node_cannot_take_the_endpoint_of_another_nodes_container() -> None:
+    snap, _ = allocate(cluster(request("web")))
+    thief = Node(id="n0", description=NodeDescription(attachments=[request("web")]))
+    snap, _ = allocate(snap.with_changes([Create(thief)]))
+    (refused,) = snap.nodes["n0"].attachments
+    assert refused.error.startswith("node n1 has a container with this id") and not refused.attachment.address
+    assert answers(snap) == ["10.7.0.2/29"]
+
+
 def test_no_task_gets_the_address_of_a_container() -> None:
     wanted = [request(f"c{number}") for number in range(4)]
     snap, _ = allocate(cluster(*wanted))

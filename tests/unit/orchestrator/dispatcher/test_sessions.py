@@ -522,6 +522,16 @@ async def test_a_node_cannot_claim_another_nodes_address() -> None:
         assert swarm.store.snapshot().nodes["n1"].description.address != thief.hello.description.address
 
 
+async def test_a_node_cannot_claim_another_nodes_address_during_its_session() -> None:
+    world = await initialized()
+    async with swarm_of(world.store, "m1") as swarm, Agent(swarm, "n1").connected(swarm.managers["m1"]) as agent:
+        await until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
+        address = swarm.store.snapshot().nodes["n2"].description.address
+        agent.say(dispatcher.AgentMessage(description=types.NodeDescription(hostname="n1", address=address)))
+        await until(lambda: bool(agent.ended) or swarm.store.snapshot().nodes["n1"].description.address == address)
+        assert agent.ended is not None and "has that address" in agent.ended.message
+
+
 async def test_a_node_that_begins_sessions_all_the_time_is_slowed_down() -> None:
     """Each session with another host name was written to the log, and every node's data plane rebuilt."""
     world = await initialized()

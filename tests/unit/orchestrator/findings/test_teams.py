@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from swarm.reports import FREE_SPACE
 from swarm.v1 import types_pb2 as types
 from swarm.v1.teams_pb2 import Team, TeamSpec
 
@@ -27,7 +28,7 @@ def test_a_finding_names_the_team_that_owns_its_object() -> None:
 def test_members_get_only_the_problems_that_harm_their_tasks() -> None:
     workers = [node("w1"), node("w2")]
     for each in workers:
-        each.description.problems.add(kind="disk-full", problem="has a full disk", advice="swarmctl system prune")
+        each.description.problems.add(kind="disk-full", problem="has a full disk", advice=FREE_SPACE)
         each.description.problems.add(kind="proxy", problem="cannot serve other-team.test")
     tasks = task("t1", types.TASK_STATE_SHUTDOWN, on="w2"), task("t2", RUNNING, on="w1", ran=500)
     state, observed = swarm(*three(), *workers, *TEAMS, service(), *tasks), managers("m1", "m2", "m3")
@@ -36,7 +37,7 @@ def test_members_get_only_the_problems_that_harm_their_tasks() -> None:
     assert "prune" not in found.advice and "ask an administrator to free space on w1" in found.advice
     assert "node?" in findings_page([found]).html() and "node?" not in findings_page([found], Rights()).html()
     assert not status_of(state, observed, NOW, member_of("shop")).findings
-    assert "swarmctl system prune" in {each.advice for each in status_of(state, observed, NOW).findings}
+    assert FREE_SPACE in {each.advice for each in status_of(state, observed, NOW).findings}
 
 
 def test_members_hear_of_a_lost_manager_only_if_its_node_is_down() -> None:

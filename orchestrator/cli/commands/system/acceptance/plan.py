@@ -6,7 +6,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import chain, zip_longest
 
-from swarm.advice import node_word
 from swarm.feature_levels import BUSYBOX_IMAGES
 from swarm.specs.https.proxies import is_proxy_node, public_addresses
 from swarm.v1.types_pb2 import (
@@ -125,7 +124,7 @@ def obstacle(node: Node) -> Problem | None:
     if node.status.state != NODE_STATE_READY:
         return Problem("the node is down", "start its host and swarmd, or remove the node", Outcome.NOT_CHECKED)
     if node.spec.availability in (AVAILABILITY_DRAIN, AVAILABILITY_PAUSE):
-        advice = f"name only other nodes, or: swarmctl node update --availability active {node_word(node)}"
+        advice = f"name only other nodes, or: swarmctl node update --availability active {node.id}"
         return Problem("the node is drained or paused", advice, Outcome.NOT_CHECKED)
     if node.description.feature_level < BUSYBOX_IMAGES:
         return Problem("its swarmd is too old for these checks", "swarmctl swarm upgrade", Outcome.NOT_CHECKED)

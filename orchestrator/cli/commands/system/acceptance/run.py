@@ -19,8 +19,7 @@ from orchestrator.cli.commands.system.acceptance.results import Check, Outcome, 
 from orchestrator.cli.commands.system.acceptance.trial import LIFETIME, Trial
 from orchestrator.cli.images.publishing import cluster_of
 from orchestrator.client import contexts, ssh
-from orchestrator.client.calls import listed
-from orchestrator.client.objects import get_node, get_object
+from orchestrator.client.objects import get_node, get_object, list_nodes
 from orchestrator.client.session import Session
 from orchestrator.wording.words import about
 
@@ -40,7 +39,7 @@ def make_plan(client: Session, references: Sequence[str], options: Options, cont
         raise FailedPrecondition(f"the managers are too old for --full; {FINISH_UPGRADE}")
     if options.backups:
         get_object(managers, "secret", options.backups.secret)
-    nodes = [node for page in listed(managers, lambda stub: stub.ListNodes) for node in page.nodes]
+    nodes = list_nodes(managers)
     named = {get_node(managers, reference).id for reference in references}
     chosen = [node for node in nodes if node.id in named] if named else sample(nodes, cluster)
     known = contexts.read(context_name).nodes

@@ -167,3 +167,22 @@ async def test_nodes_without_tasks_say_what_they_use_too(tmp_path: Path) -> None
     assert list(answer.hosts) == [inside.HostUsage(node_id=next(iter(api.snapshot.nodes)).id, cpus=4)]
     assert not (await manager.Look(inside.LookRequest(), None)).hosts
     await agent.stop(0)
+
+
+async def test_a_node_gives_only_the_usage_of_its_own_tasks(tmp_path: Path) -> None:
+    class Node(NodeInsideServicer):
+        async def Look(self, request: inside.LookRequest, context: Any) -> inside.LookResponse:
+            return inside.LookResponse(tasks=[{"task_id": "t1"}, {"task_id": "t2"}])
+
+    api, running = await Api().start(), types.TaskStatus(state=types.TASK_STATE_RUNNING)
+    tasks = [types.Task(id=id_, node_id=node_id, status=running) for id_, node_id in (("t1", "m1"), ("t2", "w1"))]
+    await api.transactions.commit([Create(each) for each in (types.Node(id="w1", number=2), *tasks)])
+    agent = RpcServer()
+    add_NodeInsideServicer_to_server(Node(), agent.server)
+    agent.listen_unix(tmp_path / "agent.sock")
+    await agent.start()
+    manager: Any = InsideService(api.store, api.log, lambda _: open_local(tmp_path / "agent.sock"), None)  # type: ignore[arg-type]
+    servers._peer.set(Peer("ann", Role.ADMIN, "cluster1"))
+    response = await manager.Look(inside.LookRequest(references=["t1", "t2"]), None)
+    await agent.stop(0)
+    assert sorted(usage.task_id for usage in response.tasks) == ["t1", "t2"]

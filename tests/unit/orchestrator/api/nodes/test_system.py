@@ -211,15 +211,15 @@ def test_the_doctor_reports_problems_and_repairs_networks(
         "! w1: its clock is 30 s ahead of this manager's",
         "  → synchronise the clocks of all hosts, for example with chrony",
         "! w1: has a full disk",
-        "  → free some",
+        "  → node w1 advises: “free some”",
         "! w1: the devices of network back are missing",
-        "  → `swarmctl doctor --fix` repairs it",
+        "  → node w1 advises: “`swarmctl doctor --fix` repairs it”",
         "! w1: nginx (pid 7) gets no connections: a service has port 8080/tcp",
-        "  → stop the program, or publish another port",
+        "  → node w1 advises: “stop the program, or publish another port”",
         "! w1: sshd (pid 812) uses port 22/tcp, so it does not lead to its service",
-        "  → stop the program, or publish another port",
+        "  → node w1 advises: “stop the program, or publish another port”",
         "! w1: conmon is missing",
-        "  → install it",
+        "  → node w1 advises: “install it”",
     ]
     assert "- w1: the devices of network back are missing\n  → repaired\n" in run("doctor", "w1", "--fix")[1]
     assert "network back" not in run("doctor", "w1")[1]

@@ -23,7 +23,7 @@ def update(task_id: str, state: types.TaskState.ValueType, message: str = "") ->
 
 
 def states_of(queue: StatusQueue) -> dict[str, int]:
-    return {task_id: status.state for task_id, (_, status) in queue.take().statuses.items()}
+    return {task_id: status.state for (task_id, _), status in queue.take().statuses.items()}
 
 
 def test_the_newest_state_of_each_task_is_kept() -> None:
@@ -33,7 +33,7 @@ def test_the_newest_state_of_each_task_is_kept() -> None:
     queue.offer("s", 3, "n1", [update("t1", types.TASK_STATE_PREPARING)])  # late
     batch = queue.take()
     assert batch.sequences == {"s": 3}
-    assert batch.statuses["t1"][1].state == types.TASK_STATE_RUNNING
+    assert batch.statuses["t1", "n1"].state == types.TASK_STATE_RUNNING
     assert not queue
 
 
@@ -45,10 +45,20 @@ def test_what_was_not_committed_waits_again_behind_what_is_newer() -> None:
     queue.requeue(batch)
     again = queue.take()
     assert again.sequences == {"s": 2}
-    assert {id_: status.state for id_, (_, status) in again.statuses.items()} == {
+    assert {id_: status.state for (id_, _), status in again.statuses.items()} == {
         "t1": types.TASK_STATE_RUNNING,
         "t2": types.TASK_STATE_READY,
     }
+
+
+async def test_a_report_on_the_task_of_another_node_does_not_displace_the_real_one() -> None:
+    world, queue = World(), StatusQueue()
+    await world.initialize()
+    snapshot = await world.commit(Create(task("t1", "n1", state=types.TASK_STATE_PREPARING)))
+    queue.offer("s1", 1, "n1", [update("t1", types.TASK_STATE_RUNNING)])
+    queue.offer("s2", 1, "n2", [update("t1", types.TASK_STATE_FAILED)])
+    running = types.TaskStatus(state=types.TASK_STATE_RUNNING)
+    assert status_changes(snapshot, queue.take()) == [SetTaskStatus("t1", running)]
 
 
 def test_a_large_queue_is_taken_in_parts_and_acknowledged_with_the_last() -> None:
@@ -79,7 +89,7 @@ def test_texts_that_are_too_long_are_cut_and_what_is_still_too_large_is_refused(
     long.container.last_output = "c" * 100_000
     long.container.exit_code = 3
     queue.offer("s", 1, "n1", [dispatcher.TaskStatusUpdate(task_id="t1", status=long)])
-    [(_, kept)] = queue.take().statuses.values()
+    [kept] = queue.take().statuses.values()
     assert (
         kept.ByteSize() <= MAX_STATUS_BYTES and kept.state == types.TASK_STATE_FAILED and kept.container.exit_code == 3
     )

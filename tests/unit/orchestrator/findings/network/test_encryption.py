@@ -50,7 +50,8 @@ def test_nodes_that_cannot_encrypt_count_only_while_there_is_a_mesh() -> None:
     w2.description.ClearField("mesh")
     w3.description.mesh.step = 0
     broken, old = encryption_findings(swarm(cluster(), *members), NOW)
-    assert (broken.name, broken.advice, old.name, old.advice) == ("w1", "install it", "w2", "swarmctl swarm upgrade")
+    assert (broken.name, broken.advice) == ("w1", "node w1 advises: “install it”")
+    assert (old.name, old.advice) == ("w2", "swarmctl swarm upgrade")
     progress = mesh_progress(swarm(cluster(), *members))
     assert progress and (progress.waiting_for, progress.unable) == (["w3"], ["w1", "w2"])
     assert not list(encryption_findings(swarm(cluster(enabled=False, mesh=False), *members), NOW))
