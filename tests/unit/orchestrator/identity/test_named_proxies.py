@@ -164,7 +164,7 @@ async def test_a_new_swarm_remembers_the_node_that_joins() -> None:
 async def test_a_name_that_two_nodes_have_is_refused_unless_one_has_left() -> None:
     swarm = await Swarm().begin()
     await swarm.rename("w2", "edge")
-    with pytest.raises(InvalidArgument, match="the nodes w1, w2 have that name; write node.id==ID"):
+    with pytest.raises(InvalidArgument, match=r"the nodes w1, w2 have that name; write node\.id==ID"):
         await swarm.select(EDGE)
     await swarm.select("node.hostname!=edge")
     await swarm.change("w1", status={"state": types.NODE_STATE_DOWN, "cause": types.NODE_CAUSE_LEFT})
