@@ -224,7 +224,10 @@ class NodeVolumes:
         if missing:  # the current contents may be on a node that did not answer
             holders.update(node.id for node in snapshot.nodes.with_volume(start.name))
         if len(holders) == 1:
-            return snapshot.nodes[holders.pop()]
+            holder = snapshot.nodes[holders.pop()]
+            if start.backup_id:
+                _check_may_read_backups(snapshot, holder, start)
+            return holder
         if holders:
             names = some_of(sorted(map(snapshot.nodes.name_of, holders)))
             raise InvalidArgument(
@@ -282,6 +285,17 @@ class NodeVolumes:
             summary.spec.driver = summary.spec.driver or DRIVER
             summary.services.extend(sorted(services.get(summary.spec.name, ())))
         return list(found.values()), missing
+
+
+def _check_may_read_backups(snapshot: Snapshot, node: types_pb2.Node, start: control_pb2.VolumeTransfer.Start) -> None:
+    """Raises InvalidArgument if only its own report would get a worker the secret of the backups."""
+    source = backed_up(snapshot, start.backup_of or start.name)
+    is_trusted = node.role == types_pb2.NODE_ROLE_MANAGER or node.id in (source.home.node_id, source.backup.node_id)
+    if not is_trusted and (node.id, start.name) not in tasks_using(snapshot, node.id):
+        raise InvalidArgument(
+            f'node "{node_name(node)}" reports volume "{start.name}", but no task uses it there; '
+            "to send it the backups' secret, name it with --node"
+        )
 
 
 def _summary(snapshot: Snapshot, volume: types_pb2.Volume) -> control_pb2.VolumeSummary:

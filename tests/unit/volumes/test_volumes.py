@@ -17,7 +17,7 @@ from unittest.mock import AsyncMock, Mock, patch
 import grpc
 import pytest
 from swarm.clock import SystemClock, timestamp
-from swarm.errors import DeadlineExceeded, ResourceExhausted, Unavailable
+from swarm.errors import DeadlineExceeded, InvalidArgument, ResourceExhausted, Unavailable
 from swarm.rpc.channels import open_local
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import control_pb2 as control
@@ -513,3 +513,20 @@ def test_one_round_of_calls_lists_more_volumes_than_fit_an_ordinary_page(
     monkeypatch.setattr(swarm.nodes["w1"], "listed", listed)
     assert swarm.names() == names
     assert listed.call_count == 1
+
+
+def test_a_worker_gets_no_backup_secret_by_reporting_the_volume(swarm: Swarm, tmp_path: Path) -> None:
+    secret = types.Secret(id="s", number=1, spec={"name": "vault", "data": b"RESTIC_PASSWORD=hidden"})
+    plan = {"target": str(tmp_path / "backups"), "secret": "vault"}
+    swarm.api.commit([Create(secret), Create(types.Volume(id="v", spec={"name": "data", "backups": plan}))])
+    swarm.make("w1", "data")
+    start = control.VolumeTransfer(start={"name": "data", "restore": True, "backup_id": "b1"})
+
+    async def requests() -> AsyncIterator[control.VolumeTransfer]:
+        yield start
+
+    async def restore() -> None:
+        await anext(swarm.api.api.service.TransferVolume(requests(), None))
+
+    with pytest.raises(InvalidArgument, match="to send it the backups' secret, name it with --node"):
+        swarm.api.run(restore())
