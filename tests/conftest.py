@@ -14,7 +14,7 @@ import pytest
 from _pytest.terminal import TerminalReporter
 from swarm.host.cgroups import delegate_controllers
 
-from orchestrator.client import labs
+from orchestrator.client import sudo
 from tests.support import rights, syncs
 
 
@@ -29,7 +29,9 @@ def pytest_configure() -> None:
     os.environ["SWARM_IN_LAB"] = "1"  # nor a public ACME authority
     for name in ("SUDO_USER", "SUDO_UID"):  # or the product would add `sudo` to its advice
         os.environ.pop(name, None)
-    labs._needs_sudo = lambda: False  # the same for other users than root; tests/cluster/servers has such a user
+    sudo.is_needed = lambda: (
+        False
+    )  # so advice reads the same for every user; tests/cluster/servers checks it with `sudo`
     os.environ["TERM"] = "xterm"  # without a terminal, sudo sets one that has no colours
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(hard, 4096)), hard))  # a login shell allows only 1,024

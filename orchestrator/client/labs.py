@@ -14,17 +14,16 @@ from contextvars import ContextVar
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from orchestrator.client import sudo
+
 if TYPE_CHECKING:
     from swarm.errors import FailedPrecondition, NotFound
 
 RUN_ROOT = Path("/run/swarm-lab")
 DEFAULT_LAB = "default"
 DESCRIPTION = "lab.json"
-FORWARDER = "forwarder.cfg"  # in the run directory of a lab that forwards ports of 127.0.0.1
-HTTPS = 443
 NODE_SOCKET = "swarmd.sock"  # same as in swarm.names, which is slow to import
 CONNECT_TIMEOUT = 1.0
-_SYSTEM_PROGRAMS = (Path("/usr/bin/swarmctl"), Path("/usr/local/bin/swarmctl"))
 
 in_use = ContextVar("lab", default="")  # the lab to which the running command talks
 
@@ -104,37 +103,6 @@ def not_running(lab: str, host: str) -> FailedPrecondition:
     )
 
 
-def forwarded(configuration: Path) -> dict[int, int]:
-    """The hosts' port for each local port, by the forwarder's configuration."""
-    try:
-        lines = configuration.read_text().splitlines()
-    except OSError:
-        return {}
-    pairs = (line.removeprefix("listen ").split(":") for line in lines if line.startswith("listen "))
-    return {int(local): int(target) for local, target in pairs}
-
-
-def with_port(route: str) -> str:
-    """`DOMAIN[/PATH]`, with the port of 127.0.0.1 that leads to it if the command uses a lab."""
-    domain, slash, path = route.partition("/")
-    port = _https_port() if _leads_to_lab(domain) else None
-    return route if port in (None, HTTPS) else f"{domain}:{port}{slash}{path}"
-
-
-def needs_forwarding(domain: str) -> bool:
-    """Whether the domain works only after `lab forward`."""
-    return _leads_to_lab(domain) and _https_port() is None
-
-
-def _leads_to_lab(domain: str) -> bool:
-    return bool(in_use.get()) and f".{domain}".endswith(".localhost")
-
-
-def _https_port() -> int | None:
-    ports = forwarded(RUN_ROOT / in_use.get() / FORWARDER)
-    return next((local for local, port in ports.items() if port == HTTPS), None)
-
-
 def up_command(lab: str) -> str:
     """The command that builds the lab, or starts it again."""
     return command("up", lab)
@@ -144,12 +112,7 @@ def command(verb: str, lab: str = "", *hosts: str) -> str:
     """A command of `swarmctl lab`, as its reader must type it."""
     is_implied = not lab or lab == os.environ.get("SWARM_LAB", DEFAULT_LAB) == DEFAULT_LAB
     named = () if is_implied else ("--name", lab)
-    return as_root(" ".join((_program() if _needs_sudo() else "swarmctl", "lab", verb, *named, *hosts)))
-
-
-def as_root(line: str) -> str:
-    """The command line, with `sudo` if its reader needs that."""
-    return f"sudo {line}" if _needs_sudo() else line
+    return sudo.as_root(" ".join((sudo.program() if sudo.is_needed() else "swarmctl", "lab", verb, *named, *hosts)))
 
 
 def sudo_advice() -> str:
@@ -162,29 +125,8 @@ def sudo_advice() -> str:
         return ""
     chosen = {"SWARM_LAB": os.environ.get("SWARM_LAB") or in_use.get(), "SWARM_NODE": os.environ.get("SWARM_NODE")}
     variables = [f"{name}={value}" for name, value in chosen.items() if value]
-    sudo = ("sudo", "env", *variables) if variables else ("sudo",)
-    return f", as in `{shlex.join(sudo)} {_program()} {shlex.join(sys.argv[1:])}`"
-
-
-def sudo_user() -> str:
-    """The name of the user who runs this command with `sudo`. Empty if there is none."""
-    return os.environ.get("SUDO_USER", "") if os.geteuid() == 0 and os.environ.get("SUDO_UID", "0") != "0" else ""
-
-
-def _needs_sudo() -> bool:
-    return os.geteuid() != 0 or bool(sudo_user())
-
-
-def _program() -> str:
-    """How `sudo` finds this `swarmctl`. It ignores the user's PATH."""
-    import shlex
-
-    own = Path(sys.executable).parent / "swarmctl"
-    return (
-        "swarmctl"
-        if not own.exists() or own.resolve() in map(Path.resolve, _SYSTEM_PROGRAMS)
-        else shlex.quote(str(own))
-    )
+    prefix = ("sudo", "env", *variables) if variables else ("sudo",)
+    return f", as in `{shlex.join(prefix)} {sudo.program()} {shlex.join(sys.argv[1:])}`"
 
 
 def _hosts_or_none(name: str, root: Path | None) -> list[dict[str, Any]]:

@@ -13,7 +13,7 @@ from swarm.traffic import count, errors, summary, total
 from swarm.v1 import types_pb2 as types
 from swarm.v1.traffic_pb2 import Responses, ServiceTraffic, Traffic, TrafficRequest
 
-from orchestrator.client import labs
+from orchestrator.client import lab_ports
 from orchestrator.console.markup import Markup, breakable, tag
 
 if TYPE_CHECKING:
@@ -58,7 +58,9 @@ def route_rows(service: types.Service, traffic: Traffic | None) -> Iterator[tupl
 
 def route_link(name: str) -> Markup:
     return (
-        breakable(name) if name.startswith("*") else tag("a", breakable(name), href=f"https://{labs.with_port(name)}")
+        breakable(name)
+        if name.startswith("*")
+        else tag("a", breakable(name), href=f"https://{lab_ports.with_port(name)}")
     )
 
 

@@ -20,8 +20,8 @@ from swarm.addresses import join_address
 from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
 from swarm.host import process
 
-from orchestrator.client import labs
-from orchestrator.client.labs import HTTPS
+from orchestrator.client import lab_ports, labs
+from orchestrator.client.lab_ports import HTTPS
 from orchestrator.lab import hosts
 from orchestrator.lab.layout import LabLayout
 
@@ -66,10 +66,10 @@ def parse(text: str) -> Forward:
 
 def current(layout: LabLayout) -> dict[int, int]:
     """The hosts' port for each local port."""
-    configuration = layout.run_directory / labs.FORWARDER
+    configuration = layout.run_directory / lab_ports.FORWARDER
     if hosts.process_with_argument(configuration) is None:
         return {}
-    return labs.forwarded(configuration)
+    return lab_ports.forwarded(configuration)
 
 
 async def start(layout: LabLayout) -> int:
@@ -117,7 +117,7 @@ async def follow_hosts(layout: LabLayout) -> None:
 async def _restart(layout: LabLayout, ports: Mapping[int, int], listeners: Mapping[int, socket.socket]) -> None:
     """`listeners` has the local ports that are open already."""
     stop(layout.run_directory)
-    configuration = layout.run_directory / labs.FORWARDER
+    configuration = layout.run_directory / lab_ports.FORWARDER
     if not ports:
         configuration.unlink(missing_ok=True)
         return
@@ -143,7 +143,7 @@ def _listen(choices: Sequence[int]) -> socket.socket:
 
 def stop(run_directory: Path) -> None:
     """Stops the forwarder of a lab, even if the rest of the lab is gone. Waits until its ports are free."""
-    pid = hosts.process_with_argument(run_directory / labs.FORWARDER)
+    pid = hosts.process_with_argument(run_directory / lab_ports.FORWARDER)
     if pid is not None:
         with contextlib.suppress(ProcessLookupError), os.fdopen(os.pidfd_open(pid)) as exited:
             hosts.kill([pid])

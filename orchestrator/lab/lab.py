@@ -20,7 +20,7 @@ from swarm.host.labs import OWNER
 from swarm.v1 import control_pb2, types_pb2
 from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.client import labs
+from orchestrator.client import labs, sudo
 from orchestrator.lab import faults, forwarder, hosts, memory, registry, requirements, wiring
 from orchestrator.lab.disks import Disk
 from orchestrator.lab.formation import (
@@ -127,9 +127,9 @@ async def up(
 
 def _with_owner(layout: LabLayout, say: Say) -> LabLayout:
     """Gives a lab to the user who starts it with `sudo`, so that the commands for its swarm work as they are printed."""
-    if layout.owner or not labs.sudo_user():
+    if layout.owner or not sudo.user():
         return layout
-    say(f"{labs.sudo_user()} may use its swarm without sudo, which is as powerful as root")
+    say(f"{sudo.user()} may use its swarm without sudo, which is as powerful as root")
     return replace(layout, owner=int(os.environ["SUDO_UID"]))
 
 

@@ -12,7 +12,8 @@ from pathlib import Path
 import typer
 from swarm.errors import FailedPrecondition, SwarmError
 
-from orchestrator.client.labs import DEFAULT_LAB, as_root
+from orchestrator.client.labs import DEFAULT_LAB
+from orchestrator.client.sudo import as_root
 from orchestrator.lab import lab
 from orchestrator.lab.layout import load
 from orchestrator.lab.quickstart import SWARMCTL, libraries_of, say, select_lab, show, steps, swarmctl

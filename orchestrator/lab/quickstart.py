@@ -36,7 +36,7 @@ from swarm.host import process
 from swarm.host.durable import write_atomically
 from swarm.host.tls import client_context
 
-from orchestrator.client import contexts, labs
+from orchestrator.client import contexts, labs, sudo
 from orchestrator.client.labs import DEFAULT_LAB, NODE_SOCKET
 from orchestrator.client.reminders import Reminders
 from orchestrator.client.target import RUN_DIRECTORY
@@ -80,7 +80,7 @@ def select_lab(name: str) -> list[str]:
         commands.append(f"unset {' '.join(overriding)}")
     has_other_swarm = contexts.current() != contexts.DEFAULT or (RUN_DIRECTORY / NODE_SOCKET).exists()
     selected = os.environ.get("SWARM_LAB") or ("" if has_other_swarm else DEFAULT_LAB)
-    if selected != name or labs.sudo_user():  # sudo hides the user's context and variables
+    if selected != name or sudo.user():  # sudo hides the user's context and variables
         commands.append(f"export SWARM_LAB={name}")
     os.environ["SWARM_LAB"] = name
     return commands
@@ -344,7 +344,7 @@ async def main(lab_name: str, further: Mapping[str, str]) -> None:
 
 def offer_link(program: Path, target: Path = Path("/usr/local/bin/swarmctl")) -> None:
     """Offers to link `swarmctl` into the PATH. Without a terminal, it only shows the command."""
-    command = labs.as_root(f"ln -sf {shlex.quote(str(program))} {target}")
+    command = sudo.as_root(f"ln -sf {shlex.quote(str(program))} {target}")
     if not sys.stdin.isatty():
         show(f"\nTo have `swarmctl` in your PATH: {command}")
         return
@@ -376,8 +376,8 @@ if __name__ == "__main__":  # `./dev quickstart`
         run(
             DEFAULT_LAB,
             {
-                labs.as_root("./dev monitoring"): "start Prometheus, for dashboards and alerts",
-                labs.as_root("./dev examples"): "prepare more applications to deploy",
+                sudo.as_root("./dev monitoring"): "start Prometheus, for dashboards and alerts",
+                sudo.as_root("./dev examples"): "prepare more applications to deploy",
             },
         )
     except SwarmError as error:

@@ -17,7 +17,7 @@ from typing import NamedTuple
 from swarm.errors import FailedPrecondition
 from swarm.host import process
 
-from orchestrator.client import labs
+from orchestrator.client import sudo
 
 BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 CAPABILITIES = {"CAP_SYS_ADMIN": 21, "CAP_NET_ADMIN": 12}  # their numbers
@@ -78,7 +78,7 @@ def check_programs(further: Mapping[str, str]) -> None:
     if missing := [package for names, package in wanted.items() if not any(map(shutil.which, names.split("|")))]:
         raise FailedPrecondition(
             "the lab needs programs that are not in PATH; on Debian or Ubuntu, install them with "
-            f"`{labs.as_root('apt-get')} install --no-install-recommends {' '.join(missing)}`"
+            f"`{sudo.as_root('apt-get')} install --no-install-recommends {' '.join(missing)}`"
         )
 
 

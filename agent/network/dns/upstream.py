@@ -7,12 +7,12 @@ over TCP, or over UDP if TCP fails.
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import ipaddress
 import socket
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
+
+from swarm.host.networking import is_own_address, name_servers_in
 
 from agent.network.dns.sockets import DATAGRAM_BYTES, streams
 
@@ -45,16 +45,7 @@ class HostResolvers:
 
 def parse_servers(text: str) -> tuple[str, ...]:
     """The addresses of the `nameserver` lines."""
-    found = []
-    for line in text.splitlines():
-        words = line.split()
-        if len(words) >= 2 and words[0] == "nameserver":
-            try:
-                ipaddress.ip_address(words[1].partition("%")[0])
-            except ValueError:
-                continue
-            found.append(words[1])
-    return tuple(found[:MAX_SERVERS])
+    return tuple(name_servers_in(text)[:MAX_SERVERS])
 
 
 def is_asked_from_host(server: str, container: Mapping[str, Any]) -> bool:
@@ -65,10 +56,7 @@ def is_asked_from_host(server: str, container: Mapping[str, Any]) -> bool:
         return False
     if ":" in server:
         return not container.get("ipv6")
-    with contextlib.suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as probe:
-        probe.connect((server.encode(), 53))  # sends nothing, but chooses the source address
-        return bool(probe.getsockname()[0] == server)
-    return False
+    return is_own_address(server)
 
 
 async def forward(

@@ -17,6 +17,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
+from swarm.host.networking import has_source_nat
 from swarm.names import MARK_PREFIX
 
 from agent.network.host import verification
@@ -127,7 +128,7 @@ def _is_needed(nft: Nft) -> bool:
     """Whether the host has a bridge or a rule for source NAT."""
     with NetlinkSocket() as netlink:
         has_bridge = any(link.kind == "bridge" for link in rtnetlink.list_links(netlink))
-    return has_bridge or any(word in nft.run("list ruleset").lower() for word in ("masquerade", "snat to"))
+    return has_bridge or has_source_nat(nft.run("list ruleset"))
 
 
 def _is_on(settings: Path) -> bool:

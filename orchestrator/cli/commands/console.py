@@ -19,7 +19,7 @@ from orchestrator.cli.flags.swarm_settings import edit_cluster
 from orchestrator.cli.formatting import output
 from orchestrator.cli.interactive.browser import BrowserFlag, has_desktop, private_page
 from orchestrator.cli.invocation import session
-from orchestrator.client import labs
+from orchestrator.client import lab_ports
 
 BROWSER_DELAY = 10.0  # seconds in which a browser reads its first page
 
@@ -37,7 +37,7 @@ def enable(
     route = parse_route(domain)
     check_console_route("--domain", route)
     before = edit_cluster(session(context).control(), lambda spec: spec.console.CopyFrom(route)).console
-    output.line(f"https://{labs.with_port(route.domain)}")
+    output.line(f"https://{lab_ports.with_port(route.domain)}")
     if before.allow and not route.allow:
         output.note("The console is no longer guarded by allow.")
     if before.domain != route.domain:
@@ -63,7 +63,7 @@ def open_(context: typer.Context, browser: BrowserFlag = True) -> None:
             "you are not logged in as a user; `swarmctl user invite NAME --admin` prints a link for an administrator"
         )
     token = client.managers(UsersStub).call(lambda stub: stub.CreateLink, CreateLinkRequest()).token
-    link = login_link(labs.with_port(domain), token)
+    link = login_link(lab_ports.with_port(domain), token)
     output.line(link)
     sys.stdout.flush()
     if browser and output.is_terminal() and has_desktop():

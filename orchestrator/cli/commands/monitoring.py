@@ -30,7 +30,7 @@ from orchestrator.cli.invocation import Managers, session
 from orchestrator.cli.objects.generic import NewFlags
 from orchestrator.cli.progress.flags import WaitFlags, wait_seconds
 from orchestrator.cli.startup.lazy import takes
-from orchestrator.client import labs
+from orchestrator.client import lab_ports
 from orchestrator.client.objects import get_node, get_service, list_services, self_id
 from orchestrator.client.stacks.current import of_stack
 from orchestrator.monitoring import settings
@@ -101,7 +101,7 @@ def enable(context: typer.Context, *, options: EnableFlags) -> None:
         raise
     console = cluster.spec.console.domain
     output.note(
-        f"The dashboards are at https://{labs.with_port(console)}/dashboards"
+        f"The dashboards are at https://{lab_ports.with_port(console)}/dashboards"
         if console
         else "To see the dashboards, run: swarmctl dashboard"
     )
@@ -113,7 +113,7 @@ def enable(context: typer.Context, *, options: EnableFlags) -> None:
 def _way_to(title: str, route: str, command: str) -> str:
     if not route:
         return f"To see {title}, run: {command}"
-    return f"{title} is at https://{labs.with_port(parse_route(route).domain)}"
+    return f"{title} is at https://{lab_ports.with_port(parse_route(route).domain)}"
 
 
 def disable(context: typer.Context) -> None:

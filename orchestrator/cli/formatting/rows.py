@@ -8,7 +8,7 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.formatting.tables import Cell
-from orchestrator.client import labs
+from orchestrator.client import lab_ports
 from orchestrator.wording import words
 from orchestrator.wording.objects import name_of
 
@@ -53,7 +53,7 @@ def _domains(spec: types.ServiceSpec) -> str:
         return ""
     first = min(spec.routes, key=lambda route: bool(route.redirect))
     others = f" (+{len(spec.routes) - 1})" if len(spec.routes) > 1 else ""
-    return f"https://{labs.with_port(first.domain)}{first.path}{others}"
+    return f"https://{lab_ports.with_port(first.domain)}{first.path}{others}"
 
 
 def _replicas(summary: control.ServiceSummary) -> str:

@@ -10,7 +10,7 @@ from swarm.names import some_of
 from swarm.subnets import is_summary
 from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.client import labs
+from orchestrator.client import labs, sudo
 from orchestrator.lab import hosts, wiring
 from orchestrator.lab.layout import LabLayout
 from orchestrator.lab.outside import forwarding, openings, relays
@@ -41,7 +41,7 @@ def _blocking_firewalls(layout: LabLayout, machine: Machine, chains: Sequence[Ba
         if any(chain.refusal(packet, certain=True) is not None for packet in packets):
             advice = labs.up_command(layout.name)
             if chain.owned and chain.firewall == "firewalld":
-                advice = labs.as_root(f"firewall-cmd --zone=trusted --add-interface={layout.uplink}")
+                advice = sudo.as_root(f"firewall-cmd --zone=trusted --add-interface={layout.uplink}")
             elif chain.owned:
                 advice = f"let the chain `{chain.identity}` accept packets from {layout.uplink}"
             yield f"the firewall of this machine ({chain.firewall}) blocks its connections to the outside", advice

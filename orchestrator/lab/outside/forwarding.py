@@ -9,6 +9,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from swarm.host import process
+from swarm.host.networking import has_source_nat
 from swarm.mesh import HOSTS
 
 from orchestrator.lab.layout import HOME, RUN_ROOT, LabLayout, firewall_table
@@ -58,8 +59,7 @@ async def restore() -> bool:
     if not _BEFORE.exists():
         return True
     if not int(_BEFORE.read_text()):
-        rules = (await process.run(["nft", "list", "ruleset"], check=False)).text.lower()
-        if "masquerade" in rules or "snat to" in rules:
+        if has_source_nat((await process.run(["nft", "list", "ruleset"], check=False)).text):
             return False
         _switch(on=False)
     await _delete_table(_GUARD_TABLE)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import socket
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -13,7 +12,8 @@ from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import SplitResult, urlsplit
 
-from swarm.host.labs import PROXY_VARIABLES
+from swarm.host.http_proxy import proxy_settings
+from swarm.host.networking import is_own_address, name_servers_in
 from swarm.subnets import free_pool, site_of
 
 from orchestrator.lab import wiring
@@ -36,16 +36,13 @@ class Server(NamedTuple):
     protocol: str = "tcp"
 
     def is_on_this_machine(self) -> bool:
-        with suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as probe:
-            probe.connect((str(self.address), self.port))  # sends nothing, but chooses the source address
-            return bool(probe.getsockname()[0] == str(self.address))
-        return False
+        return is_own_address(str(self.address))
 
 
 @dataclass(frozen=True)
 class Machine:
     name_servers: Sequence[IPv4Address | IPv6Address] = ()
-    proxy: Mapping[str, str] | None = None  # the values of PROXY_VARIABLES
+    proxy: Mapping[str, str] | None = None  # see `proxy_settings`
     networks: Sequence[IPv4Network] = ()  # those that it is known to reach
     is_online: bool = True  # it has a default route
 
@@ -67,29 +64,20 @@ class Machine:
 
 async def read() -> Machine:
     routes = await wiring.routes()
-    name_servers, proxy = name_servers_in(_text(RESOLV_CONF)), proxy_in(os.environ, _text(SYSTEM_VARIABLES))
-    servers = [*name_servers, *name_servers_in(_text(RESOLVED_SERVERS))]
+    name_servers, proxy = _name_servers(RESOLV_CONF), proxy_in(os.environ, _text(SYSTEM_VARIABLES))
+    servers = [*name_servers, *_name_servers(RESOLVED_SERVERS)]
     servers += (server.address for server in Machine(proxy=proxy).proxies)
     networks = [one.subnet for one in routes if not one.is_default and not _CONTAINER_BRIDGES.fullmatch(one.interface)]
     networks += (IPv4Network(address) for address in servers if address.version == 4)
     return Machine(name_servers, proxy, networks, any(route.is_default for route in routes))
 
 
-def name_servers_in(resolv_conf: str) -> list[IPv4Address | IPv6Address]:
-    found = []
-    for word in re.findall(r"^nameserver[ \t]+(\S+)", resolv_conf, re.MULTILINE):
-        with suppress(ValueError):
-            found.append(ip_address(word))
-    return found
-
-
 def proxy_in(environment: Mapping[str, str], system_variables: str) -> dict[str, str] | None:
     """The proxy's variables in the environment, or else in the text of /etc/environment, which `sudo` may not read."""
     lines = re.findall(r"""^\s*(?:export\s+)?(\w+)=["']?([^"'\r\n]*)""", system_variables, re.MULTILINE)
     for variables in (environment, dict(lines)):
-        values = {name: variables.get(name.upper()) or variables.get(name, "") for name in PROXY_VARIABLES}
-        if proxy_urls(values):
-            return {name: value.strip() for name, value in values.items() if value}
+        if proxy_urls(values := proxy_settings(variables)):
+            return {name: value.strip() for name, value in values.items()}
     return None
 
 
@@ -109,6 +97,10 @@ def proxy_server(url: SplitResult) -> Server | None:
         address = ip_address("127.0.0.1" if url.hostname == "localhost" else url.hostname or "")
         return Server(address, url.port or _DEFAULT_PORTS.get(url.scheme, _SOCKS_PORT))
     return None
+
+
+def _name_servers(resolv_conf: Path) -> list[IPv4Address | IPv6Address]:
+    return list(map(ip_address, name_servers_in(_text(resolv_conf))))
 
 
 def _text(path: Path) -> str:

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from swarm.errors import InternalError
 from swarm.host.durable import write_atomically
-from swarm.host.labs import proxy_variables
+from swarm.host.http_proxy import proxy_variables
 from swarm.host.python import python
 
 from orchestrator.lab import hosts, wiring

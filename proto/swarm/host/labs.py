@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
 from pathlib import Path
+
+from swarm.host.http_proxy import proxy_variables
 
 IN_LAB = "SWARM_IN_LAB"  # the environment variable
 MEMORY = "SWARM_LAB_MEMORY"  # another one
 OWNER = "SWARM_LAB_OWNER"  # and a third
-PROXY_VARIABLES = ("http_proxy", "https_proxy", "ftp_proxy", "no_proxy", "all_proxy")
 
 
 def in_lab() -> bool:
@@ -30,9 +30,3 @@ def give_to_owner(socket: Path) -> None:
 def proxy_in_lab() -> dict[str, str]:
     """The variables with which builds reach the HTTP proxy of the lab's machine. Empty on a real host."""
     return proxy_variables(os.environ) if in_lab() else {}
-
-
-def proxy_variables(variables: Mapping[str, str]) -> dict[str, str]:
-    """Those that are about a proxy, each in upper and lower case, because programs differ in what they read."""
-    values = {name: variables.get(name) or variables.get(name.upper()) for name in PROXY_VARIABLES}
-    return {spelling: value for name, value in values.items() for spelling in (name.upper(), name) if value}

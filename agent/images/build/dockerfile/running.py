@@ -7,7 +7,7 @@ from typing import Literal
 
 from swarm.builds.dockerfile.instruction import Instruction, quoted
 from swarm.errors import InvalidArgument
-from swarm.host.labs import proxy_variables
+from swarm.host.http_proxy import proxy_variables
 
 from agent.images.build.dockerfile.mounts import plan_mounts
 from agent.images.build.dockerfile.state import Scope, State

@@ -26,7 +26,7 @@ from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.images.publishing import cluster_of
 from orchestrator.cli.invocation import Managers, session
 from orchestrator.cli.objects.generic import ObjectCommands
-from orchestrator.client import labs
+from orchestrator.client import lab_ports
 from orchestrator.stacks.states import OPEN_STAGES, approval_advice
 from orchestrator.wording import words
 from orchestrator.wording.requests import request_lines
@@ -161,7 +161,7 @@ def webhook(context: typer.Context, name: Followed) -> None:
         raise FailedPrecondition(f"webhooks are for repositories; to poll images, run `swarmctl source sync {name}`")
     digest = hashlib.sha256(token.encode()).digest()
     source = SOURCES.change(managers, name, lambda spec: setattr(spec, "webhook_hash", digest))
-    output.line(f"https://{labs.with_port(domain)}{WEBHOOKS_PATH}{source.spec.name}/{token}")
+    output.line(f"https://{lab_ports.with_port(domain)}{WEBHOOKS_PATH}{source.spec.name}/{token}")
 
 
 def show_deployment(managers: Managers, source: Source) -> None:

@@ -22,7 +22,7 @@ from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.invocation import session
 from orchestrator.cli.startup.lazy import takes
-from orchestrator.client import labs
+from orchestrator.client import lab_ports
 from orchestrator.client.login.addresses import LoginAddress
 from orchestrator.client.session import Session
 from orchestrator.client.users import find_user, login_address
@@ -58,7 +58,7 @@ def invite(context: typer.Context, name: UserName, *, options: InviteFlags) -> N
     output.line(f"    swarmctl user login {shlex.quote(str(invitation))}\n")
     if domain := cluster.spec.console.domain:
         output.line("Or use it for the console instead, with this link:\n")
-        output.line(f"    {login_link(labs.with_port(domain), invitation.token)}\n")
+        output.line(f"    {login_link(lab_ports.with_port(domain), invitation.token)}\n")
 
 
 @takes(InviteFlags)

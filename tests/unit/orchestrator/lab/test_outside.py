@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import re
 import sys
-from ipaddress import IPv4Network
+from ipaddress import IPv4Network, ip_address
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from swarm.host.networking import name_servers_in
 
-from orchestrator.client import labs
+from orchestrator.client import lab_ports, labs
 from orchestrator.lab.layout import plan
-from orchestrator.lab.outside.machine import Machine, name_servers_in, proxy_in
+from orchestrator.lab.outside.machine import Machine, proxy_in
 from orchestrator.lab.outside.relays import proxy_of_hosts
 from orchestrator.lab.wiring import Route
 
@@ -39,7 +40,7 @@ def test_a_vpn_that_splits_the_default_route_leaves_room_for_labs() -> None:
 
 def test_name_servers_are_read_as_the_c_library_reads_them() -> None:
     text = "#nameserver 192.0.2.9\r\nnameserver\t127.0.0.53\r\nnameserver none\nnameserver fe80::1%eth0 # router\n"
-    assert list(map(str, name_servers_in(text))) == ["127.0.0.53", "fe80::1%eth0"]
+    assert name_servers_in(text) == ["127.0.0.53", "fe80::1%eth0"]
 
 
 def test_the_proxy_of_the_command_wins_over_that_of_the_system() -> None:
@@ -67,7 +68,7 @@ def test_hosts_reach_a_proxy_on_loopback_through_the_switch(of_machine: str, in_
 @given(st.lists(st.sampled_from(["http_proxy=", "nameserver ", *'[]:/@"\n%', "://", "::1", "127.0.0.1", "99999"])))
 def test_no_text_of_the_machine_is_an_error(words: list[str]) -> None:
     text = "".join(words)
-    machine = Machine(name_servers_in(text), proxy_in({}, text))
+    machine = Machine(list(map(ip_address, name_servers_in(text))), proxy_in({}, text))
     assert all(0 < server.port < 65536 for server in (*machine.dns, *machine.proxies))
     assert "198.18.0.0/24" in proxy_of_hosts(LAB, machine.proxy or {})["no_proxy"]
 
@@ -75,14 +76,16 @@ def test_no_text_of_the_machine_is_an_error(words: list[str]) -> None:
 def test_local_addresses_get_the_port_of_the_lab(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(labs, "RUN_ROOT", tmp_path)
     labs.in_use.set("")
-    assert labs.with_port("shop.localhost") == "shop.localhost" and not labs.needs_forwarding("shop.localhost")
+    assert lab_ports.with_port("shop.localhost") == "shop.localhost" and not lab_ports.needs_forwarding(
+        "shop.localhost"
+    )
     token = labs.in_use.set("t")
     try:
-        assert labs.needs_forwarding("shop.localhost") and not labs.needs_forwarding("notlocalhost")
+        assert lab_ports.needs_forwarding("shop.localhost") and not lab_ports.needs_forwarding("notlocalhost")
         (tmp_path / "t").mkdir()
-        (tmp_path / "t" / labs.FORWARDER).write_text("listen 9000:8080\nlisten 8444:443\n")
-        assert labs.with_port("shop.localhost/api") == "shop.localhost:8444/api"
-        assert labs.with_port("shop.example.com") == "shop.example.com"
+        (tmp_path / "t" / lab_ports.FORWARDER).write_text("listen 9000:8080\nlisten 8444:443\n")
+        assert lab_ports.with_port("shop.localhost/api") == "shop.localhost:8444/api"
+        assert lab_ports.with_port("shop.example.com") == "shop.example.com"
     finally:
         labs.in_use.reset(token)
 
