@@ -32,6 +32,7 @@ from orchestrator.api.stacks.image_updates import ImageUpdates
 from orchestrator.api.volumes import moves
 from orchestrator.objects import backups, networks, plain
 from orchestrator.queries.lookup import find, find_network, find_node, find_task
+from orchestrator.scheduler.volumes.given import give
 from orchestrator.store import Change, Snapshot, kinds
 from orchestrator.store.hidden import shown
 from orchestrator.teams.sight import hide_private
@@ -258,10 +259,12 @@ class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUp
     async def TransferVolume(
         self, requests: AsyncIterator[control_pb2.VolumeTransfer], context: Context
     ) -> AsyncIterator[control_pb2.VolumeTransfer]:
-        async def on_restored(start: control_pb2.VolumeTransfer.Start) -> None:
+        async def on_restored(start: control_pb2.VolumeTransfer.Start, node_id: str) -> None:
             rewind = types_pb2.Rewind(to=start.backup_at, at=timestamp(self.clock.wall()))
-            with suppress(SwarmError):  # the volume is restored, and only a note in `status` depends on this
-                await self.transactions.update(lambda snapshot: backups.rewound(snapshot, start.name, rewind))
+            with suppress(SwarmError):  # the volume is restored; if the node's report is ignored, `status` says so
+                await self.transactions.update(lambda snapshot: give(snapshot, node_id, [start.name]))
+                if start.HasField("backup_at") and start.backup_id and not start.apart:
+                    await self.transactions.update(lambda snapshot: backups.rewound(snapshot, start.name, rewind))
 
         async with aclosing(self._volumes.transferred(self.store.snapshot(), requests, on_restored)) as responses:
             async for response in responses:

@@ -37,7 +37,7 @@ from orchestrator.controllers.volumes.backups import (
     repository_of,
     secret_id,
 )
-from orchestrator.scheduler.volumes.contents import awaited_node, has_unknown_backups
+from orchestrator.scheduler.volumes.contents import awaited_node, has_unknown_backups, not_given
 from orchestrator.store import Change, Snapshot, Store, Transactions, Update, copy_of, kinds
 
 log = logging.getLogger(__name__)
@@ -163,8 +163,9 @@ class ScheduledBackups:
 
     async def _latest(self, snapshot: Snapshot, volume: Volume) -> Backup | None:
         """The latest backup in the repository, as the volume's node or else another one sees it. None if it sees none."""
-        nodes = snapshot.nodes
-        able = (nodes.get(volume.home.node_id), *nodes.with_volume(volume.spec.name), *nodes.managers(), *nodes)
+        nodes, others = snapshot.nodes, not_given(snapshot, volume.spec.name)  # the node gets the repository's secret
+        given = (each for each in nodes.with_volume(volume.spec.name) if each.id not in others)
+        able = (nodes.get(volume.home.node_id), *given, *nodes.managers(), *nodes)
         node = next((each for each in able if each is not None and each.status.state == NODE_STATE_READY), None)
         if node is None:
             return None

@@ -47,6 +47,7 @@ from orchestrator.controllers.volumes.primaries import VOLUMES_STEP, VolumePrima
 from orchestrator.images.holders import ImageHolders
 from orchestrator.queries.pods import Pod, check_pod, pods_of
 from orchestrator.scheduler.volumes.contents import may_conflict
+from orchestrator.scheduler.volumes.given import before_forgetting
 from orchestrator.store import Change, Create, Decision, ObjectChange, Snapshot, Update, earliest, kinds, merge_changes
 from orchestrator.store.changes import key_of_change
 from orchestrator.store.faults import STRICT, Faults, Guard
@@ -159,7 +160,7 @@ class ControlCore:
         old, new = _volume_reports(change.old), _volume_reports(change.new)
         if _matters(change) or old != new:
             self._volumes_at = 0.0
-        for name in {name for name, _ in old ^ new}:
+        for name in {name for name, *_ in old ^ new}:
             if may_conflict(snapshot, name):
                 self._touch_services(_users(snapshot, name))
 
@@ -235,6 +236,8 @@ class ControlCore:
             changes += scheduler.step(provisional, now, self.node_cache, pending, self.faults).changes
         with self.faults.guard("the keeper of images"):
             changes += self.image_holders.step(snapshot, now)
+        with self.faults.guard(VOLUMES_STEP):
+            changes += before_forgetting(snapshot, provisional, controlled)
         self._retry_faults(now)
         merged = sorted(merge_changes([*moved, *changes]), key=_commit_order)
         return Decision(tuple(merged), self.wake_at())
@@ -445,13 +448,13 @@ def _attachments(obj: object) -> Sequence[AttachmentRequest]:
     return obj.description.attachments if isinstance(obj, Node) else ()
 
 
-def _volume_reports(obj: object) -> set[tuple[str, bytes]]:
-    """All of a node's reports about volumes, each with the name of its volume."""
+def _volume_reports(obj: object) -> set[tuple[str, bytes, bool]]:
+    """All of a node's reports about volumes, each with the name of its volume, and with whether the node was given it."""
     if not isinstance(obj, Node):
         return set()
-    description = obj.description
+    description, given = obj.description, set(obj.given.names)
     reports = description.volumes, description.used_volumes, description.contents
-    return {(each.name, each.SerializeToString()) for kind in reports for each in kind}
+    return {(each.name, each.SerializeToString(), each.name in given) for kind in reports for each in kind}
 
 
 def _users(snapshot: Snapshot, volume: str) -> Iterable[str]:

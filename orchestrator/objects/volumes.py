@@ -21,7 +21,7 @@ from swarm.v1.dispatcher_pb2 import VolumeUsers
 from orchestrator.objects.backups import check_secret
 from orchestrator.objects.in_use import check_unused
 from orchestrator.queries.lookup import name_of_task
-from orchestrator.scheduler.volumes.contents import candidates, conflict_on, may_conflict, on_node, rivals
+from orchestrator.scheduler.volumes.contents import candidates, conflict_on, may_conflict, nodes_with, on_node, rivals
 from orchestrator.scheduler.volumes.placement import users_of
 from orchestrator.scheduler.volumes.primaries import local_volumes, primaries_of, primary_of
 from orchestrator.scheduler.volumes.remedies import remedy_commands, volume_named
@@ -136,7 +136,7 @@ def holders_of(snapshot: Snapshot, volume: str) -> list[types.Node]:
     declared = snapshot.table(kinds.VOLUME).by_name(volume) or types.Volume()
     if primary := snapshot.nodes.get(declared.home.node_id):
         return [primary]
-    holders, using = snapshot.nodes.with_volume(volume), tasks_using(snapshot)
+    holders, using = nodes_with(snapshot, volume), tasks_using(snapshot)
 
     def used_at(node: types.Node) -> int:
         return max((each.used_at.seconds for each in node.description.used_volumes if each.name == volume), default=0)
@@ -195,7 +195,7 @@ def volume_users(snapshot: Snapshot, node_id: str, names: Sequence[str]) -> Volu
     response, services = VolumeUsers(), services_using(snapshot)
     for name in dict.fromkeys(names):
         response.uses.extend(VolumeUsers.Use(volume=name, service=each) for each in sorted(services.get(name, ())))
-        found = candidates(snapshot, name) if may_conflict(snapshot, name) else []
+        found = candidates(snapshot, name, also=node_id) if may_conflict(snapshot, name, node_id) else []
         own = on_node(found, node_id, own=True)
         if own is not None and any(rivals(each.contents, [own]) for each in found if each.node is not None):
             response.newest.append(name)

@@ -193,6 +193,10 @@ class NodeTable(Table[Node]):
         """The nodes whose contents of this name had a primary node, or superseded others."""
         return self._find("history", name)
 
+    def ids_not_given(self, name: str) -> tuple[str, ...]:
+        """The nodes that report contents of this name, although their record of given volumes lacks it."""
+        return self._index.get(("not given", name), ())
+
     def name_of(self, node_id: str) -> str:
         """The node's name, or its id if there is no such node any more."""
         node = self.get(node_id)
@@ -208,7 +212,10 @@ class NodeTable(Table[Node]):
         if obj.attachments or obj.description.attachments:
             keys.append(("attachments", True))
         keys += [("volume", name) for name in {used.name for used in obj.description.used_volumes}]
-        keys += [("contents", name) for name in reported_volumes(obj)]
+        reported = reported_volumes(obj)
+        keys += [("contents", name) for name in reported]
+        if obj.HasField("given"):
+            keys += [("not given", name) for name in reported.difference(obj.given.names)]
         related = (each for each in obj.description.contents if each.volume_id or each.version.superseded)
         keys += [
             ("history", name) for name in {each.name for kind in (related, obj.description.volumes) for each in kind}

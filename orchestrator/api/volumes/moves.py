@@ -58,7 +58,7 @@ def promote(
 
     Raises NotFound, FailedPrecondition, InUse, InvalidArgument."""
     volume = _to_promote(snapshot, request)
-    name, primary, found = volume.spec.name, volume.home, candidates(snapshot, volume.spec.name)
+    name, primary = volume.spec.name, volume.home
     if primary.node_id and not (is_lost(snapshot, volume) or primary.conflict):
         raise FailedPrecondition(
             f'volume "{name}" is on node "{snapshot.nodes.name_of(primary.node_id)}", which is up; to move it with all its '
@@ -68,6 +68,7 @@ def promote(
         check_idle(snapshot, snapshot.nodes[primary.node_id], name)
     node = _node_to_promote(snapshot, volume, request)
     _check_can_receive(node)
+    found = candidates(snapshot, name, also=node.id)
     copies, has_copy = copies_of(snapshot, volume), on_node(found, node.id, own=False) is not None
     is_own = not request.empty and (request.own or not has_copy)
     is_kept_copy = any(copy.node.id == node.id for copy in copies)

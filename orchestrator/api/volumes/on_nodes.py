@@ -170,11 +170,11 @@ class NodeVolumes:
         self,
         snapshot: Snapshot,
         requests: AsyncIterator[control_pb2.VolumeTransfer],
-        on_restored: Callable[[control_pb2.VolumeTransfer.Start], Awaitable[None]],
+        on_restored: Callable[[control_pb2.VolumeTransfer.Start, str], Awaitable[None]],
     ) -> AsyncGenerator[control_pb2.VolumeTransfer, None]:
         """Copies an archive from a node to the caller, or from the caller to a node.
 
-        `on_restored` is called if the volume has gone back to one of its backups."""
+        `on_restored` is called with the node's id when the node has restored the volume."""
         first = await first_of(requests, "start")
         start, node = first.start, await self._holder(snapshot, first.start)
         if node.status.state == types_pb2.NODE_STATE_DOWN:
@@ -196,8 +196,8 @@ class NodeVolumes:
             relayed(self._agent(node).Transfer, first, requests, f'node "{node_name(node)}"')
         ) as responses:
             async for response in responses:
-                if response.HasField("end") and start.HasField("backup_at") and start.backup_id and not start.apart:
-                    await on_restored(start)
+                if response.HasField("end") and start.restore:
+                    await on_restored(start, node.id)
                 yield response
 
     async def backups(
@@ -356,7 +356,7 @@ def _add_unused_copies(
 def _is_contained(
     snapshot: Snapshot, volume: types_pb2.Volume, node: types_pb2.Node, copy: node_pb2.StoredCopy
 ) -> bool:
-    found = candidates(snapshot, copy.name)
+    found = candidates(snapshot, copy.name, also=node.id)
     own, reported = on_node(found, volume.home.node_id, own=True), on_node(found, node.id, own=False)
     if own is not None and reported is not None:
         return not volume.home.conflict and compare(own.contents, reported.contents) is Relation.OLDER

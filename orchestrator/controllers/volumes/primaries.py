@@ -255,7 +255,8 @@ def _can_join(snapshot: Snapshot, other: Volume, lost: Volume, node: Node) -> bo
 
 def take_promoted(snapshot: Snapshot, volume: Volume, now: float) -> None:
     """Carries out the operator's choice, which supersedes all other known contents. It waits while their node is down."""
-    primary, found = volume.home, candidates(snapshot, volume.spec.name)
+    primary = volume.home
+    found = candidates(snapshot, volume.spec.name, also=primary.promoted_node_id)
     node_id, chosen = primary.promoted_node_id, on_node(found, primary.promoted_node_id, own=primary.promoted_own)
     is_unspecific = features.level_of(snapshot.cluster) < features.CONTENTS  # an older manager may have written it
     if primary.promoted_empty or (chosen is None and is_unspecific):

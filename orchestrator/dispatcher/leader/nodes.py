@@ -14,6 +14,7 @@ from swarm.task_causes import is_out_of_service, why_unfit
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.identity.membership import use_mesh_address
+from orchestrator.scheduler.volumes.given import after_report
 from orchestrator.store import Snapshot, Update, copy_of
 from orchestrator.store.features import writes_causes
 
@@ -91,6 +92,8 @@ class NodeIntents:
                 wanted = self._wanted(node, now, snapshot.cluster or types.Cluster())
                 if _mesh_keys(wanted) - _mesh_keys(node):
                     _drop_keys_of_others(wanted, holders())
+                if (given := after_report(snapshot, node, wanted)) is not None:
+                    wanted.given.CopyFrom(given)
                 if wanted != node:
                     changes.append(Update(wanted))
         return changes

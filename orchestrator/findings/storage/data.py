@@ -15,6 +15,7 @@ from swarm.v1.stacks_pb2 import Release
 from swarm.v1.types_pb2 import Node, Service
 
 from orchestrator.findings.finding import NOTE, WARNING, finding
+from orchestrator.scheduler.volumes.contents import nodes_with
 from orchestrator.services.databases import endangers_data
 from orchestrator.services.update_defaults import DATABASE_PORTS, serving_task
 from orchestrator.stacks.states import has_served
@@ -67,10 +68,18 @@ def return_to_snapshots(snapshot: Snapshot, release: Release) -> str:
     stored = {used.name for node in snapshot.nodes for used in node.description.used_volumes}
     written = {volume for spec in specs for volume in written_volumes(spec)}
     own = sorted(volume for volume in stored if volume in written or volume.startswith(f"{stack}_"))
-    restores = [_restore(kept, volume) for volume in own if (kept := superseded_volume(volume, at)) in stored]
+    restores = [
+        _restore(kept, volume) for volume in own if _is_beside(snapshot, kept := superseded_volume(volume, at), volume)
+    ]
     rollback = swarmctl("stack rollback --yes --detach --to {} {}", earlier[-1].number, stack)
     start = swarmctl("service start {}", sorted(names & {spec.name for spec in earlier[-1].contents.services}))
     return " && ".join((swarmctl("service stop {}", sorted(names)), *restores, rollback, start)) if restores else ""
+
+
+def _is_beside(snapshot: Snapshot, kept: str, volume: str) -> bool:
+    """Whether a node has both the volume and its snapshot. No other node may offer files that would replace the volume."""
+    holders = {node.id for node in nodes_with(snapshot, volume)}
+    return any(node.id in holders for node in snapshot.nodes.with_volume(kept))
 
 
 def _restore(kept: str, volume: str) -> str:

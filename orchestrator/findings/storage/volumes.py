@@ -22,8 +22,9 @@ from orchestrator.controllers.volumes.copies import awaited_until, can_receive
 from orchestrator.controllers.volumes.primaries import successor_copy
 from orchestrator.findings.finding import CRITICAL, NOTE, STEP, WARNING, Kind, finding
 from orchestrator.findings.storage.data import return_to_snapshots
+from orchestrator.findings.storage.ignored import ignored_contents
 from orchestrator.queries.advice import origin_of, reference, references
-from orchestrator.scheduler.volumes.contents import candidates, conflict_on, on_node
+from orchestrator.scheduler.volumes.contents import candidates, conflict_on, nodes_with, on_node
 from orchestrator.scheduler.volumes.placement import (
     Copy,
     copies_of,
@@ -63,6 +64,7 @@ def volume_findings(snapshot: Snapshot, now: float, faults: Faults = STRICT) -> 
         with faults.guard(STEP, kinds.VOLUME, volume.id):
             yield from _of_volume(snapshot, volume, now)
     yield from _set_aside(snapshot)
+    yield from ignored_contents(snapshot)
 
 
 def _of_volume(snapshot: Snapshot, volume: types.Volume, now: float) -> Iterator[Finding]:
@@ -338,7 +340,7 @@ def _last_use(node: types.Node, used: types.UsedVolume) -> str:
 
 def _elsewhere(snapshot: Snapshot, name: str, node_id: str) -> Iterator[tuple[types.Node, types.UsedVolume]]:
     """The volumes of this name on other nodes."""
-    for node in snapshot.nodes.with_volume(name):
+    for node in nodes_with(snapshot, name):
         if node.id != node_id:
             yield from ((node, used) for used in node.description.used_volumes if used.name == name)
 

@@ -15,7 +15,7 @@ from swarm.v1.types_pb2 import Contents, ContentsVersion, Node, Task, TaskSpec
 
 from orchestrator.queries.standby import ON_STANDBY, is_on_standby
 from orchestrator.scheduler.filters import demand_of
-from orchestrator.scheduler.volumes.contents import Candidate, candidates, conflict_on, may_conflict, on_node
+from orchestrator.scheduler.volumes.contents import Candidate, candidates, conflict_on, on_node
 from orchestrator.scheduler.volumes.primaries import has_single_slot, is_excluded_by_name, is_taken, local_volumes
 from orchestrator.scheduler.volumes.remedies import stayed_behind, volume_named, waits_for_choice
 from orchestrator.store import Snapshot
@@ -42,14 +42,12 @@ def admit(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> Admissi
         name = in_slot(source, task.service_name, task.slot)
         is_alone = service is not None and has_single_slot(service, name)
         follows_slot = not has_primary(volume_named(snapshot, name)) and (is_alone or ran_on)
-        if not (follows_slot or may_conflict(snapshot, name)):
+        if conflict := conflict_on(snapshot, name, node):
+            return Admission(waits_for_choice(snapshot, name, conflict))
+        if not follows_slot:
             continue  # thousands of nodes may have a volume of this name, so do not list them
         found = candidates(snapshot, name)
-        if conflict := conflict_on(snapshot, name, node, found):
-            return Admission(waits_for_choice(snapshot, name, conflict))
         own = on_node(found, node.id, own=True)
-        if not follows_slot:
-            continue
         for other in _elsewhere(snapshot, task, source, node, found):
             holder = snapshot.nodes[other.node_id]
             if not is_excluded_by_name(holder, demand_of(spec)):

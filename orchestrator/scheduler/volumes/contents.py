@@ -6,6 +6,9 @@ comes from the nodes' reports, also those of nodes that are down, and from the l
 A conflict stops running tasks, because each further write would have to be merged by hand. The managers never switch to the
 newer contents: a node only reports them, and the operator may have restored the old state on purpose.
 A backup alone only keeps new tasks from starting, because another swarm may have written it.
+
+Any node can report anything. So if a node that was given the volume has data, the reports of the other nodes do not count
+(`ignored_nodes`). Otherwise they do: a standalone container may have filled the volume, and a task must not start empty then.
 """
 
 from __future__ import annotations
@@ -18,9 +21,11 @@ from swarm import volume_versions as versions
 from swarm.clock import seconds_of
 from swarm.errors import FailedPrecondition
 from swarm.specs.scheduling.schedules import show_time
+from swarm.specs.storage.volumes import copy_holders
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, NODE_STATE_READY, Contents, Node, Term, UsedVolume, Volume
 from swarm.volume_versions import Relation, Source
 
+from orchestrator.scheduler.volumes.writers import volume_names
 from orchestrator.store import Snapshot, kinds
 from orchestrator.store.tables import node_name
 
@@ -70,18 +75,51 @@ class Candidate:
         return f"the volume on {node_name(self.node)}{since}"
 
 
-def candidates(snapshot: Snapshot, name: str) -> list[Candidate]:
-    """All known contents of the volume, sorted by node. The backup comes last."""
-    nodes = sorted(snapshot.nodes.with_contents(name), key=lambda node: node.id)
-    found = [each for node in nodes for each in reported_by(node, name)]
+def candidates(snapshot: Snapshot, name: str, *, also: str = "") -> list[Candidate]:
+    """The contents of the volume that count, sorted by node. The backup comes last.
+
+    `also`: the id of a node whose report counts in any case, because the question is about that node."""
+    return list(_contents(snapshot, name, without=ignored_nodes(snapshot, name) - {also}))
+
+
+def _contents(snapshot: Snapshot, name: str, *, without: set[str]) -> Iterator[Candidate]:
+    for node in sorted(snapshot.nodes.with_contents(name), key=lambda node: node.id):
+        if node.id not in without:
+            yield from reported_by(node, name)
     volume = snapshot.table(kinds.VOLUME).by_name(name)
     if volume is not None and volume.spec.backups.target and volume.backup.HasField("contents_at"):
         backup = volume.backup
         if backup.stored_in in ("", volume.spec.backups.target):
-            found.append(
-                Candidate(backup.newest if backup.HasField("newest") else Contents(contents_at=backup.contents_at))
-            )
-    return found
+            yield Candidate(backup.newest if backup.HasField("newest") else Contents(contents_at=backup.contents_at))
+
+
+def nodes_with(snapshot: Snapshot, name: str) -> list[Node]:
+    """The nodes that report a volume of this name, and whose reports count."""
+    ignored = ignored_nodes(snapshot, name)
+    return [node for node in snapshot.nodes.with_volume(name) if node.id not in ignored]
+
+
+def not_given(snapshot: Snapshot, name: str) -> set[str]:
+    """The ids of the nodes that report contents of the volume, although the managers gave them neither it nor a copy."""
+    ids = set(snapshot.nodes.ids_not_given(name))
+    volume = snapshot.table(kinds.VOLUME).by_name(name) if ids else None
+    return ids if volume is None else ids - copy_holders(volume)  # their records follow with their next reports
+
+
+def ignored_nodes(snapshot: Snapshot, name: str) -> set[str]:
+    """The ids of the nodes whose reports of the volume do not count."""
+    ids = not_given(snapshot, name)
+    given = _contents(snapshot, name, without=ids) if ids else ()
+    return ids if any(not each.is_empty or _has_task(snapshot, each.node_id, name) for each in given) else set()
+
+
+def _has_task(snapshot: Snapshot, node_id: str, name: str) -> bool:
+    """Whether a task on the node mounts the volume. It may have stopped."""
+    return any(
+        name in volume_names(revision.spec.task, task.service_name, task.slot)
+        for task in snapshot.tasks.on_node(node_id)
+        if (revision := snapshot.revisions.get(task.revision_id)) is not None
+    )
 
 
 def reported_by(node: Node, name: str) -> Iterator[Candidate]:
@@ -174,17 +212,18 @@ class Conflict:
         return f"on {self.node_name} lacks writes of {others}"
 
 
-def may_conflict(snapshot: Snapshot, name: str) -> bool:
-    """Whether any contents of the volume are related to others. A quick check for volumes that thousands of nodes have."""
-    volume = snapshot.table(kinds.VOLUME).by_name(name)
-    return bool(snapshot.nodes.with_history(name)) or (volume is not None and volume.backup.HasField("newest"))
+def may_conflict(snapshot: Snapshot, name: str, also: str = "") -> bool:
+    """Whether any `candidates` are related to others. A quick check for volumes that thousands of nodes have."""
+    volume, related = snapshot.table(kinds.VOLUME).by_name(name), snapshot.nodes.with_history(name)
+    ignored = ignored_nodes(snapshot, name) - {also} if related else set()
+    return any(node.id not in ignored for node in related) or (volume is not None and volume.backup.HasField("newest"))
 
 
-def conflict_on(snapshot: Snapshot, name: str, node: Node, found: Sequence[Candidate] = ()) -> Conflict | None:
-    """Why tasks must not use the volume on this node. None if they may. `found`: its `candidates`, if the caller has them."""
-    if not may_conflict(snapshot, name):
+def conflict_on(snapshot: Snapshot, name: str, node: Node) -> Conflict | None:
+    """Why tasks must not use the volume on this node. None if they may."""
+    if not may_conflict(snapshot, name, node.id):
         return None
-    found, volume = found or candidates(snapshot, name), snapshot.table(kinds.VOLUME).by_name(name)
+    found, volume = candidates(snapshot, name, also=node.id), snapshot.table(kinds.VOLUME).by_name(name)
     is_primary = volume is not None and volume.home.node_id == node.id
     chosen = adopted_contents(volume, found) if volume is not None and is_primary else on_node(found, node.id, own=True)
     ours = Contents()

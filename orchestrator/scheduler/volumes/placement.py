@@ -36,6 +36,7 @@ from orchestrator.scheduler.volumes.contents import (
     best_first,
     candidates,
     is_current,
+    nodes_with,
     on_node,
     reported_by,
     terms_of,
@@ -178,7 +179,7 @@ def left_behind(snapshot: Snapshot, volume: Volume, node: Node) -> str:
     for service in users_of(snapshot, volume):
         for mount in service.spec.task.container.mounts:
             declared = snapshot.table(kinds.VOLUME).by_name(mount.source) or Volume()
-            holders = {each.id for each in snapshot.nodes.with_volume(mount.source)}
+            holders = {each.id for each in nodes_with(snapshot, mount.source)}
             is_plain = not has_primary(declared) and binds(mount.volume.spec, declared.spec)
             if is_plain and volume.home.node_id in holders and node.id not in holders:
                 return mount.source
@@ -196,7 +197,7 @@ def set_primary(
     given_up: Sequence[Candidate] = (),
 ) -> None:
     """Makes a node the primary, in a generation that no known contents have. `VolumeHome` explains the other arguments."""
-    known = (each.contents.generation for each in candidates(snapshot, volume.spec.name))
+    known = (each.contents.generation for each in candidates(snapshot, volume.spec.name, also=node_id))
     primary = VolumeHome(
         node_id=node_id,
         generation=max(volume.home.generation, 0, *known) + 1,

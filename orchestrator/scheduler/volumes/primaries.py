@@ -23,7 +23,7 @@ from orchestrator.queries.advice import origin_of, reference
 from orchestrator.queries.clones import clone_owning
 from orchestrator.queries.pods import pod_of_task
 from orchestrator.scheduler.filters import Demand, demand_of
-from orchestrator.scheduler.volumes.contents import conflict_on
+from orchestrator.scheduler.volumes.contents import conflict_on, ignored_nodes, nodes_with
 from orchestrator.scheduler.volumes.placement import MISSING, copies_of, volume_sets, volumes_with_primary
 from orchestrator.scheduler.volumes.waits import Way, awaits_data
 from orchestrator.store import Snapshot, kinds
@@ -89,21 +89,22 @@ def _cloned(snapshot: Snapshot, task: Task, spec: TaskSpec, sources: Sequence[st
 def _left_behind(snapshot: Snapshot, task: Task, spec: TaskSpec, source: str) -> Primary | None:
     """A node that has the volume although no service uses it there. Slot 1 gets the best one.
 
-    Outdated volumes come last, before them empty ones and those that no task has used. Of unrelated volumes, the one that was
-    used last comes first."""
+    Nodes whose reports do not count come last, so they only get slots that would start empty. Before them come outdated
+    volumes, empty ones, and those that no task has used. Of unrelated volumes, the one that was used last comes first."""
     service = snapshot.services.get(task.service_id)
     name = expanded(source, values_of(task, service.spec if service else ServiceSpec(), NodeDescription()))
     place, holders = 0 if ".Task.Slot" in source else task.slot - 1, snapshot.nodes.with_volume(name)
     if place >= len(holders):
         return None
-    constraints = demand_of(spec).constraints
+    constraints, ignored = demand_of(spec).constraints, ignored_nodes(snapshot, name)
     outdated = {node.id for node in holders if conflict_on(snapshot, name, node)}
 
-    def rank(node: Node) -> tuple[bool, bool, bool, bool, int, str]:
+    def rank(node: Node) -> tuple[bool, bool, bool, bool, bool, int, str]:
         used = next(used for used in node.description.used_volumes if used.name == name)
         is_allowed = all(each.allows(node) for each in constraints)
         return (
             is_allowed,
+            node.id not in ignored,
             node.id not in outdated,
             not used.empty,
             not used.by_hand,
@@ -147,7 +148,7 @@ def primaries_of(snapshot: Snapshot, service: Service, name: str) -> set[str]:
             in_slot(each, service.spec.name, tasks[-1].slot) for each in local_volumes(snapshot, service.spec.task)
         ]
         if primary is not None and primary.volume and name in names:
-            holders = {node.id for node in snapshot.nodes.with_volume(name)}
+            holders = {node.id for node in nodes_with(snapshot, name)}
             # The slot may have continued with its other volumes, or wait for that.
             found |= holders if len(holders) == 1 and primary.volume != name else {primary.node_id}
     return found

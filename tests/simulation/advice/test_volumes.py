@@ -202,6 +202,16 @@ def a_service_has_left_a_lost_node() -> World:
     return lose(a_service_has_left_its_data(), "n2")
 
 
+@case("volume:contents-ignored", "volume rm")
+def a_node_has_contents_that_it_was_not_given() -> World:
+    world = Disks(1, nodes=3)
+    on_node(world, "n2")
+    world.keep("n2", "data")
+    change(world, world.snapshot.nodes["n3"], description={"hostname": HOSTILE}, given={})
+    world.keep("n3", "data", position=2)
+    return world
+
+
 @pytest.mark.parametrize("tried", cases_of(__name__))
 def test_the_advice_ends_the_finding(tried: Case) -> None:
     check(tried)

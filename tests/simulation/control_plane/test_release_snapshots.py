@@ -14,9 +14,11 @@ from swarm.v1.node_pb2 import CloneVolumesRequest, CloneVolumesResponse
 from orchestrator.delivery.clones.keeping import OnProgress
 from orchestrator.delivery.releases import beginning
 from orchestrator.delivery.releases.options import ReleaseOptions
+from orchestrator.findings.storage.data import return_to_snapshots
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.plan import merged
 from orchestrator.stacks.states import has_served
+from orchestrator.store import Update, copy_of
 from tests.simulation.control_plane.test_clones import CloneWorld, with_database
 
 
@@ -66,6 +68,24 @@ def test_an_unchanged_database_gets_a_snapshot_before_the_migration(loses_leader
         "Taking snapshots, because release 2 has no way back",
         name,
     ]
+
+
+def test_the_way_back_restores_no_snapshot_of_a_node_that_was_not_given_the_volume() -> None:
+    world = SnapshotWorld(1)
+    release = world.released(with_database("B"))
+    names = ["shop_data", superseded_volume("shop_data", release.snapshots.at.seconds)]
+
+    def report(node_id: str, volumes: list[str], given: list[str]) -> str:
+        node = copy_of(world.snapshot.nodes[node_id])
+        node.MergeFrom(
+            types.Node(description={"used_volumes": [{"name": each} for each in volumes]}, given={"names": given})
+        )
+        world._api([Update(node)])
+        return return_to_snapshots(world.snapshot, release)
+
+    assert not report(world.home, names[:1], names[:1])
+    assert not report(min(world.agents.keys() - {world.home}), names, [])
+    assert f"volume backup {names[1]} | swarmctl volume restore shop_data" in report(world.home, names[1:], [])
 
 
 def test_other_releases_and_rollbacks_take_none() -> None:

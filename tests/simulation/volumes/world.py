@@ -27,6 +27,7 @@ from swarm.v1.types_pb2 import (
     NODE_ROLE_MANAGER,
     NODE_STATE_DOWN,
     NODE_STATE_READY,
+    NODE_STATE_UNKNOWN,
     TASK_STATE_FAILED,
     TASK_STATE_REJECTED,
     TASK_STATE_SHUTDOWN,
@@ -212,6 +213,7 @@ class VolumeWorld(World):
     def join(self, old_id: str) -> None:
         host = self.hosts.pop(old_id)
         node_id = self.add_node(next(self.numbers))
+        self.set_node_state(node_id, NODE_STATE_UNKNOWN)  # until its first report
         self.hosts[node_id] = host
         host.restart()
         self.report_volumes(node_id)

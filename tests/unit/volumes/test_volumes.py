@@ -365,6 +365,17 @@ def test_a_restore_on_a_full_disk_loses_no_files(swarm: Swarm, step: tuple[type,
     assert [each.read_text() for each in path.parent.glob("data*/a")] == ["newer"]
 
 
+def test_a_restore_gives_the_node_the_volume_and_a_backup_does_not(swarm: Swarm) -> None:
+    nodes = [copy_of(node) for node in swarm.api.api.snapshot.nodes]
+    for node in nodes:
+        node.given.SetInParent()
+    swarm.api.run(swarm.api.api.transactions.commit([Update(node) for node in nodes]))
+    swarm.make("m1", "data")
+    archive = swarm.run("volume", "backup", "data").output
+    assert swarm.run("volume", "restore", "--node", "w1", "data", stdin=archive).code == 0
+    assert {node.id: node.given.names for node in swarm.api.api.snapshot.nodes} == {"m1": [], "w1": ["data"]}
+
+
 def test_a_restore_keeps_the_old_files(swarm: Swarm) -> None:
     path = swarm.make("w1", "data")
     archive = swarm.run("volume", "backup", "data").output

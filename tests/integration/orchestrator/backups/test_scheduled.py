@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from swarm.errors import Unavailable
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.backups.scheduled import ScheduledBackups
@@ -94,3 +95,28 @@ async def test_older_backups_stay_while_an_image_is_missing(tmp_path: Path) -> N
         await asyncio.gather(running, return_exceptions=True)
     assert "image web:latest" in status.problem and status.stored_in == str(target)
     assert len(list(target.glob("swarm/snapshots/*"))) == 2
+
+
+async def test_a_node_that_only_reports_a_volume_does_not_get_the_secret_of_its_backups() -> None:
+    world, asked = World(), asyncio.Queue[str]()
+    ready, used = {"state": types.NODE_STATE_READY}, {"used_volumes": [{"name": "data"}]}
+    await world.commit(Create(types.Cluster(id="c1", epoch=1, feature_level=10)))
+    await world.commit(Create(types.Secret(id="s1", number=1, spec={"name": "key", "data": b"RESTIC_PASSWORD=x"})))
+    await world.commit(Create(types.Node(id="w1", number=1, status=ready, description=used, given={})))
+    await world.commit(Create(types.Node(id="m1", number=2, status=ready, role=types.NODE_ROLE_MANAGER)))
+    await world.commit(
+        Create(types.Volume(id="v", spec={"name": "data", "backups": {"target": "/b", "secret": "key"}}))
+    )
+
+    def channel(node: types.Node) -> Any:
+        asked.put_nowait(node.id)
+        raise Unavailable("no answer")
+
+    no_snapshots: Any = None
+    backups = ScheduledBackups(world.store, world.transactions, channel, no_snapshots, ManualClock(), period=0.01)
+    running = asyncio.create_task(backups.run())
+    try:
+        assert await asyncio.wait_for(asked.get(), 60) == "m1"
+    finally:
+        running.cancel()
+        await asyncio.gather(running, return_exceptions=True)

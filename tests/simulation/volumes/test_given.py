@@ -1,0 +1,335 @@
+"""Only a node that was given a volume can stop or redirect its tasks, and honest nodes still lead tasks to their data."""
+
+from __future__ import annotations
+
+import copy
+
+import pytest
+from swarm import volume_versions as versions
+from swarm.errors import InUse
+from swarm.reports import INCOMPLETE
+from swarm.v1 import types_pb2 as types
+from swarm.v1.control_pb2 import PromoteVolumeRequest
+from swarm.v1.stacks_pb2 import Stack
+
+from agent.volumes.copies import About
+from orchestrator.api.volumes.moves import promote
+from orchestrator.dispatcher.leader.nodes import Down, NodeIntent, NodeIntents, Ready
+from orchestrator.objects.volumes import check_dispensable, holders_of, volume_users
+from orchestrator.scheduler.volumes.given import MAX_UNREPORTED, give
+from orchestrator.store import Create, Update, copy_of, features
+from tests.simulation.volumes.histories import Operator
+from tests.simulation.volumes.hosts import Disk
+from tests.simulation.volumes.world import VolumeWorld
+
+SETUPS = [set(), {"copies"}, {"backups"}, {"copies", "failover"}]
+
+
+def running(wanted: set[str] | None = None) -> VolumeWorld:
+    """The database writes on n2. The node n4 is drained, and never had its volume."""
+    world = VolumeWorld(1, {"data": wanted or set()}, first="n2")
+    world.set_availability("n4", types.AVAILABILITY_DRAIN)
+    world.run(90)
+    assert where(world) == ["n2"] and not world.hosts["n4"].disk.copies
+    return world
+
+
+def where(world: VolumeWorld) -> list[str]:
+    return [world.hosts[node_id].name for node_id in world.containers().values()]
+
+
+def invent(world: VolumeWorld, node_id: str, *, diverged: bool) -> None:
+    """The node reports a volume that was used later than any other. It has none of the real writes."""
+    disk = world.hosts[node_id].disk
+    disk.volumes["data"], disk.used_at["data"] = frozenset({-1}), world.now + 1e6
+    world.given_up["data"].add(-1)
+    if diverged:
+        version = versions.advanced(types.ContentsVersion(term=types.Term(series=7, number=1)), new_branch=7)
+        disk.notes["data"] = About(volume="data", volume_id="other", generation=9, version=version)
+    world.report_volumes(node_id)
+
+
+def remove_service(world: VolumeWorld) -> None:
+    world.remove_service(world.db.id)
+    world.run(30)
+
+
+def deploy(world: VolumeWorld) -> list[str]:
+    world.deploy()
+    world.run(60)
+    return where(world)
+
+
+def ignored(world: VolumeWorld) -> list[str]:
+    found = [each for each in world.findings() if each.kind == "contents-ignored"]
+    assert all(each.note for each in found)
+    return [f"{each.problem} → {each.advice}" for each in found]
+
+
+def set_level(world: VolumeWorld, level: int) -> None:
+    """Below the level of the records, no node has one."""
+    cluster, nodes = copy_of(world.snapshot.cluster), [copy_of(node) for node in world.snapshot.nodes]
+    cluster.feature_level = level
+    for node in nodes:
+        node.ClearField("given")
+    world._api([Update(each) for each in (cluster, *nodes)])
+
+
+def tell(world: VolumeWorld, node_id: str, intent: NodeIntent) -> None:
+    intents = NodeIntents()
+    intents.put(node_id, intent)
+    world.commit("dispatcher", intents.changes(world.snapshot, world.now))
+
+
+def given(world: VolumeWorld, node_id: str) -> list[str]:
+    return list(world.snapshot.nodes[node_id].given.names)
+
+
+# ---------------------------------------------------------------------------------------------------------- false reports
+
+
+@pytest.mark.parametrize("wanted", SETUPS, ids=lambda each: "+".join(sorted(each)))
+def test_a_false_report_stops_no_database(wanted: set[str]) -> None:
+    world = running(wanted)
+    before = world.containers()
+    invent(world, "n4", diverged=True)
+    world.new_leader()
+    world.run(120)
+    assert world.containers() == before
+    assert all(each.note for each in world.findings())
+    (note,) = ignored(world)
+    assert "swarmctl volume backup --node n4 data | swarmctl volume restore --restart --node n2 data" in note
+    Operator(world).update()
+    world.run(60)
+    assert where(world) == ["n2"] and world.containers() != before
+
+
+@pytest.mark.parametrize("diverged", [False, True])
+def test_a_false_report_takes_no_recreated_service_from_its_data(diverged: bool) -> None:
+    world = running()
+    remove_service(world)
+    invent(world, "n3", diverged=diverged)
+    assert [node.id for node in holders_of(world.snapshot, "data")] == ["n2"]  # for clones and snapshots
+    assert deploy(world) == ["n2"]
+
+
+def test_a_false_report_does_not_hold_up_a_failover() -> None:
+    world = running({"copies", "failover"})
+    invent(world, "n4", diverged=True)
+    world.crash("n2")
+    world.run(180)
+    assert where(world) in (["n1"], ["n3"])
+
+
+def test_a_false_report_does_not_hold_up_a_service_whose_volume_is_still_empty() -> None:
+    world = running()
+    world.set_stopped(world.db.id, True)
+    world.run(30)
+    world.give_up("data")
+    world.hosts["n2"].disk.volumes["data"] = frozenset()
+    invent(world, "n4", diverged=True)
+    world.run(30)
+    world.set_stopped(world.db.id, False)
+    world.run(30)
+    assert where(world) == ["n2"]
+
+
+def test_a_false_report_makes_no_conflict_of_plain_volumes_with_a_common_past() -> None:
+    world = running()
+    before, host = world.containers(), world.hosts["n3"]
+    world._api(give(world.snapshot, "n3", ["data"]))
+    host.boot_from(world.hosts["n2"].disk)
+    host.provide("data", world.now)
+    world.run(30)
+    assert world.containers() == before
+    invent(world, "n4", diverged=True)
+    Operator(world).update()
+    world.run(60)
+    assert where(world) == ["n2"]
+
+
+def test_the_operator_can_remove_ignored_contents_but_no_prune_does() -> None:
+    world = running()
+    invent(world, "n4", diverged=True)
+    check_dispensable(world.snapshot, world.snapshot.nodes["n4"], "data")
+    assert volume_users(world.snapshot, "n4", ["data"]).newest == ["data"]
+    with pytest.raises(InUse, match="has the data of service"):
+        check_dispensable(world.snapshot, world.snapshot.nodes["n2"], "data")
+
+
+@pytest.mark.parametrize("goes_down_first", [False, True])
+def test_a_node_that_was_up_at_the_upgrade_is_given_only_what_it_had_then(goes_down_first: bool) -> None:
+    world = running()
+    set_level(world, features.GIVEN_VOLUMES)
+    if goes_down_first:
+        tell(world, "n4", Down("silent"))
+    invent(world, "n4", diverged=True)
+    world.run(60)
+    assert (where(world), given(world, "n2"), given(world, "n4")) == (["n2"], ["data"], [])
+
+
+def test_before_the_upgrade_ends_every_report_counts_and_nothing_is_recorded() -> None:
+    world = running()
+    set_level(world, features.GIVEN_VOLUMES - 1)
+    invent(world, "n4", diverged=True)
+    world.run(60)
+    remove_service(world)
+    assert deploy(world) == []
+    assert not any(node.HasField("given") for node in world.snapshot.nodes)
+
+
+# --------------------------------------------------------------------------------------------------------- honest reports
+
+
+def test_a_service_finds_a_volume_that_only_a_standalone_container_has_filled() -> None:
+    world = running()
+    remove_service(world)
+    world.give_up("data")
+    world.hosts["n2"].remove("data")
+    invent(world, "n3", diverged=False)
+    world.run(10)
+    assert given(world, "n2") == given(world, "n3") == []
+    assert deploy(world) == ["n3"]
+    assert given(world, "n3") == ["data"]
+
+
+def test_a_second_replica_takes_ignored_contents_instead_of_starting_empty() -> None:
+    world = running()
+    invent(world, "n3", diverged=False)
+    world.give_up("data")  # the model knows only one replica
+    world.update_service(world.db.id, lambda spec: setattr(spec.mode.replicated, "replicas", 2))
+    world.run(30)
+    assert sorted(where(world)) == ["n2", "n3"] and not ignored(world)
+
+
+def test_a_task_that_is_gone_before_its_volume_is_reported_has_given_it() -> None:
+    world = running()
+    remove_service(world)
+    world.give_up("data")
+    report = world.report_volumes
+    world.report_volumes = lambda node_id: node_id == "n3" or report(node_id)
+    world.set_availability("n2", types.AVAILABILITY_PAUSE)
+    spec = types.ServiceSpec(mode={"replicated": {"replicas": 1}}, task={"container": {"image": "db"}})
+    spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source="data", target="/data")
+    spec.task.placement.constraints.append("node.id==n3")
+    world.create_service("db", spec)
+    world.run(30)
+    remove_service(world)
+    assert not list(world.snapshot.tasks.on_node("n3"))
+    world.new_leader()
+    world.report_volumes = report
+    world.set_availability("n2", types.AVAILABILITY_ACTIVE)
+    world.run(10)
+    assert given(world, "n3") == ["data"]
+    assert deploy(world) == ["n3"]
+
+
+def test_a_host_that_was_down_during_the_upgrade_is_given_what_it_brings() -> None:
+    world = running()
+    world.crash("n3")
+    world.run(30)
+    set_level(world, features.GIVEN_VOLUMES)
+    world.run(30)
+    invent(world, "n3", diverged=True)
+    world.heal("n3")
+    world.run(60)
+    assert given(world, "n3") == ["data"] and where(world) == []
+
+
+@pytest.mark.parametrize("is_mounted_late", [False, True])
+def test_a_host_that_was_down_during_a_restore_of_the_swarm_is_given_what_it_brings(is_mounted_late: bool) -> None:
+    world = VolumeWorld(1, {"data": set()}, first="n1")
+    world.run(30)
+    saved = world.save()
+    Operator(world).move("n3")
+    world.run(90)
+    host = world.hosts["n3"]
+    world.crash("n3")
+    world.restore(saved)
+    disk = copy.deepcopy(host.disk)
+    host.boot_from(Disk() if is_mounted_late else disk)
+    world.heal("n3")
+    world.run(30)
+    host.boot_from(disk)
+    world.run(30)
+    assert given(world, "n3") == ["data"] and not ignored(world)
+    Operator(world).recover()
+    assert where(world) == ["n3"]
+
+
+def test_a_disk_that_is_mounted_late_stays_given() -> None:
+    world = running()
+    remove_service(world)
+    host = world.hosts["n2"]
+    disk = host.take_image()
+    host.boot_from(Disk())
+    world.run(30)
+    host.boot_from(disk)
+    invent(world, "n3", diverged=False)
+    world.run(30)
+    assert deploy(world) == ["n2"]
+
+
+def test_a_host_that_joins_again_is_given_what_it_brings() -> None:
+    world = running()
+    remove_service(world)
+    world.crash("n2")
+    world.run(30)
+    Operator(world).remove_node()
+    world.join("n2")
+    invent(world, "n3", diverged=False)
+    assert given(world, "n5") == ["data"]
+    assert deploy(world) == ["n2"]
+
+
+@pytest.mark.parametrize("wanted", SETUPS[:3], ids=lambda each: "+".join(sorted(each)))
+def test_the_note_leads_to_a_disk_that_was_moved_to_another_host(wanted: set[str]) -> None:
+    world = running(wanted)
+    world.crash("n2")
+    world.run(30)
+    world.set_availability("n4", types.AVAILABILITY_ACTIVE)
+    world.hosts["n4"].boot_from(world.hosts["n2"].disk)
+    world.run(30)
+    (note,) = ignored(world)
+    assert where(world) == []
+    if wanted:
+        assert "swarmctl volume promote --node n4 data" in note
+        request = PromoteVolumeRequest(reference="data", node="n4")
+        world.commit("operator", promote(world.snapshot, request, world.now, ids=world.new_id))
+    else:
+        assert "swarmctl service update --constraint-add node.hostname==NODE db" in note
+        world.update_service(world.db.id, lambda spec: spec.task.placement.constraints.append("node.hostname==n4"))
+    world.run(60)
+    assert where(world) == ["n4"] and not ignored(world)
+    assert world.files("n4", "data") > world.files("n2", "data")
+
+
+# ------------------------------------------------------------------------------------------------------------- the record
+
+
+def test_the_node_of_a_clone_is_given_its_volume() -> None:
+    world = running()
+    clone = Stack(id="s", spec={"name": "trial"}, copy={"volumes": [{"name": "trial_data", "node_id": "n3"}]})
+    world._api([Create(clone)])
+    for node_id in ("n3", "n4"):
+        tell(world, node_id, Ready("boot", types.NodeDescription(used_volumes=[{"name": "trial_data"}])))
+    assert (given(world, "n3"), given(world, "n4")) == (["trial_data"], [])
+
+
+def test_the_record_forgets_a_removed_volume_unless_the_report_is_incomplete() -> None:
+    world = running()
+    remove_service(world)
+    tell(world, "n2", Ready("boot", types.NodeDescription(problems=[types.HostProblem(kind=INCOMPLETE)])))
+    assert given(world, "n2") == ["data"]
+    world.report_volumes("n2")
+    tell(world, "n2", Ready("boot", types.NodeDescription()))
+    assert given(world, "n2") == []
+
+
+def test_the_record_keeps_only_the_latest_names_that_were_never_reported() -> None:
+    world = running()
+    names = [f"v{number}" for number in range(MAX_UNREPORTED + 5)]
+    for name in names:
+        world._api(give(world.snapshot, "n2", [name]))
+    world.run(10)
+    assert given(world, "n2") == ["data", *names[5:]]
