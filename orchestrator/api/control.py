@@ -6,15 +6,17 @@ commit (see `calls`): the other modules of this package decide what to change.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import AsyncIterator
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 
+import grpc
 from swarm.clock import timestamp
 from swarm.errors import NotLeader, SwarmError
 from swarm.packing import packed
 from swarm.rpc.servers import RpcServer, current_peer
 from swarm.v1 import control_pb2, types_pb2
-from swarm.v1.control_pb2_grpc import add_ControlServicer_to_server
+from swarm.v1.control_pb2_grpc import ControlStub, add_ControlServicer_to_server
 
 from orchestrator.api import generic, lists
 from orchestrator.api.age_keys import AgeKeyCalls
@@ -38,6 +40,8 @@ from orchestrator.store.hidden import shown
 from orchestrator.teams.sight import hide_private
 from orchestrator.validation.clusters import check_node_spec
 from orchestrator.validation.networks import check_network_spec
+
+log = logging.getLogger(__name__)
 
 _ROUTES = {
     "GetInfo": Route.ANYWHERE,
@@ -260,12 +264,34 @@ class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUp
         self, requests: AsyncIterator[control_pb2.VolumeTransfer], context: Context
     ) -> AsyncIterator[control_pb2.VolumeTransfer]:
         async def on_restored(start: control_pb2.VolumeTransfer.Start, node_id: str) -> None:
-            rewind = types_pb2.Rewind(to=start.backup_at, at=timestamp(self.clock.wall()))
-            with suppress(SwarmError):  # the volume is restored; if the node's report is ignored, `status` says so
-                await self.transactions.update(lambda snapshot: give(snapshot, node_id, [start.name]))
-                if start.HasField("backup_at") and start.backup_id and not start.apart:
-                    await self.transactions.update(lambda snapshot: backups.rewound(snapshot, start.name, rewind))
+            report = control_pb2.ReportRestoreRequest(volume=start.name, node_id=node_id)
+            if start.HasField("backup_at") and start.backup_id and not start.apart:
+                report.rewind.CopyFrom(types_pb2.Rewind(to=start.backup_at, at=timestamp(self.clock.wall())))
+            try:
+                await self._tell_leader(report)
+            except (SwarmError, grpc.aio.AioRpcError) as error:  # the volume is restored all the same
+                log.warning("cannot record the restore of the volume %s: %s", start.name, error)
 
         async with aclosing(self._volumes.transferred(self.store.snapshot(), requests, on_restored)) as responses:
             async for response in responses:
                 yield response
+
+    async def _tell_leader(self, report: control_pb2.ReportRestoreRequest) -> None:
+        """Any manager serves a transfer, but only the leader can write."""
+        if not _restored(self.store.snapshot(), report):
+            return
+        if (channel := await self.forwarder.leader_channel()) is None:
+            await self.transactions.update(lambda snapshot: _restored(snapshot, report))
+        else:
+            await ControlStub(channel).ReportRestore(report, timeout=WRITE_TIMEOUT)
+
+    async def ReportRestore(
+        self, request: control_pb2.ReportRestoreRequest, context: Context
+    ) -> control_pb2.ReportRestoreResponse:
+        await self.transactions.update(lambda snapshot: _restored(snapshot, request))
+        return control_pb2.ReportRestoreResponse()
+
+
+def _restored(snapshot: Snapshot, report: control_pb2.ReportRestoreRequest) -> list[Change]:
+    rewound = backups.rewound(snapshot, report.volume, report.rewind) if report.HasField("rewind") else []
+    return [*give(snapshot, report.node_id, [report.volume]), *rewound]

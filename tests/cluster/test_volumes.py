@@ -37,6 +37,7 @@ def test_a_volume_outlives_its_task_moves_to_another_host_and_goes_with_its_serv
     # Use different managers, because every manager must support this, leader or not.
     assert lab.shell(f"volume backup data > {archive}", node="m2") == ""
     assert lab.shell(f"volume restore --node w2 data < {archive}", node="m3") == "data\n"
+    assert all("data" in node["given"]["names"] for node in lab.json("node", "inspect", "w1", "w2"))
     part = "type=volume,source=data,target=/part,volume-subpath=part,readonly"
     reader = create(lab, "reader", part, host="w2")
     assert lab.inside(reader, "cat", "/part/note") == "kept\n"

@@ -132,6 +132,7 @@ ALLOWED: dict[str, frozenset[Role]] = {
     **{_CONTROL + method: _WRITE for method in ("CheckPlugin", "InstallPlugin", "UpdatePlugin", "RemovePlugin")},
     _CONTROL + "GetAgeKey": _READ,
     _CONTROL + "DecryptDataKey": _WRITE,
+    _CONTROL + "ReportRestore": _MANAGER,
     "/swarm.v1.Overview/RecordEvent": _MANAGER,
     "/swarm.v1.Overview/ListAudit": _WRITE,
     "/swarm.v1.Overview/ReportAudit": _NODE | _LOCAL,

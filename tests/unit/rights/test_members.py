@@ -57,7 +57,7 @@ CLOSED = {  # a refusal of the method
     "Control": """UpdateCluster GetJoinTokens RotateJoinToken RotateAuthority GetUnlockKey RotateUnlockKey IssueCertificate
         RevokeCertificate RenewSiteCertificate TestSiteCertificate
         SaveSnapshot UpdateNode RemoveNode TransferLeadership RebalanceServices
-        MoveService CheckLogin VerifyImage RemoveVolumeCopy TransferVolume PromoteVolume
+        MoveService CheckLogin VerifyImage RemoveVolumeCopy TransferVolume ReportRestore PromoteVolume
         CheckPlugin InstallPlugin UpdatePlugin RemovePlugin GetPlugin ListPlugins""",
     "Overview": "RecordEvent Notify ListAudit ReportAudit SetMonitoring GetMaintenance",
     "BuildHost": "Build Pull List Prune Import Load Save Resolve",
