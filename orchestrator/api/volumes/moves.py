@@ -260,7 +260,7 @@ def _has_primary(snapshot: Snapshot, name: str) -> bool:
 def _advice_without_primary(snapshot: Snapshot, service: types_pb2.Service, name: str) -> str:
     """Like `remedy_commands`, for a volume that has no copies or backups and was never moved."""
     down = (node for node in snapshot.nodes.with_volume(name) if node.status.state == types_pb2.NODE_STATE_DOWN)
-    move = command_to_move(service.spec, next(down, types_pb2.Node()))
+    move = command_to_move(snapshot, service.spec, next(down, types_pb2.Node()))
     restore = swarmctl("volume restore --node NODE {} < ARCHIVE", name)
     return f"{move} (without the data; if you have a backup, first: {restore})"
 

@@ -48,4 +48,4 @@ def _to_use(snapshot: Snapshot, volume: Volume, service: Service, node: Node) ->
         return f"{swarmctl('volume backup --node {} {}', there, name)} | {restore}"
     if has_primary(volume) or not holders:
         return swarmctl("volume promote --node {} {}", there, name)
-    return origin_of(snapshot, service.spec.labels).lasting(command_to_move(service.spec, holders[0]))
+    return origin_of(snapshot, service.spec.labels).lasting(command_to_move(snapshot, service.spec, holders[0]))

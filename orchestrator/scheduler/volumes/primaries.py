@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from swarm.advice import swarmctl
+from swarm.advice import node_constraint, swarmctl
 from swarm.specs.scheduling.modes import most_replicas
 from swarm.specs.storage.volumes import binds, is_directory, volume_mounts
 from swarm.specs.templates import expanded, in_slot, values_of
@@ -191,7 +191,7 @@ def is_excluded_by_name(node: Node, demand: Demand) -> bool:
 
 def may_start_elsewhere(snapshot: Snapshot, reason: str, service: ServiceSpec, node: Node) -> Waiting:
     """The status of a task that only its data binds to `node`."""
-    command = origin_of(snapshot, service.labels).lasting(command_to_move(service, node))
+    command = origin_of(snapshot, service.labels).lasting(command_to_move(snapshot, service, node))
     return awaits_data(reason, Way.START_ELSEWHERE, command)
 
 
@@ -215,10 +215,10 @@ def why_missing(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> W
     return awaits_data(problem, Way.START_EMPTY, f"{remove}, or with a backup: {restore}", lacks_files=True)
 
 
-def command_to_move(service: ServiceSpec, source: Node) -> str:
+def command_to_move(snapshot: Snapshot, service: ServiceSpec, source: Node) -> str:
     """The command that lets the tasks of a service leave `source`. It replaces a constraint that names the node."""
     named = [text for text in service.task.placement.constraints if text.replace(" ", "").startswith(_NAMES_ONE)]
     if not named and most_replicas(service) > 1:  # naming one node would take all slots from their data
-        hostname = source.description.hostname or "NODE"
-        return swarmctl("service update --constraint-add node.hostname!={} {}", hostname, service.name)
+        excluded = node_constraint(source, snapshot.nodes, "!=") if source.id else "node.hostname!=NODE"
+        return swarmctl("service update --constraint-add {} {}", excluded, service.name)
     return swarmctl("service update --constraint-rm {} --constraint-add node.hostname==NODE {}", named, service.name)
