@@ -42,8 +42,8 @@ async def join_cluster(
     """Asks the managers at `addresses` to add this manager to their log. Returns all members once it is a voter.
 
     `member` is `RaftNode.member`, whose id must match the certificate. The RaftNode must be started, and the manager must
-    already serve its cluster port with `RaftNode.register`. Raises Unavailable after `timeout` seconds; the call may be
-    repeated safely.
+    already serve its cluster port with `RaftNode.register`. After `timeout` seconds it raises the last error: Unavailable, or
+    FailedPrecondition if the managers refuse it. The call may be repeated safely.
     """
     response = await _ask_leader(
         addresses,
@@ -91,6 +91,9 @@ async def _ask_leader(
                 raise_if_cancelled()
                 last[0] = error
                 continue
+            except FailedPrecondition as error:  # it may pass, as when another manager is just joining
+                last[0] = error
+                raise
             if response.done:
                 return response
             # Ask the leader first in the next round.

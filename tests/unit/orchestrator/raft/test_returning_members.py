@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import dataclasses
 import shutil
 
 import pytest
@@ -90,6 +91,13 @@ async def test_a_member_that_lost_its_files_is_a_new_one(lab: Lab) -> None:
     assert third.node.member in first.node.members() and before not in first.node.members()
     assert voters(first) == {first.name, second.name, third.name}
     await until(lambda: third.machine.commands == [b"acknowledged"])
+
+
+async def test_a_manager_that_is_too_old_learns_both_levels(lab: Lab) -> None:
+    first, second = await lab.grow(2)
+    first.node.config = dataclasses.replace(first.node.config, required_level=lambda: 5)
+    with pytest.raises(FailedPrecondition, match="at feature level 5, this manager supports up to 4"):
+        await join_cluster([first.address], second.tls, second.node.member, 3.0, feature_level=4)
 
 
 async def test_logs_of_an_older_version_keep_working_and_get_their_ids(lab: Lab) -> None:
