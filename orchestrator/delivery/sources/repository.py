@@ -6,6 +6,7 @@ import asyncio
 import json
 import socket
 from contextlib import suppress
+from enum import IntEnum, auto
 from functools import partial
 from ipaddress import IPv4Network, ip_address
 from typing import NamedTuple
@@ -13,9 +14,10 @@ from typing import NamedTuple
 from swarm.errors import FailedPrecondition, PermissionDenied, SwarmError
 from swarm.feature_levels import WHOLE_CHECKOUTS, has_defaults
 from swarm.specs.https.proxies import PROXY_PORTS
-from swarm.specs.teams.egress import is_open
+from swarm.specs.teams.egress import METADATA, is_open
 from swarm.specs.teams.limits import task_limits
 from swarm.specs.teams.ownership import who_can
+from swarm.subnets import is_public
 from swarm.v1.sources_pb2 import Source
 from swarm.v1.teams_pb2 import TeamSpec
 
@@ -91,16 +93,32 @@ async def _resolved(team: TeamSpec | None, host: str) -> list[str]:
 async def lfs_addresses(
     snapshot: Snapshot, team: TeamSpec | None, server: list[str], host: str, port: int
 ) -> list[str]:
-    """Of a host with Git LFS files. `server`: the addresses of the followed server. Raises SwarmError."""
-    addresses = _allowed(snapshot, team, await _resolved(team, host), port)
-    if any(map(_is_loopback, addresses)) and not any(map(_is_loopback, server)):
-        raise PermissionDenied("that is a loopback address of the leader; let the server name a public one")
-    return addresses
+    """Of a host with Git LFS files. `server`: the addresses of the followed server. Raises SwarmError.
+
+    Without a team, the server may name no address of a narrower scope than its own, or it could probe our network."""
+    addresses = await _resolved(team, host)
+    if team is not None:
+        return _allowed(snapshot, team, addresses, port)
+    least = max(map(_scope, server))
+    if allowed := [each for each in addresses if _scope(each) >= least]:
+        return allowed
+    place = "loopback address of the leader" if _scope(addresses[0]) is _Scope.LOOPBACK else "private address"
+    raise PermissionDenied(f"that is a {place}; let the server name a public one")
 
 
-def _is_loopback(address: str) -> bool:
-    parsed = ip_address(address.rpartition(":")[2] if "." in address else address)  # also ::ffff:127.0.0.1
-    return parsed.is_loopback or parsed.is_unspecified
+class _Scope(IntEnum):
+    LOOPBACK = auto()
+    PRIVATE = auto()
+    PUBLIC = auto()
+
+
+def _scope(address: str) -> _Scope:
+    parsed = ip_address(address)
+    parsed = getattr(parsed, "ipv4_mapped", None) or parsed
+    if parsed.is_loopback or parsed.is_unspecified:
+        return _Scope.LOOPBACK
+    is_metadata = any(parsed in IPv4Network(each) for each in METADATA)
+    return _Scope.PUBLIC if is_public(parsed) and not is_metadata else _Scope.PRIVATE
 
 
 def _allowed(snapshot: Snapshot, team: TeamSpec | None, addresses: list[str], port: int) -> list[str]:
@@ -109,7 +127,7 @@ def _allowed(snapshot: Snapshot, team: TeamSpec | None, addresses: list[str], po
         return addresses
     if allowed := [each for each in addresses if may_connect(snapshot, team, each, port, is_own=_is_own(each))]:
         return allowed
-    if _is_loopback(first := addresses[0]):
+    if _scope(first := addresses[0]) is _Scope.LOOPBACK:
         raise PermissionDenied(f"{first} is the leader itself, to which no team may connect")
     place = f"{first}:{port}"
     advice = who_can(team.name, f"--allow-add egress={place}")
@@ -118,14 +136,14 @@ def _allowed(snapshot: Snapshot, team: TeamSpec | None, addresses: list[str], po
 
 def may_connect(snapshot: Snapshot, team: TeamSpec, address: str, port: int, *, is_own: bool) -> bool:
     """Whether a task of the team on the leader's host could. `is_own`: that host has the address. Pure."""
-    if _is_loopback(address):
+    if _scope(address) is _Scope.LOOPBACK:
         return False
     is_node = is_own or any(node.description.address == address for node in snapshot.nodes)
     is_node |= snapshot.cluster is not None and address in snapshot.cluster.spec.proxy.addresses
     published = (each for service in snapshot.services for each in service.spec.ports if not each.host_ip)
-    is_public = is_node and (port in PROXY_PORTS or any(each.published_port == port for each in published))
+    is_published = is_node and (port in PROXY_PORTS or any(each.published_port == port for each in published))
     egress = task_limits(snapshot.cluster, team).egress
-    return is_open(egress, IPv4Network(address), port, is_host=is_own, is_public=is_public)
+    return is_open(egress, IPv4Network(address), port, is_host=is_own, is_public=is_published)
 
 
 def _is_own(address: str) -> bool:

@@ -160,7 +160,9 @@ class Sandbox:
             try:
                 if self.tunnel and port == limits.TUNNEL_PORT:
                     host, _, number = (await from_inside.readline()).decode().partition(":")
-                    from_outside, to_outside = await _connect(await self.tunnel(host, int(number)), int(number))
+                    is_server = (host, int(number)) == (self.host, self.port)
+                    addresses = self.addresses if is_server else await self.tunnel(host, int(number))
+                    from_outside, to_outside = await _connect(addresses, int(number))
                     to_inside.write(b"\n")
                 else:
                     from_outside, to_outside = await _connect(self.addresses, port)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from contextlib import suppress
 
 import pytest
@@ -16,6 +17,7 @@ from swarm.v1.control_pb2 import DeployStackRequest
 from swarm.v1.sources_pb2 import Source, SourceDeployment, SourceSpec
 from swarm.v1.teams_pb2 import Team, TeamLimits, TeamSpec
 
+from orchestrator.delivery.sources import repository
 from orchestrator.delivery.sources.repository import lfs_addresses, may_connect
 from orchestrator.identity.users.rights import with_rights
 from orchestrator.objects.sources import check_update
@@ -169,6 +171,38 @@ async def test_only_a_server_on_loopback_may_name_loopback_for_its_lfs_files(hos
     assert await lfs_addresses(state(), None, ["127.0.0.1"], host, 443) == [host]
     with pytest.raises(PermissionDenied, match="loopback address"):
         await lfs_addresses(state(), None, ["192.0.2.1"], host, 443)
+
+
+def resolving_to(monkeypatch: pytest.MonkeyPatch, *addresses: str) -> None:
+    found = [(0, 0, 0, "", (address, 0)) for address in addresses]
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *_: found)
+
+
+@pytest.mark.parametrize(
+    "address", ["10.0.0.7", "192.168.1.1", "100.64.0.1", "169.254.0.7", "168.63.129.16", "fd00::7", "::ffff:a00:7"]
+)
+async def test_only_a_private_server_may_name_private_hosts_for_its_lfs_files(
+    address: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """`lfs_addresses` connects to nothing."""
+    resolving_to(monkeypatch, address)
+    for server in (["10.0.0.2"], ["127.0.0.1"]):
+        assert await lfs_addresses(state(), None, server, "files.test", 443) == [address]
+    for server in (["192.0.2.1"], ["192.0.2.1", "10.0.0.2"], ["192.0.2.1", "127.0.0.1"]):
+        with pytest.raises(PermissionDenied, match="private address"):
+            await lfs_addresses(state(), None, server, "files.test", 443)
+
+
+async def test_a_public_address_of_an_lfs_host_opens_none_of_its_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    resolving_to(monkeypatch, "10.0.0.7", "::ffff:7f00:1", "198.51.100.7")
+    assert await lfs_addresses(state(), None, ["192.0.2.1"], "files.test", 443) == ["198.51.100.7"]
+
+
+async def test_the_rules_of_a_team_decide_about_private_lfs_hosts(monkeypatch: pytest.MonkeyPatch) -> None:
+    resolving_to(monkeypatch, "10.0.0.7")
+    monkeypatch.setattr(repository, "_is_own", lambda _: False)
+    allowed = TeamSpec(allowed=["egress=10.0.0.7"])
+    assert await lfs_addresses(state(), allowed, ["192.0.2.1"], "files.test", 443) == ["10.0.0.7"]
 
 
 def test_stored_credentials_cannot_be_sent_to_another_server() -> None:
