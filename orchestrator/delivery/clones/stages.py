@@ -201,7 +201,7 @@ def _jobs(
         job.task.container.args[:] = arguments_for(job.task.container, command)
         for check in state.spec.checks:
             if check.service == service and state.stage in CHECKS:
-                check_author(snapshot, rehearsal.stack, check, job)
+                check_author(snapshot, rehearsal, check, job)
         logins += _logins(snapshot, rehearsal, original, job.name)
         jobs.append(job)
     return jobs, logins

@@ -6,7 +6,16 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from swarm.v1.audit_pb2 import Actor
-from swarm.v1.stacks_pb2 import PRUNING_UNSPECIFIED, Pruning, Rehearsal, Release, ReleaseLogin, ReleasePolicy
+from swarm.v1.stacks_pb2 import (
+    PRUNING_UNSPECIFIED,
+    Author,
+    Pruning,
+    Rehearsal,
+    Release,
+    ReleaseLogin,
+    ReleasePolicy,
+    StackRequest,
+)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -29,6 +38,9 @@ class ReleaseOptions:
     @property
     def user(self) -> str:
         return self.actor.user if self.actor else ""
+
+    def author(self, trigger: StackRequest.Trigger.ValueType) -> Author:
+        return Author(team=self.team, is_push=trigger == StackRequest.TRIGGER_PUSH)
 
     def new_release(self) -> Release:
         """Makes a record with these options. It has no number and no contents yet."""

@@ -10,7 +10,7 @@ from swarm.errors import FailedPrecondition
 from swarm.feature_levels import RELEASE_RULES, REQUESTS, has_defaults
 from swarm.ids import IdSource
 from swarm.v1.control_pb2 import DeployStackRequest
-from swarm.v1.stacks_pb2 import Author, Rehearsal, Release, StackRequest
+from swarm.v1.stacks_pb2 import Author, Rehearsal, Release, ReleaseCheck, StackRequest
 
 from orchestrator.delivery.clones import rehearsals
 from orchestrator.delivery.clones.settings import is_in_use, lasting_settings, with_policy
@@ -51,7 +51,7 @@ def deploy(
         stack = replace(stack, services=deepcopy(stack.services), uncounted=request.uncounted)
         keep_replicas(stack, CurrentObjects(services=services_of(snapshot, stack.name)))
     entry = _entry(ledger, trigger, options, now)
-    request = with_policy(snapshot, _with_authors(snapshot, request, entry.author))
+    request = with_policy(snapshot, _with_authors(snapshot, request, options.author(trigger)))
     changes, options = lasting_settings(snapshot, request, stack, options, now, ids=ids)
     is_request = not request.rehearse.only
     options = replace(options, request=entry.number if is_request and keeps_requests(snapshot) else 0)
@@ -66,11 +66,12 @@ def deploy(
 
 
 def _with_authors(snapshot: Snapshot, request: DeployStackRequest, author: Author) -> DeployStackRequest:
+    """Sets the author even if it is empty, which marks an administrator."""
     request = deepcopy(request)
     for check in (*request.policy.checks, *request.rehearse.checks, *request.scheduled.spec.checks):
         check.ClearField("author")
-        if author.ByteSize() and features.level_of(snapshot.cluster) >= RELEASE_RULES:
-            check.author.CopyFrom(author)
+        if features.level_of(snapshot.cluster) >= RELEASE_RULES:
+            check.MergeFrom(ReleaseCheck(author=author))
     return request
 
 

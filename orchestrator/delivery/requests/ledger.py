@@ -9,7 +9,7 @@ from swarm.clock import timestamp
 from swarm.errors import Conflict
 from swarm.ids import IdSource
 from swarm.v1.sources_pb2 import Source
-from swarm.v1.stacks_pb2 import Author, Release, StackRequest
+from swarm.v1.stacks_pb2 import Release, StackRequest
 
 from orchestrator.delivery.releases import candidates
 from orchestrator.delivery.releases.history import Commits, saved, stack_changes
@@ -51,7 +51,7 @@ class Ledger:
         """Adds a request, and begins its first attempt."""
         made = StackRequest(trigger=trigger, created_at=timestamp(now), user=options.user, commit=options.commit)
         made.number = 1 + max((each.number for each in self.requests), default=0)
-        made.author.MergeFrom(Author(team=options.team, is_push=trigger == StackRequest.TRIGGER_PUSH))
+        made.author.MergeFrom(options.author(trigger))
         move(made, StackRequest.CAUSE_ATTEMPT_BEGAN)
         rebase(self.snapshot, self.name, made)
         self.requests.append(made)

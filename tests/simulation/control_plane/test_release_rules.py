@@ -389,22 +389,70 @@ def test_a_request_keeps_its_outcome_when_its_rehearsal_is_forgotten(world) -> N
 # ------------------------------------------------------------------------------------------------ rights of checks
 
 
-@pytest.mark.parametrize("author", ["member", "push", "administrator"])
-def test_a_stored_check_has_only_the_rights_of_its_author(world, author: str) -> None:
-    policy = ReleasePolicy(rehearse=True, checks=[{"service": "worker", "command": ["check"]}], egress=[])
-    if author == "push":
-        Repository(world).push(files("B", policy))
-    else:
-        world._api([Create(Team(id="t", spec=TeamSpec(name="shop")))])
+CHECKED = ReleasePolicy(rehearse=True, checks=[{"service": "worker", "command": ["check"]}])
+
+
+def with_policy_of(author: str, owner: str, level: int) -> RequestWorld:
+    """`owner` is "team", "source" or "nobody"."""
+    world = RequestWorld(1)
+    world.set_level(level, defaults=level)
+    if owner == "team":
+        world._api([Create(Team(id="t", spec=TeamSpec(name="shop", domains=["shop.test"])))])
+    if owner == "source":
+        Repository(world).push(files("B", CHECKED if author == "push" else None))
+        world.until_quiet()
+    if author != "push":
         world.team = "shop" * (author == "member")
-        world.submit(files("B"), policy=policy)
+        world.submit(files("B"), policy=CHECKED)
     world.until_quiet()
+    return world
+
+
+def rehearsal_with_bind_mount(world: RequestWorld, **options: ReleasePolicy) -> stacks.Release:
+    """An administrator gives one to the checked service."""
     world.team, stack = "", files("B")
     stack.services = [stack.services[2]]
     stack.services[0].task.container.mounts.add(
         type=types.MOUNT_TYPE_BIND, source="/etc", target="/etc2", read_only=True
     )
-    begun = world.submit(stack)
+    begun = world.submit(stack, **options)
     world.until_quiet()
-    report = world.snapshot.releases[begun.id]
-    assert has_served(report) if author == "administrator" else "has only the rights of" in report.error, report.error
+    assert begun.HasField("rehearsal")
+    return world.snapshot.releases[begun.id]
+
+
+@pytest.mark.parametrize("level", [8, 9])
+@pytest.mark.parametrize(("author", "owner"), [("member", "team"), ("push", "source")])
+def test_a_stored_check_has_only_the_rights_of_its_author(author: str, owner: str, level: int) -> None:
+    world = with_policy_of(author, owner, level)
+    world.set_level(9, defaults=level)
+    assert "has only the rights of" in rehearsal_with_bind_mount(world).error
+
+
+@pytest.mark.parametrize(("owner", "level"), [("nobody", 8), ("nobody", 9), ("team", 9), ("source", 9)])
+def test_the_stored_check_of_an_administrator_may_use_any_setting(owner: str, level: int) -> None:
+    world = with_policy_of("administrator", owner, level)
+    world.set_level(9, defaults=level)
+    report = rehearsal_with_bind_mount(world)
+    assert has_served(report), report.error
+
+
+@pytest.mark.parametrize("level", [8, 9])
+def test_an_administrator_takes_over_an_old_check_by_deploying_it(level: int) -> None:
+    world = with_policy_of("member", "team", 8)
+    world.set_level(level, defaults=8)
+    report = rehearsal_with_bind_mount(world, policy=CHECKED)
+    assert has_served(report), report.error
+    assert stack_named(world.snapshot, "shop").policy.checks[0].HasField("author") == (level == 9)
+
+
+def test_a_push_that_began_at_level_8_does_not_store_its_check_as_an_administrator() -> None:
+    world = RequestWorld(1)
+    world.set_level(8, defaults=8)
+    git = Repository(world)
+    git.push(files("B", CHECKED))
+    while git.newest.state != git.newest.BUILDING:
+        world.run(0.1)
+    world.set_level(9, defaults=8)
+    world.until_quiet()
+    assert stack_named(world.snapshot, "shop").policy.checks[0].author.is_push
