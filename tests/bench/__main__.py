@@ -12,6 +12,7 @@
 `./dev bench --ageing [DEPLOYMENTS]` compares a swarm after months of work with a new one: see `tests.bench.ageing`.
 `./dev bench --doctor` times `doctor --full` on five hosts: see `tests.bench.doctor`.
 `./dev bench --teams` measures a member's list beside an administrator's: see `tests.bench.teams`.
+`./dev bench --stalls` measures how long the largest requests hold the leader's event loop: see `tests.bench.stalls`.
 `./dev bench --webhook` measures what a push adds to a direct deployment: see `tests.bench.webhooks`.
 `./dev bench --rehearsal` measures how long a rehearsal pauses production's writes: see `tests.bench.rehearsal`.
 `./dev bench --protection DIRECTORY` measures what backups and copies cost a database: see `tests.bench.protection`.
@@ -54,6 +55,7 @@ from tests.bench import (
     raft,
     rehearsal,
     stack,
+    stalls,
     teams,
     uploads,
     volumes,
@@ -123,6 +125,7 @@ def main() -> None:
     parser.add_argument("--https", action="store_true", help="only the proxy, beside HAProxy and Traefik")
     parser.add_argument("--uploads", action="store_true", help="only the first part of --https: a distant upload")
     parser.add_argument("--teams", action="store_true", help="only a member's list of 500 services")
+    parser.add_argument("--stalls", action="store_true", help="only how long the largest requests stall the leader")
     parser.add_argument("--webhook", action="store_true", help="only what a webhook adds to a direct deployment")
     parser.add_argument("--rehearsal", action="store_true", help="only a rehearsal of a PostgreSQL with 1 GB")
     parser.add_argument("--address", action="store_true", help="only a floating address whose holder fails or restarts")
@@ -167,6 +170,8 @@ def main() -> None:
         rehearsal.main(options.megabytes or 1000)
     elif options.teams:
         teams.main(options.runs)
+    elif options.stalls:
+        stalls.main(options.runs)
     elif options.webhook:
         webhooks.main(options.runs)
     elif options.https:

@@ -63,19 +63,21 @@ def cpu_of(process):
 
 
 class Manager:
+    module = "orchestrator.manager"
+
     def __init__(self, directory, number, program):
         self.directory = directory / f"m{number}"
         self.where = {"cwd": program.root, "env": program.environment}  # selects the version of a subprocess
         self.directory.mkdir()
         host = f"{PREFIX}.0.{number}"
-        self.address = f"{host}:{PORT}"
+        self.address, self.enrolment_address = f"{host}:{PORT}", f"{host}:{PORT + 1}"
         self.socket = self.directory / "run" / "control.sock"
         self.options = ["--state-dir", self.directory / "state", "--run-dir", self.directory / "run"]
         self.options += ["--advertise", host, "--listen", host, "--cluster-port", str(PORT)]
         self.process = None
 
     def command(self, verb, *more):
-        return [sys.executable, "-m", "orchestrator.manager", verb, *self.options, *more]
+        return [sys.executable, "-m", self.module, verb, *self.options, *more]
 
     def start(self, addresses):
         reading, writing = os.pipe()
