@@ -19,6 +19,7 @@ from itertools import count
 from pathlib import Path
 
 import grpc
+from swarm.clock import timestamp
 from swarm.identity.peers import TlsFiles
 from swarm.names import MANAGER_TLS_NAME, STACK_LABEL
 from swarm.reports import MAX_DESCRIPTION_BYTES, MAX_STATUS_BYTES
@@ -34,6 +35,7 @@ from swarm.v1.dispatcher_pb2_grpc import DispatcherStub
 
 from orchestrator.dispatcher.session_service import STATUS_BATCH_LIMIT
 from orchestrator.stacks import messages
+from orchestrator.stacks.states import has_served
 from tests.bench import timed_manager
 from tests.bench.reporting import report, say
 from tests.bench.scale.swarm import LIMIT, Manager, Swarm, cpu_of, until
@@ -63,7 +65,9 @@ def _mounts(number: int) -> list[types.Mount]:
 def largest_service() -> types.ServiceSpec:
     spec = service("shop-large", MAX_ITEMS)
     spec.task.ClearField("networks")
-    spec.ports.extend(types.PortConfig(target_port=80, published_port=20_000 + each) for each in range(services.MAX_PORTS))
+    spec.ports.extend(
+        types.PortConfig(target_port=80, published_port=20_000 + each) for each in range(services.MAX_PORTS)
+    )
     for container in (spec.task.container, *(spec.task.pre_start.add() for _ in range(MAX_STEPS))):
         container.env.extend(f"V{each}=1" for each in range(MAX_ITEMS))
         container.args.extend(["an argument"] * MAX_ITEMS)
@@ -96,7 +100,9 @@ class Worker:
         self.description, self.tasks = types.NodeDescription.FromString(description), dict[str, None]()
         self.acknowledged, self.outbox = 0, queue.Queue[dispatcher.AgentMessage]()
         self.outbox.put(dispatcher.AgentMessage(hello={"boot_id": "1", "description": self.description}))
-        self._call = DispatcherStub(open_blocking_channel(plan.managers[0], tls, MANAGER_TLS_NAME)).Session(self._send())
+        self._call = DispatcherStub(open_blocking_channel(plan.managers[0], tls, MANAGER_TLS_NAME)).Session(
+            self._send()
+        )
         threading.Thread(target=self._receive, daemon=True).start()
 
     def _send(self) -> Iterator[dispatcher.AgentMessage]:
@@ -113,6 +119,13 @@ class Worker:
                 self.tasks |= {each.task.id: None for each in message.assignments.changes if each.HasField("task")}
                 self.acknowledged = max(self.acknowledged, message.status_ack.sequence)
 
+    @contextmanager
+    def getting(self, tasks: int) -> Iterator[None]:
+        """After the block, waits for so many new tasks."""
+        total = len(self.tasks) + tasks
+        yield
+        until("the tasks", lambda: len(self.tasks) >= total)
+
     def describe(self) -> None:
         large = deepcopy(self.description)
         while large.ByteSize() < MAX_DESCRIPTION_BYTES - 20:
@@ -121,8 +134,8 @@ class Worker:
 
     def report(self, state: types.TaskState.ValueType, tasks: int) -> None:
         """One message of the largest size, for the newest tasks."""
-        size, sequence = min(MAX_STATUS_BYTES, MAX_MESSAGE_BYTES // tasks) - 50, self.acknowledged + 1
-        status = types.TaskStatus(state=state, message="x" * size)
+        size, sequence = min(MAX_STATUS_BYTES, MAX_MESSAGE_BYTES // tasks) - 70, self.acknowledged + 1
+        status = types.TaskStatus(state=state, message="x" * size, running_since=timestamp(time.time()))
         updates = [{"task_id": each, "status": status} for each in list(self.tasks)[-tasks:]]
         assert len(updates) == tasks
         self.outbox.put(dispatcher.AgentMessage(statuses={"sequence": sequence, "updates": updates}))
@@ -155,7 +168,15 @@ def _cases() -> Iterator[tuple[Manager, dict[str, Callable[[], object]]]]:
             member, worker = _member(swarm, swarm.leader()), Worker(swarm)
 
             def create(spec: types.ServiceSpec) -> None:
-                member.CreateService(control.CreateServiceRequest(spec=spec, no_resolve_image=True), timeout=LIMIT)
+                with worker.getting(spec.mode.replicated.replicas):
+                    member.CreateService(control.CreateServiceRequest(spec=spec, no_resolve_image=True), timeout=LIMIT)
+
+            def deploy(request: control.DeployStackRequest) -> None:
+                with worker.getting(len(request.contents.services)):
+                    number = member.DeployStack(request, timeout=LIMIT).release.number
+                worker.report(types.TASK_STATE_RUNNING, len(request.contents.services))
+                *_, last = member.WatchRelease(control.WatchReleaseRequest(stack=request.name, number=number), LIMIT)
+                assert has_served(last), last.error
 
             def refused(request: control.DeployStackRequest) -> None:
                 code = member.DeployStack.future(request, timeout=LIMIT).code()
@@ -164,8 +185,8 @@ def _cases() -> Iterator[tuple[Manager, dict[str, Callable[[], object]]]]:
             yield leader, {
                 "refused stack of 190,000 mounts": lambda: refused(stack("blog", MAX_ITEMS, 1_900_000)),
                 "service of 512 KiB": lambda: create(largest_service()),
-                "stack of large services": lambda: member.DeployStack(stack("shop-a", MAX_ITEMS), timeout=LIMIT),
-                "stack of small services": lambda: member.DeployStack(stack("shop-b", 0), timeout=LIMIT),
+                "stack of large services": lambda: deploy(stack("shop-a", MAX_ITEMS)),
+                "stack of small services": lambda: deploy(stack("shop-b", 0)),
                 "service of 20,000 replicas": lambda: create(service("shop-wide", replicas=20_000)),
                 "description of 64 KiB": worker.describe,
                 "512 statuses of 8 KiB": lambda: worker.report(types.TASK_STATE_STARTING, 512),

@@ -77,6 +77,9 @@ class Agents(node_pb2_grpc.NodeAgentServicer):
         received = [system_pb2.ReceivedProbes(node_id=id_, small=True, large=True) for id_ in request.peers]
         return system_pb2.ProbesResponse(received=received)
 
+    async def FindPortConflicts(self, request, context):
+        return system_pb2.PortConflictsResponse()
+
     async def TryConnections(self, request, context):
         return system_pb2.ConnectionsResponse(errors=[""] * len(request.addresses))
 
