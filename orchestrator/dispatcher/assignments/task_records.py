@@ -15,6 +15,7 @@ from collections.abc import Collection, Iterable
 from functools import lru_cache
 from typing import NamedTuple
 
+from swarm.specs.templates import values_of
 from swarm.task_causes import is_out_of_service
 from swarm.v1 import types_pb2 as types
 
@@ -26,6 +27,7 @@ from orchestrator.dispatcher.assignments.networks import Contents
 from orchestrator.store import Key, Snapshot, copy_of, kinds
 from orchestrator.store.collector import acyclic
 from orchestrator.store.faults import Faults
+from orchestrator.store.tables import NodeTable
 from orchestrator.store.task_table import TaskTable
 
 
@@ -64,6 +66,7 @@ class TaskRecords:
         self._ingress_id = ingress_id
         self._records: dict[str, _Record] = {}
         self._before = TaskTable()  # the tasks that the records describe
+        self._nodes_before = NodeTable()
         self._tallies: dict[str, _Tally] = {}  # by service
         self._stopping: dict[str, int] = {}  # node → number of stopping tasks
         self._live_nodes: set[str] = set()
@@ -83,11 +86,9 @@ class TaskRecords:
         self._again = {fault.id for fault in self._faults.found if fault.kind is kinds.TASK}
         for node_id in node_ids:
             node = snapshot.nodes.get(node_id)
-            is_live = node is not None and node.status.state != types.NODE_STATE_DOWN
-            (self._live_nodes.add if is_live else self._live_nodes.discard)(node_id)
-            is_unfit = node is not None and is_out_of_service(node)
-            (self._unfit_nodes.add if is_unfit else self._unfit_nodes.discard)(node_id)
-            if not self._records:
+            (self._live_nodes.add if _is_live(node) else self._live_nodes.discard)(node_id)
+            (self._unfit_nodes.add if _is_unfit(node) else self._unfit_nodes.discard)(node_id)
+            if not self._records or _for_tasks(node) == _for_tasks(self._nodes_before.get(node_id)):
                 continue
             for task in tasks.on_node(node_id):
                 if task.id in self._records:
@@ -98,7 +99,7 @@ class TaskRecords:
             with self._faults.guard(STEP, kinds.TASK, task_id):
                 self._apply(snapshot, task_id, tasks.get(task_id), diff)
         self._settle(snapshot)
-        self._before = tasks
+        self._before, self._nodes_before = tasks, snapshot.nodes
         if diff is not None:
             # Hold updates back only while the service still has starting tasks.
             diff.begin_serving = {key: id_ for key, id_ in diff.begin_serving.items() if self._tallies[id_].starting}
@@ -211,6 +212,20 @@ class TaskRecords:
                 needs += kinds.named_by(revision.spec.task) if revision is not None else ()
                 uses = self._uses[key] = _shared(uses._replace(needs=tuple(needs)))
         return uses
+
+
+def _is_live(node: types.Node | None) -> bool:
+    return node is not None and node.status.state != types.NODE_STATE_DOWN
+
+
+def _is_unfit(node: types.Node | None) -> bool:
+    return node is not None and is_out_of_service(node)
+
+
+def _for_tasks(node: types.Node | None) -> object:
+    """All that the records and endpoints of tasks take from their node. Most of its reports change none of it."""
+    placeholders = node and values_of(types.Task(), types.ServiceSpec(), node.description)
+    return _is_live(node), _is_unfit(node), placeholders
 
 
 @lru_cache(maxsize=4096)

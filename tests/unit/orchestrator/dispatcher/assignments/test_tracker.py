@@ -13,6 +13,7 @@ from orchestrator.dispatcher.assignments import wire
 from orchestrator.dispatcher.assignments.tracker import Mirrors
 from orchestrator.store import Create, Remove, SetDesiredState, SetTaskStatus, Update, copy_of, kinds
 from tests.support import widget
+from tests.support.effort import at_most_lines
 from tests.unit.orchestrator.dispatcher.worlds import (
     BACK,
     FRONT,
@@ -73,6 +74,26 @@ async def test_a_node_holds_its_tasks_their_networks_and_all_that_is_on_them() -
     assert idle.names(TASK) == set()
     assert idle.names(NETWORK) == {INGRESS}
     assert idle.names(ENDPOINT) == set()
+
+
+async def test_a_report_of_a_node_reaches_its_tasks_only_if_it_concerns_them() -> None:
+    world, named = World(), revision("r1", "web")
+    named.spec.task.container.hostname = "{{.Node.Hostname}}"
+    await world.initialize()
+    tasks = [Create(task(f"t{number}", "n1", BACK, address=number)) for number in range(3, 250)]
+    mirrors = Mirrors(await world.commit(Create(named), Create(service("web", BACK)), *tasks))
+
+    async def reported(**description: Any) -> Any:
+        changed = copy_of(world.store.snapshot().nodes["n1"])
+        changed.description.MergeFrom(types.NodeDescription(**description))
+        return await world.commit(Update(changed))
+
+    snapshot = await reported(kernel="7.0")
+    with at_most_lines(2000):
+        mirrors.apply(snapshot, [(kinds.NODE, "n1")])
+    before = complete(mirrors, "n1").objects
+    mirrors.apply(await reported(hostname="renamed"), [(kinds.NODE, "n1")])
+    assert before != complete(mirrors, "n1").objects == complete(Mirrors(mirrors.snapshot), "n1").objects
 
 
 async def test_standalone_containers_are_known_on_their_networks() -> None:
