@@ -44,7 +44,11 @@ def taken_data(
     """The volumes and paths that `holder` gives up, each with a service that begins to write to it.
 
     Jobs neither hold nor take data: they prepare it, or back it up."""
+    if not (held := written_data(holder)):
+        return
     kept = {source for spec in wanted if spec.name == holder.name for source in written_data(spec)}
+    if held <= kept:
+        return
     for spec in wanted:
         if spec.name != holder.name and not (is_job(holder) or is_job(spec)):
             had = written_data(stored.get(spec.name, types.ServiceSpec()))
@@ -70,9 +74,14 @@ def deployment_order(
     """The services, each after those that it depends on. If possible, also after those whose ports or routes it takes."""
     by_name = {spec.name: spec for spec in specs}
     needs = {spec.name: {one.service for one in spec.depends_on} & by_name.keys() for spec in specs}
-    kept = [holder for holder in current if holder.name in by_name]
+    kept = [holder for holder in current if holder.name in by_name and has_entrances(holder)]
     names = in_order({spec.name: needs[spec.name] | _holders(spec, kept) for spec in specs})
     return [by_name[name] for name in dict.fromkeys([*names, *in_order(needs), *by_name])]
+
+
+def has_entrances(spec: types.ServiceSpec) -> bool:
+    """Whether it has ports or routes. Most services have none, so they need not be compared with all others."""
+    return bool(spec.ports or spec.routes)
 
 
 def _holders(spec: types.ServiceSpec, others: Sequence[types.ServiceSpec]) -> set[str]:

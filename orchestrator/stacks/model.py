@@ -117,7 +117,8 @@ def in_order(waits_for: Mapping[str, Collection[str]]) -> list[str]:
     """Sorts the names: each comes after those that it waits for. Leaves out names in a dependency cycle."""
     left = {name: set(others) for name, others in waits_for.items()}
     found: list[str] = []
-    while ready := [name for name, others in left.items() if not others & left.keys()]:
+    while ready := [name for name, others in left.items() if left.keys().isdisjoint(others)]:
         found += ready
-        left = {name: others for name, others in left.items() if name not in ready}
+        for name in ready:
+            del left[name]
     return found

@@ -28,6 +28,7 @@ from orchestrator.stacks import checks
 from orchestrator.stacks.guards import Transition
 from orchestrator.stacks.handover import (
     deployment_order,
+    has_entrances,
     interim,
     overlap,
     port_conflicts,
@@ -240,6 +241,7 @@ def _handover(
         return needed
 
     def vacate(holder: types.Service, specs: Sequence[types.ServiceSpec]) -> Vacate | None:
+        specs = specs if has_entrances(holder.spec) else ()
         conflicts = [each for spec in specs for each in route_conflicts(spec, [holder.spec])]
         data = {source for source, _ in taken_data(holder.spec, ordered, stored)}
         found = Vacate(holder, needed_ports(holder, specs), network_ids, conflicts, data)

@@ -6,8 +6,9 @@ would pull with that login, or have the image already.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from itertools import product
+from weakref import WeakKeyDictionary
 
 from swarm.images.rights import may_use_name, parse_repository, repository_of
 from swarm.names import STACK_LABEL, UNNAMED_IMAGE
@@ -18,7 +19,11 @@ from swarm.v1.teams_pb2 import ImageRights, TeamSpec
 
 from orchestrator.images import catalog
 from orchestrator.store import Snapshot, kinds
+from orchestrator.store.tables import ServiceTable
 from orchestrator.teams.obstacles import Obstacle, refusal
+
+# Each container of a deployment asks for the rights in the same snapshot.
+_STACK_MATCHERS: WeakKeyDictionary[ServiceTable, Callable[[str], object]] = WeakKeyDictionary()
 
 
 def owns_image(snapshot: Snapshot, team: TeamSpec, reference: str) -> bool:
@@ -87,8 +92,9 @@ def _own_names(team: TeamSpec, default_registry: str) -> Iterator[str]:
 
 def _images_of_administrators(snapshot: Snapshot) -> Iterator[str]:
     """The swarm's images that are named after a stack of no team, as `stack deploy` names those that it builds."""
-    stacks = {service.spec.labels.get(STACK_LABEL, "") for service in snapshot.services} - {""}
-    is_of_stack = name_matcher(sorted(stacks))
+    if (is_of_stack := _STACK_MATCHERS.get(snapshot.services)) is None:
+        stacks = {service.spec.labels.get(STACK_LABEL, "") for service in snapshot.services} - {""}
+        is_of_stack = _STACK_MATCHERS[snapshot.services] = name_matcher(sorted(stacks))
     names = {each.name.rpartition(":")[0] for image in catalog.table(snapshot) for each in image.names}
     return (name for name in names if is_of_stack(name) and snapshot.teams.owner_of(name) is None)
 

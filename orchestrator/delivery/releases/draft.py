@@ -37,7 +37,7 @@ from orchestrator.stacks import plan
 from orchestrator.stacks.execution import execute, remove_objects, service_removals
 from orchestrator.stacks.model import Stack
 from orchestrator.store import Change, Create, Snapshot, Update, copy_of, features, kinds, merge_changes
-from orchestrator.store.changes import to_action
+from orchestrator.store.changes import key_of_change, to_action
 from orchestrator.store.hidden import values_at
 
 
@@ -62,7 +62,8 @@ class Draft:
 
     def __post_init__(self) -> None:
         self.snapshot = self.base
-        self._size = 0
+        self._size, self._keys = 0, set(map(key_of_change, self.changes))
+        self._entries: dict[str, ReleasedService] = {each.name: each for each in self.release.services}
 
     def run(self, steps: Sequence[plan.Step]) -> None:
         """Raises SwarmError or TransactionFull. The steps before that one stay in the draft."""
@@ -97,7 +98,7 @@ class Draft:
             raise
 
     def _run(self, steps: Sequence[plan.Step]) -> None:
-        reported = {each.name for each in self.release.services}  # by an earlier transaction
+        reported = set(self._entries)  # by an earlier transaction
         first_service = next(
             (step for step in steps if step.kind == "service" and not isinstance(step, plan.Remove)), None
         )
@@ -206,8 +207,9 @@ class Draft:
         )
 
     def _record(self, old: types.Service, new: types.Service, warnings: Sequence[str]) -> None:
-        known = (each for each in self.release.services if each.name == new.spec.name)
-        entry: ReleasedService = next(known, None) or self.release.services.add(name=new.spec.name)
+        if new.spec.name not in self._entries:
+            self._entries[new.spec.name] = self.release.services.add(name=new.spec.name)
+        entry = self._entries[new.spec.name]
         entry.id, entry.revision_id = new.id, new.revision_id
         if features.level_of(self.snapshot.cluster) >= DATA_UPGRADES and new.revision_id != old.revision_id:
             entry.role = str(role_of(self.snapshot, new))
@@ -236,7 +238,11 @@ class Draft:
     def _add(self, changes: list[Change]) -> None:
         after = self.snapshot.with_changes(changes)
         size = self._size + sum(to_action(change).ByteSize() for change in changes)
-        merged = merge_changes([*self.changes, *changes])
+        keys = set(map(key_of_change, changes))
+        if self._keys.isdisjoint(keys):  # as in most steps, which must not each look at all earlier ones
+            merged = [*self.changes, *merge_changes(changes)]
+        else:
+            merged = merge_changes([*self.changes, *changes])
         if self.changes and changes and not self.is_trial:
             if size > TRANSACTION_BYTES:
                 raise TransactionFull
@@ -246,3 +252,4 @@ class Draft:
                 except (AlreadyExists, Conflict) as error:
                     raise TransactionFull from error
         self.snapshot, self.changes, self._size = after, merged, size
+        self._keys |= keys
