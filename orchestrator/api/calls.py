@@ -15,11 +15,13 @@ from dataclasses import KW_ONLY, dataclass
 from typing import Any, TypeVar
 
 import grpc
+from google.protobuf.message import Message
 from swarm.clock import Clock
 from swarm.errors import Conflict, InvalidArgument, Unavailable
 from swarm.identity.authorization import is_member
 from swarm.ids import IdSource
 from swarm.names import ENROLMENT_PORT
+from swarm.rpc.large import is_large
 from swarm.rpc.retry import Backoff, retry
 from swarm.rpc.servers import current_peer
 from swarm.v1 import control_pb2
@@ -121,18 +123,28 @@ class Calls(ControlServicer):
         response.replica.CopyFrom(control_pb2.Replica(node_id=self.node_id, index=snapshot.index, leader_id=leader_id))
         return response
 
-    async def _write(self, kind: type[ObjectT], request_id: str, decide: Decide) -> ObjectT | None:
+    async def _write(
+        self, kind: type[ObjectT], request_id: str, decide: Decide, *, about: Message | None = None
+    ) -> ObjectT | None:
         """Commits what `decide` returns, and returns the written object of type `kind`. None if there is none.
 
         Calls `decide` again after a conflict, for example with the control loop. If the request names a version, `decide` must
-        check it. If the same request was committed before, returns the object that it wrote then."""
+        check it. If the same request was committed before, returns the object that it wrote then.
+
+        `decide` runs on another thread if the message that it is `about` is large."""
+        caller = current_peer()
+
+        def checked() -> list[Change]:
+            snapshot = self.store.snapshot()
+            if changes := decide(snapshot):
+                check_transaction(snapshot, changes, caller.deploys if is_member(caller) else None)
+            return changes
 
         async def attempt() -> Sequence[StoreObject]:
-            changes = decide(self.store.snapshot())
+            # All writes wait for this one, so it must not queue behind the checks of other requests.
+            changes = await asyncio.to_thread(checked) if about is not None and is_large(about) else checked()
             if not changes:
                 return ()
-            caller = current_peer()
-            check_transaction(self.store.snapshot(), changes, caller.deploys if is_member(caller) else None)
             return (await self.transactions.commit(changes, request_id=request_id, timeout=WRITE_TIMEOUT)).objects
 
         async with self._writing:

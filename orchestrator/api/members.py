@@ -13,11 +13,12 @@ from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
-from swarm.errors import NotFound
+from swarm.errors import NotFound, ResourceExhausted
 from swarm.identity.authorization import DEPLOYING_CALLS, is_member
 from swarm.identity.peers import Peer
 from swarm.images.rights import check_image
 from swarm.names import DEFAULT_NETWORK, STACK_LABEL
+from swarm.rpc.large import off_loop_if_large
 from swarm.rpc.servers import current_peer
 from swarm.specs.https.routes import take_labels
 from swarm.specs.teams.ownership import default_network_of
@@ -29,6 +30,8 @@ from orchestrator.api import generic
 from orchestrator.objects import plain
 from orchestrator.queries.lookup import find
 from orchestrator.services.quotas import foreseen_obstacles
+from orchestrator.stacks.messages import from_contents, size_problem
+from orchestrator.stacks.model import CurrentObjects
 from orchestrator.store import Kind, Remove, Store, kinds
 from orchestrator.teams.admission import (
     check_policy,
@@ -50,7 +53,7 @@ def with_member_checks(servicer: object, store: Store) -> object:
     def checked(handler: Callable[..., Awaitable[Any]], check: Callable[[_Request, Any], None]) -> object:
         async def serve(request: Any, context: Any) -> Any:
             if is_member(current_peer()):
-                check(_Request(store, current_peer()), request)
+                await off_loop_if_large(request, partial(check, _Request(store, current_peer()), request))
             return await handler(request, context)
 
         return serve
@@ -137,24 +140,26 @@ class _Request:
 
     def deploy_stack(self, request: control.DeployStackRequest) -> None:
         """A release has the rights of the team that owns its stack."""
-        contents = request.contents
+        stack = from_contents(request.name, request.contents, load=lambda _: b"")
+        if problem := size_problem(stack, CurrentObjects()):  # first, because it bounds the work of the other checks
+            raise ResourceExhausted(problem)
         if request.HasField("copy"):  # it gets the data and the passwords
             self.name("stack", request.copy.source)
         specs: list[tuple[Kind[Any], Any]] = [
-            *((kinds.NETWORK, spec) for spec in contents.networks),
-            *((kinds.VOLUME, spec) for spec in contents.volumes),
-            *((kinds.SECRET, file.spec) for file in contents.secrets),
-            *((kinds.CONFIG, file.spec) for file in contents.configs),
-            *((kinds.SERVICE, _with_routes(spec)) for spec in contents.services),
+            *((kinds.NETWORK, spec) for spec in stack.networks),
+            *((kinds.VOLUME, spec) for spec in stack.volumes),
+            *((kinds.SECRET, spec) for spec in stack.secrets),
+            *((kinds.CONFIG, spec) for spec in stack.configs),
+            *((kinds.SERVICE, _with_routes(spec)) for spec in stack.services),
         ]
         seen = seen_by(self._snapshot, self.caller)
         team, found = stack_obstacles(self._snapshot, self._teams, request.name, specs)
         if found:
             files = [(kind, spec.name, len(spec.data)) for kind, spec in specs if kind in (kinds.SECRET, kinds.CONFIG)]
-            raise refusal(team, [*found, *foreseen_obstacles(seen, team, contents.services, files)])
+            raise refusal(team, [*found, *foreseen_obstacles(seen, team, stack.services, files)])
         self._teams = frozenset({owning_team(self._snapshot, self._teams, "stack", request.name).name})
         check_policy(self._snapshot, team, request.name, request.policy)
-        for each in contents.external:  # the plan would say whether it exists
+        for each in request.contents.external:  # the plan would say whether it exists
             if each.kind != kinds.NETWORK.name or not seen.networks.named(each.name):
                 self.name(each.kind[:80], each.name)
 

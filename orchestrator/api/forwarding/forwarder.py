@@ -25,6 +25,7 @@ import random
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import aclosing
 from dataclasses import KW_ONLY, dataclass
+from functools import partial
 from typing import Any
 
 import grpc
@@ -39,6 +40,7 @@ from swarm.errors import (
 from swarm.feature_levels import check_managers
 from swarm.pulse import Pulse
 from swarm.rpc.cancellation import cancelled, raise_if_cancelled
+from swarm.rpc.large import off_loop_if_large
 from swarm.rpc.servers import RpcServer, current_peer, forwarded_peer_metadata, is_forwarded
 from swarm.rpc.streams import Pumped
 
@@ -151,7 +153,7 @@ class Forwarder:
         if method.route in (Route.ANYWHERE, Route.ANYWHERE_IF_FOUND):
             return await self._call_locally(method, data, context)
         request = method.handler.request_deserializer(data)
-        check_managers(request, self.level())
+        await off_loop_if_large(request, partial(check_managers, request, self.level()))
         if method.admit is not None and not is_forwarded():
             await method.admit(request)
         if is_stale(request):

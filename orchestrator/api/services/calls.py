@@ -9,6 +9,7 @@ from functools import partial
 from swarm.errors import InvalidArgument, SwarmError
 from swarm.feature_levels import check_managers
 from swarm.identity.authorization import is_member
+from swarm.rpc.large import off_loop_if_large
 from swarm.rpc.servers import current_peer
 from swarm.specs.https.routes import route_secrets, take_labels
 from swarm.specs.images.registries import registry_of
@@ -92,12 +93,12 @@ class ServiceCalls(TrustCalls):
     async def CreateService(
         self, request: control_pb2.CreateServiceRequest, context: Context
     ) -> control_pb2.CreateServiceResponse:
-        self._check_spec(request.spec)
+        await self._check_spec(request.spec)
         create = partial(services.create_service, spec=request.spec, ids=self.ids, take_routes=request.take_routes)
         warnings = []
         if self._replayed(types_pb2.Service, request.request_id) is None:  # find errors before asking the registry
             await self._add_team_network(request.spec)
-            create(self.store.snapshot())
+            await off_loop_if_large(request, partial(create, self.store.snapshot()))
             await check_ports_free(self.store.snapshot(), request.spec.ports, self.agent_channel)
             warnings += await self._check_routes(request, types_pb2.ServiceSpec())
         warnings += self._check_login(request)
@@ -141,7 +142,7 @@ class ServiceCalls(TrustCalls):
         if request.version and not (request.rollback or request.promote):
             if request.canary_tasks and current.HasField("canary"):  # so that its image stays pinned
                 current = as_promoted(self.store.snapshot(), current)
-            self._check_spec(request.spec)
+            await self._check_spec(request.spec)
             warnings += await self._check_routes(request, current.spec)
             warnings += await self._pin(request, current)
             new_ports = [port for port in request.spec.ports if port not in current.spec.ports]
@@ -152,7 +153,7 @@ class ServiceCalls(TrustCalls):
             warnings += await self._admit_changes(request.request_id, lambda snapshot: change(snapshot).changes)
         if request.dry_run:
             preview = partial(requests.preview_change, request=request, now=now, ids=self.ids)
-            response = await in_thread(await self._read(), preview)
+            response = await in_thread(await self._read(), preview, about=request)
             response.warnings[:] = [*warnings, *response.warnings]
             return response
         written = await self._write_spec(request, current.id, change, warnings)
@@ -231,12 +232,12 @@ class ServiceCalls(TrustCalls):
 
         await self._write(types_pb2.Network, "", decide)
 
-    def _check_spec(self, spec: types_pb2.ServiceSpec) -> None:
+    async def _check_spec(self, spec: types_pb2.ServiceSpec) -> None:
         """Older clients send routes as labels, so the check of the request's feature level has not seen them."""
         take_labels(spec)
         if spec.routes:
-            check_managers(spec, self.forwarder.level())
-        check_service_spec(spec)
+            await off_loop_if_large(spec, partial(check_managers, spec, self.forwarder.level()))
+        await off_loop_if_large(spec, partial(check_service_spec, spec))
 
     async def _write_spec(
         self, request: SpecRequest, service_id: str, change: Callable[[Snapshot], Admitted], warnings: list[str]
@@ -248,7 +249,7 @@ class ServiceCalls(TrustCalls):
             changes, latest[:] = change(snapshot)
             return with_service_login(snapshot, changes, service_id, request.login) if request.login.name else changes
 
-        written = await self._write(types_pb2.Service, request.request_id, decide)
+        written = await self._write(types_pb2.Service, request.request_id, decide, about=request)
         warnings += latest
         # With `take_routes`, `written` may be a service that lost a route.
         return self.store.snapshot().services.by_name(request.spec.name) if request.take_routes else written

@@ -9,6 +9,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
+from google.protobuf.message import Message
 from swarm.audit.calls import current_call
 from swarm.errors import (
     Conflict,
@@ -22,6 +23,7 @@ from swarm.errors import (
 )
 from swarm.feature_levels import DATA_UPGRADES, has_defaults
 from swarm.identity.authorization import is_member
+from swarm.identity.peers import Peer
 from swarm.names import STACK_LABEL
 from swarm.rpc.retry import retry
 from swarm.rpc.servers import current_peer
@@ -86,7 +88,7 @@ class StackCalls(ServiceCalls):
 
     async def CheckStack(self, request: control.CheckStackRequest, context: Context) -> control.CheckStackResponse:
         snapshot = await self._read()
-        response = await in_thread(snapshot, partial(check_stack, request=request, ids=self.ids))
+        response = await in_thread(snapshot, partial(check_stack, request=request, ids=self.ids), about=request)
         used = {port_key(port) for service in snapshot.services for port in service.spec.ports}
         ports = [port for spec in request.services for port in spec.ports if port_key(port) not in used]
         try:
@@ -102,18 +104,9 @@ class StackCalls(ServiceCalls):
             return await self._begun(release)
         snapshot = await self._read()
         features.check_writable(features.RELEASES, features.level_of(snapshot.cluster), "a release")
-        if current_peer().followed_stack:
-            admit_release(snapshot, current_peer(), request)
-        stack = loaded(snapshot, request.name, request.contents)
-        _check_request(snapshot, request, stack)
-        for spec in stack.services:
-            take_labels(spec)
-        stack, lost = as_deployed(snapshot, request, stack)
-        planned = await in_thread(
-            snapshot, lambda each: plan(stack, current_objects(each), prune=bool(request.pruning))
-        )
-        refuse(planned.refusals, NOTHING_DEPLOYED)
-        checked = await self.CheckStack(check_request(stack, planned, b""), context)
+        prepare = partial(_prepared, caller=current_peer(), request=request)
+        stack, lost, to_check = await in_thread(snapshot, prepare, about=request)
+        checked = await self.CheckStack(to_check, context)
         refuse(map(FailedPrecondition, checked.problems), NOTHING_DEPLOYED)
         warnings = [*lost, *await self._pin_all(request, stack), *interval_warnings(snapshot, stack.volumes)]
         if any(spec.routes for spec in stack.services):
@@ -131,7 +124,7 @@ class StackCalls(ServiceCalls):
             stacks.StackRequest.TRIGGER_PUSH if current_peer().followed_stack else stacks.StackRequest.TRIGGER_DEPLOY
         )
         decide = partial(deploy, stack=stack, options=options, request=request, trigger=trigger)
-        return await self._submit(request.request_id, decide)
+        return await self._submit(request.request_id, decide, about=request)
 
     async def AbandonDeployment(
         self, request: control.AbandonDeploymentRequest, context: Context
@@ -252,8 +245,7 @@ class StackCalls(ServiceCalls):
             )
             built = spec.task.container
             try:
-                async with slots:
-                    warnings = await self._pin(one, stored, has_digest=bool(built.image_digest))
+                warnings = await self._pin(one, stored, has_digest=bool(built.image_digest))
                 if built.image_in_swarm and not one.spec.task.container.image_in_swarm:
                     raise NotFound(f'the swarm no longer has the image "{built.image}" of this build; deploy again')
             except SwarmError as error:
@@ -263,17 +255,25 @@ class StackCalls(ServiceCalls):
             spec.CopyFrom(one.spec)
             return warnings
 
-        warnings = await asyncio.gather(*map(pin, stack.services))
+        async def pin_in_slot(spec: ServiceSpec) -> list[str]:
+            async with slots:
+                await asyncio.sleep(0)  # otherwise all that need no registry would run in one turn of the event loop
+                return await pin(spec)
+
+        warnings = await asyncio.gather(*map(pin_in_slot, stack.services))
         refuse((failures[name] for name in sorted(failures)), NOTHING_DEPLOYED)
         return list(dict.fromkeys(warning for some in warnings for warning in some))
 
-    async def _submit(self, request_id: str, decide: Callable[..., Submitted]) -> control.ReleaseProgress:
+    async def _submit(
+        self, request_id: str, decide: Callable[..., Submitted], *, about: Message | None = None
+    ) -> control.ReleaseProgress:
         async def attempt() -> Submitted:
             if release := self._submitted_by(request_id):
                 return Submitted([], release)
             if current_peer().followed_stack:
                 deploying(self.store.snapshot(), current_peer())  # a rollback may have paused it meanwhile
-            made = await in_thread(self.store.snapshot(), partial(decide, now=self.clock.wall(), ids=self.ids))
+            timed = partial(decide, now=self.clock.wall(), ids=self.ids)
+            made = await in_thread(self.store.snapshot(), timed, about=about)
             await self.releases.commit(made.commits, request_id if made.is_new else "")
             return made
 
@@ -322,6 +322,22 @@ def _find(snapshot: Snapshot, name: str, number: int, *, is_rehearsal: bool = Fa
             return release
     noun = "rehearsal" if is_rehearsal else "release"
     raise NotFound(f'stack "{name}" has no {noun} {number}; it may have been removed')
+
+
+def _prepared(
+    snapshot: Snapshot, caller: Peer, request: control.DeployStackRequest
+) -> tuple[Stack, list[str], control.CheckStackRequest]:
+    """Returns the stack as it would be deployed, warnings, and the request that checks its plan. Raises SwarmError."""
+    if caller.followed_stack:
+        admit_release(snapshot, caller, request)
+    stack = loaded(snapshot, request.name, request.contents)
+    _check_request(snapshot, request, stack)
+    for spec in stack.services:
+        take_labels(spec)
+    stack, warnings = as_deployed(snapshot, request, stack)
+    planned = plan(stack, current_objects(snapshot), prune=bool(request.pruning))
+    refuse(planned.refusals, NOTHING_DEPLOYED)
+    return stack, warnings, check_request(stack, planned, b"")
 
 
 def _check_request(snapshot: Snapshot, request: control.DeployStackRequest, stack: Stack) -> None:

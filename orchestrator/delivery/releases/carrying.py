@@ -89,7 +89,8 @@ class Carrier:
             if (release := snapshot.releases.get(release_id)) is None:
                 return Advance([])
             with suppress(OutcomeUnknown, Unavailable):  # the managers have a problem, and the release has none
-                step = await in_thread(snapshot, partial(decide, release=release, now=self.clock.wall(), ids=self.ids))
+                decide = partial(decide, release=release, now=self.clock.wall(), ids=self.ids)
+                step = await in_thread(snapshot, decide, about=release)
                 with acting_for(release.actor):
                     await self.commit(step.commits)
                 return step

@@ -1,4 +1,4 @@
-"""Bounds each list and text of a request, before its handler sees it. Pure.
+"""Bounds each list and text of a request, before its handler sees it.
 
 gRPC limits only the size of a message, and 4 MiB hold a million entries. The bounds here are far above ordinary use, and apply
 to every field, so a new one needs no code. The checks of each kind of object have stricter limits. Fields of bytes are data,
@@ -7,9 +7,10 @@ which only the size of the message limits.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import cache
+from itertools import islice
 from typing import Any
 
 from google.protobuf import any_pb2
@@ -19,6 +20,7 @@ from swarm.errors import InvalidArgument
 from swarm.identity.authorization import Action, allowed
 from swarm.identity.peers import Peer
 from swarm.packing import parsed_request, unpacked
+from swarm.rpc.large import off_loop
 
 MAX_ENTRIES = 10_000  # of one list or map
 MAX_LONG_LIST = 250_000
@@ -26,6 +28,7 @@ LONG_LISTS = frozenset(("ports", "exposed", "entries", "parts", "holes"))  # ran
 MAX_ALL_ENTRIES = 200_000  # of all lists that can have texts or further lists, because those can be nested
 MAX_TEXT = 4096  # characters: names, ids, paths, addresses, schedules
 MAX_LONG_TEXT = 1 << 20
+ON_LOOP = 2000  # values of a request that the event loop checks; a thread checks the others
 # The names of the fields that may have long texts, in any message.
 LONG_TEXTS = frozenset((
     "args", "arguments", "command", "check_command", "entrypoint", "test", "changes", "address_command",  # scripts
@@ -37,14 +40,21 @@ LONG_TEXTS = frozenset((
 ))  # fmt: skip
 
 
-def check_request(caller: Peer, method: str, request: Message | bytes) -> None:
+async def check_request(caller: Peer, method: str, request: Message | bytes) -> None:
     """Raises InvalidArgument. Managers have no bounds, because they send the swarm's own state."""
     if not allowed(caller, Action.ACT_AS_MANAGER) and (message := parsed_request(method, request)) is not None:
-        check_bounds(message)
+        await check_bounds(message)
 
 
-def check_bounds(request: Message) -> None:
-    """Raises InvalidArgument."""
+async def check_bounds(request: Message) -> None:
+    """Raises InvalidArgument. The number of values decides about the thread, because a chunk of data is large but quick."""
+    steps = _check_values(request)
+    if len(list(islice(steps, ON_LOOP))) == ON_LOOP:
+        await off_loop(lambda: list(steps))
+
+
+def _check_values(request: Message) -> Iterator[None]:
+    """Yields after each value."""
     left, waiting = MAX_ALL_ENTRIES, [(request, "", False)]
     while waiting:
         message, path, is_packed = waiting.pop()
@@ -68,6 +78,7 @@ def check_bounds(request: Message) -> None:
                     waiting.append((each, f"{name}.", is_packed))
                 elif isinstance(each, str):
                     _check(name, len(each), MAX_LONG_TEXT if field.name in LONG_TEXTS else MAX_TEXT, "characters")
+                yield
 
 
 def _check(name: str, size: int, most: int, unit: str) -> None:

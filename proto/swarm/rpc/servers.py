@@ -367,15 +367,15 @@ class _Interceptor(grpc.aio.ServerInterceptor):
 
     async def _request(self, method: str, peers: tuple[Peer, ...], requests: AsyncIterator[Any]) -> Any:
         request = current_call().request = await first_request(requests, self.request_timeout)
-        check_request(peers[-1], method, request)
+        await check_request(peers[-1], method, request)
         return request
 
     async def _requests(self, method: str, peers: tuple[Peer, ...], requests: AsyncIterator[Any]) -> AsyncIterator[Any]:
         """Checks a user at each request too, because the checks between responses stop if the client reads none."""
         async for request in current_call().noting_first(requests):
+            await check_request(peers[-1], method, request)
             if peers[-1].is_user:
                 self._check_allowed(method, peers)
-            check_request(peers[-1], method, request)
             yield request
 
     def _unary(self, method: str, handler: Any) -> Any:

@@ -80,14 +80,14 @@ def small(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("small")
-def test_each_list_and_text_of_each_message_is_bounded() -> None:
+async def test_each_list_and_text_of_each_message_is_bounded() -> None:
     seen: set[Any] = set()
     found = [path for method in BOUNDED for path in paths(METHODS[method].input_type, seen)]
     assert len(found) > 500
     for path in found:
         for request in too_large(path):
             with pytest.raises(InvalidArgument, match=r"\.".join(field.name for field in path) + ": it has"):
-                bounds.check_bounds(request)
+                await bounds.check_bounds(request)
 
 
 @pytest.mark.slow
@@ -114,13 +114,13 @@ async def test_no_handler_gets_a_request_that_is_too_large(tmp_path: Path) -> No
         (lambda: control.CheckStackRequest(services=[{"without_effect": [""] * 9000}] * 30), "entries together"),
     ],
 )
-def test_the_error_names_the_field(made: Any, said: str) -> None:
+async def test_the_error_names_the_field(made: Any, said: str) -> None:
     with pytest.raises(InvalidArgument, match=said):
-        bounds.check_bounds(made())
+        await bounds.check_bounds(made())
 
 
 @pytest.mark.slow
-def test_large_requests_of_ordinary_use_pass() -> None:
+async def test_large_requests_of_ordinary_use_pass() -> None:
     argument, ports = "x" * MAX_ARGUMENT, [{"protocol": "tcp"}] * 65_536
     container = {"args": [argument], "command": [argument], "env": [argument], "health": {"test": [argument]}}
     for request in (
@@ -132,4 +132,4 @@ def test_large_requests_of_ordinary_use_pass() -> None:
         FilePatch(holes=range(2 * MAX_RANGES + 2)),
         BuildInput(files={"entries": [{"path": b"a"}] * 70_000}),
     ):
-        bounds.check_bounds(request)
+        await bounds.check_bounds(request)
