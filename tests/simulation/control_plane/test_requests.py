@@ -27,7 +27,7 @@ from orchestrator.findings.stacks.sources import source_findings
 from orchestrator.queries.clones import stack_named
 from orchestrator.services.quotas import REHEARSAL_ROOM, check_quotas, team_usage
 from orchestrator.stacks.model import Stack
-from orchestrator.store import Create, Update, copy_of
+from orchestrator.store import Create, Update, copy_of, features
 from orchestrator.wording.requests import stage_of
 from tests.simulation.control_plane.repository import Repository
 from tests.simulation.control_plane.stacks import version_of
@@ -140,10 +140,13 @@ def test_the_policy_comes_with_its_release_and_then_applies_to_requests_without_
     assert not stack_named(world.snapshot, "shop").HasField("policy")
     assert not world.submit(files("B"), policy=POLICY, no_rehearsal=True).HasField("rehearsal")
     world.finish()
-    assert world.submit(files("C")).rehearsal.spec.checks == POLICY.checks
+    stored = copy_of(POLICY)
+    if features.level_of(world.snapshot.cluster) >= 9:
+        stored.checks[0].author.SetInParent()  # an administrator
+    assert world.submit(files("C")).rehearsal.spec.checks == stored.checks
     flags = RehearsalSpec(check_service="worker", check_command=["other"])
     assert world.submit(files("C"), rehearse=flags).rehearsal.spec == flags
-    assert stack_named(world.snapshot, "shop").policy == POLICY
+    assert stack_named(world.snapshot, "shop").policy == stored
 
 
 def test_a_preview_takes_neither_the_egress_nor_the_schedule_of_its_files(world: RequestWorld) -> None:
