@@ -59,7 +59,9 @@ async def check_ports_free(
 async def port_users(
     nodes: Sequence[types_pb2.Node], ports: Iterable[types_pb2.PortConfig], agent_channel: AgentChannel
 ) -> list[PortUser]:
+    """The processes that use these ports. What a node says about other ports does not count."""
     request = system.PortConflictsRequest(ports=ports)
+    asked = set(map(port_key, request.ports))
     responses, _ = await call_agents(
         nodes[:MAX_ASKED], lambda node: NodeSystemStub(agent_channel(node)).FindPortConflicts(request, timeout=TIMEOUT)
     )
@@ -68,6 +70,7 @@ async def port_users(
         for node, response in responses
         if not isinstance(response, SwarmError)
         for conflict in response.conflicts
+        if _key(conflict) in asked
     ]
 
 

@@ -11,7 +11,6 @@ import textwrap
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
-from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -56,7 +55,6 @@ class Project:
         }
 
 
-@cache
 def projects_of(program: Program) -> list[Project]:
     """`program` must be unpacked with its tests and documents."""
     found = (*_examples(program.root), *_written_out(program.root), *_loaded_by_tests(program))

@@ -41,7 +41,7 @@ def pair(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
 
 @pytest.fixture(scope="module")
 def last(tmp_path_factory: pytest.TempPathFactory) -> Program:
-    """The last release. Its inputs go to older ones too, because its tests show what it began to refuse."""
+    """The last release. Its scenes go to older ones too, which had none."""
     return Program.of(max(RELEASES), tmp_path_factory.mktemp("last"))
 
 
@@ -71,10 +71,13 @@ def test_the_scenes_for_dockers_api(pair: Pair, last: Program) -> None:
     check(pair, found, list(before.values()), at_least=0.3)
 
 
-def test_compose_files(pair: Pair, last: Program, tmp_path: Path) -> None:
-    older = [] if pair.level == max(RELEASES) else projects_of(pair.released.program)
+def test_compose_files(pair: Pair, tmp_path: Path) -> None:
+    """Also those of the next release, because its tests show what it began to refuse."""
+    projects = projects_of(pair.released.program)
+    if later := [level for level in RELEASES if level > pair.level]:
+        projects += projects_of(Program.of(min(later), tmp_path / "next"))
     places: dict[Path, Project] = {}
-    for number, project in enumerate(distinct([*older, *projects_of(last)])):
+    for number, project in enumerate(distinct(projects)):
         places[directory := tmp_path / str(number) / "shop"] = project
         project.write(directory)
     found, outcomes = [], []

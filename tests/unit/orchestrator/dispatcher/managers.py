@@ -198,9 +198,11 @@ class Agent:
                 self.ended = message.end
 
     async def _beat(self) -> None:
+        """As the real agent, it beats only once the session has started. A write would hide the status of a refusal."""
         while True:
             await asyncio.sleep(0.5)
-            self.say(dispatcher.AgentMessage(heartbeat=dispatcher.Heartbeat(lease_request=self.lease_request)))
+            if self.settings is not None:
+                self.say(dispatcher.AgentMessage(heartbeat=dispatcher.Heartbeat(lease_request=self.lease_request)))
 
     def report(self, sequence: int, **states: types.TaskState.ValueType) -> None:
         updates = [

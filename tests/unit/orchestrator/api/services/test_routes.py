@@ -208,6 +208,7 @@ def test_ports_80_and_443_stay_with_their_users(swarm: Swarm) -> None:
     swarm.run(create)
     swarm.program = "nginx (pid 8)"
     swarm.run("service create -d --domain b.test next")
+    swarm.run("service create -d -p 8081:80 none")  # the node still names port 443, which nobody asked about
     assert "the proxy needs port 443/tcp" in swarm.run("service create -d -p 443:80 none", fails=True)
     assert "the proxy needs port 80/tcp" in swarm.run(
         "service update -d --constraint-rm node.role==worker traefik", fails=True
