@@ -54,13 +54,21 @@ def check(pair: Pair, found: list[str], outcomes: list[Outcome], at_least: float
     assert succeeded >= at_least * len(outcomes)
 
 
+def needs_level(pair: Pair, level: int, what: str) -> None:
+    if pair.level < level:
+        pytest.skip(f"the release of level {pair.level} had no {what}")
+
+
 def test_commands_keep_their_flags(pair: Pair) -> None:
+    needs_level(pair, 3, "reference of its commands")
     for name, flags in manual.flags_by_command(pair.released.program.root).items():
         known = {flag for each in command_at(*name.split()).params for flag in (*each.opts, *each.secondary_opts)}
         assert flags - known <= {"--help"}, name
 
 
 def test_the_scenes_for_dockers_api(pair: Pair, last: Program) -> None:
+    needs_level(pair, 4, "Docker socket on its hosts")
+
     def play(swarm: Swarm) -> dict[str, Outcome]:
         command = [sys.executable, SCRIPTS / "play_scenes.py", swarm.lab.host("w2").docker_socket]
         output = subprocess.check_output(command, cwd=last.root, env=last.environment, timeout=900)
@@ -73,6 +81,7 @@ def test_the_scenes_for_dockers_api(pair: Pair, last: Program) -> None:
 
 def test_compose_files(pair: Pair, tmp_path: Path) -> None:
     """Also those of the next release, because its tests show what it began to refuse."""
+    needs_level(pair, 3, "stacks")
     projects = projects_of(pair.released.program)
     if later := [level for level in RELEASES if level > pair.level]:
         projects += projects_of(Program.of(min(later), tmp_path / "next"))
