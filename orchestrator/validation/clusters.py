@@ -20,7 +20,7 @@ SMALLEST_HEARTBEAT, LARGEST_HEARTBEAT = 0.1, 60.0  # seconds
 SHORTEST_VALIDITY = 3600.0  # seconds; certificates are renewed after half of their validity
 MAX_HISTORY = 1000
 # Earlier levels have a switch for each default. A later one would opt in to defaults that nobody has seen.
-DEFAULTS_LEVELS = (7, 9)
+DEFAULTS_LEVELS = (7, 10)
 
 
 def check_cluster_spec(spec: types_pb2.ClusterSpec) -> None:

@@ -141,8 +141,8 @@ def fill(level: int, program: Program, lab: TestLab, directory: Path) -> None:
 def check_stack(level: int, program: Program, lab: TestLab, file: Path) -> None:
     """The new defaults replace no task. Both clients release the stack, and return to its release from before the upgrade."""
     tasks, deploy = lab.running("shop_db"), ("stack", "deploy", "-c", str(file), "shop")
-    assert ("off  --defaults-level 9" in lab.swarmctl("swarm", "recommended")) == (level < 9)
-    lab.swarmctl("swarm", "update", "--defaults-level", "9")
+    assert ("off  --defaults-level 10" in lab.swarmctl("swarm", "recommended")) == (level < 10)
+    lab.swarmctl("swarm", "update", "--defaults-level", "10")
     lab.swarmctl(*deploy)
     assert lab.running("shop_db") == tasks
     file.write_text(STACK.replace('"1"', '"2"'))

@@ -103,7 +103,7 @@ class ClusterFlags(AcmeFlags, ProxyFlags, EncryptionFlags):
     ] = None
     defaults_level: Annotated[
         str | None,
-        typer.Option("--defaults-level", metavar="N", help="Use the defaults of this feature level (new swarms: 9)"),
+        typer.Option("--defaults-level", metavar="N", help="Use the defaults of this feature level (new swarms: 10)"),
     ] = None
     firewall: Annotated[
         bool | None,

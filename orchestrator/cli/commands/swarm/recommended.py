@@ -45,8 +45,8 @@ RECOMMENDATIONS = (
         "Teams get default limits, and cannot reach private networks. First allow the addresses that they need.",
     ),
     Recommendation(
-        "--defaults-level 9",
-        ClusterSpec(defaults_level=9),
+        "--defaults-level 10",
+        ClusterSpec(defaults_level=10),
         "Releases and updates wait rather than risk data or a service's last task, and hosts that half work count as down. "
         "The guide to upgrading has the list.",
     ),

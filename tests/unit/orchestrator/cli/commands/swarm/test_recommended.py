@@ -15,12 +15,12 @@ def test_a_script_changes_nothing_without_yes(swarm: Swarm, monkeypatch: pytest.
     monkeypatch.setattr(recommended, "follow_change", awaited := Mock())  # no node here makes keys
     swarm.run("swarm update --defaults-level 7")
     printed = swarm.run("swarm recommended")
-    assert "on   --safe-updates" in printed and "off  --defaults-level 9" in printed
+    assert "on   --safe-updates" in printed and "off  --defaults-level 10" in printed
     assert max(map(len, printed.splitlines())) <= 80
-    assert not has_defaults(swarm.api.snapshot.cluster, 9)
+    assert not has_defaults(swarm.api.snapshot.cluster, 10)
 
     swarm.run("swarm recommended --yes")
-    assert has_defaults(swarm.api.snapshot.cluster, 9) and awaited.called
+    assert has_defaults(swarm.api.snapshot.cluster, 10) and awaited.called
     assert "All recommended settings are on" in swarm.run("swarm recommended")
 
 
@@ -38,5 +38,5 @@ def test_an_unfinished_upgrade_and_an_unknown_level_are_refused(swarm: Swarm) ->
     swarm.set_level(7)
     assert "swarm upgrade --finish" in swarm.run("swarm recommended --yes", code=10)
     assert not swarm.api.snapshot.cluster.spec.patch_layers
-    swarm.set_level(8)
-    assert "swarm upgrade --finish" in swarm.run("swarm update --defaults-level 9", code=10)
+    swarm.set_level(9)
+    assert "swarm upgrade --finish" in swarm.run("swarm update --defaults-level 10", code=10)
