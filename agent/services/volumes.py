@@ -151,6 +151,12 @@ class NodeVolumesService(NodeVolumesServicer):
 
         return control.ListBackupsResponse(backups=await Restic(request).backups())
 
+    async def CheckBackups(self, request: node.CheckBackupsRequest, context: Any) -> node.CheckBackupsResponse:
+        from swarm.host.restic import Restic
+
+        restic = Restic(_named(request.repository))
+        return node.CheckBackupsResponse(damage=await restic.read_back(request.part, request.parts))
+
     async def _backup(self, start: control.VolumeTransfer.Start) -> AsyncGenerator[control.VolumeTransfer, None]:
         size, name = 0, _checked(start.name)
         if start.HasField("copy_at"):

@@ -33,6 +33,7 @@ from orchestrator.findings.stacks.releases import release_findings
 from orchestrator.findings.stacks.sources import source_findings
 from orchestrator.findings.stacks.unfinished import unfinished_findings
 from orchestrator.findings.storage.backups import backup_findings, restore_findings, set_findings
+from orchestrator.findings.storage.read_back import read_back_findings
 from orchestrator.findings.storage.data import anonymous_data_findings
 from orchestrator.findings.storage.plugins import plugin_findings
 from orchestrator.findings.storage.volumes import volume_findings
@@ -92,6 +93,7 @@ def _checks(snapshot: Snapshot, observed: Observed, now: float) -> dict[str, Cal
         "anonymous volumes": lambda: anonymous_data_findings(snapshot),
         "backups": lambda: backup_findings(snapshot, now),
         "backup sets": lambda: set_findings(snapshot),
+        "reading backups back": lambda: read_back_findings(snapshot, now),
         "restores": lambda: restore_findings(snapshot),
         "limits of teams": lambda: team_limit_findings(snapshot),
         "limits": lambda: limit_findings(snapshot, now),

@@ -65,6 +65,7 @@ from orchestrator.api.users.login import LoginService
 from orchestrator.api.users.sessions import UsersService
 from orchestrator.api.users.site_logins import SiteLoginService
 from orchestrator.backups.clone_agents import Agents
+from orchestrator.backups.read_back import BackupReader
 from orchestrator.backups.release_snapshots import ReleaseSnapshots
 from orchestrator.backups.restores import StackRestores
 from orchestrator.backups.scheduled import ScheduledBackups
@@ -241,6 +242,7 @@ class Manager:
             "snapshots of releases": partial(ReleaseSnapshots(releases, Agents(to_agent)).run, supervisor),
             "restores of stacks": partial(StackRestores(releases, to_agent, self._rng).run, supervisor),
             "backups": ScheduledBackups(store, transactions, to_agent, self._backups.saved, clock).run,
+            "reading backups back": BackupReader(store, transactions, to_agent, clock).run,
             # images
             "image updates": partial(self._control.follow_images, supervisor),
             "image signatures": self._control.verify_needed_images,

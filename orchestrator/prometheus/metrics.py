@@ -20,6 +20,7 @@ from swarm.task_causes import has_left
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
+from orchestrator.controllers.volumes.read_back import progress_of
 from orchestrator.consensus import Consensus
 from orchestrator.controllers.progress import TaskCounts
 from orchestrator.https.state import certificate_states
@@ -58,6 +59,7 @@ def manager_page(
         for volume in snapshot.table(VOLUME):
             if volume.spec.backups.target:
                 page.add(table.VOLUME_BACKUP, seconds_of(volume.backup.contents_at), volume.spec.name)
+                page.add(table.VOLUME_READ_BACK, seconds_of(progress_of(volume).intact_at), volume.spec.name)
             if not volume.home.node_id:
                 continue
             for copy in copies_of(snapshot, volume):

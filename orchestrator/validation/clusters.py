@@ -18,6 +18,7 @@ from orchestrator.validation.networks import LARGEST_MTU, LONGEST_PREFIX, parse_
 MAX_POOLS = 64
 SMALLEST_HEARTBEAT, LARGEST_HEARTBEAT = 0.1, 60.0  # seconds
 SHORTEST_VALIDITY = 3600.0  # seconds; certificates are renewed after half of their validity
+SHORTEST_READ_BACK = 60.0  # seconds
 MAX_HISTORY = 1000
 # Earlier levels have a switch for each default. A later one would opt in to defaults that nobody has seen.
 DEFAULTS_LEVELS = (7, 10)
@@ -55,6 +56,7 @@ def check_cluster_spec(spec: types_pb2.ClusterSpec) -> None:
         check_range("defaults_level", spec.defaults_level, *DEFAULTS_LEVELS)
     check_range("task_history_limit", spec.task_history_limit, 0, MAX_HISTORY)
     check_duration("node_certificate_validity", spec.node_certificate_validity, minimum=SHORTEST_VALIDITY)
+    check_duration("backup_read_back", spec.backup_read_back, minimum=SHORTEST_READ_BACK)
 
 
 def _check_registry(registry: str) -> None:

@@ -20,7 +20,7 @@ from swarm.clock import seconds_of
 from swarm.errors import NotFound
 from swarm.feature_levels import BACKUP_SETS, has_defaults
 from swarm.specs.scheduling.schedules import next_firing
-from swarm.specs.storage.backups import SCHEDULE
+from swarm.specs.storage.backups import SCHEDULE, read_back_of
 from swarm.v1.control_pb2 import BackupRepository
 from swarm.v1.types_pb2 import BackupPlan, Cluster, Config, Secret, ServiceRevision, Volume
 
@@ -127,4 +127,5 @@ def repository_of(snapshot: Snapshot, subject: Subject) -> BackupRepository:
     """For its next backup. Raises NotFound."""
     found = repository(snapshot, subject.spec.backups, subject.spec.name if isinstance(subject, Volume) else "")
     found.has_backups = subject.backup.stored_in == found.plan.target
+    found.is_damaged = bool(read_back_of(subject.backup, found.plan.target).damage)
     return found

@@ -20,9 +20,11 @@ from pathlib import Path
 from swarm.clock import timestamp
 from swarm.errors import FailedPrecondition
 from swarm.host.process import Completed, run
+from swarm.host.restic_damage import first_complaint, signs_of_damage
 from swarm.specs.storage.backup_sets import tag_of
 from swarm.specs.storage.backups import SFTP, WRONG_PASSWORD, credentials, kept
 from swarm.v1.control_pb2 import Backup, BackupRepository
+from swarm.v1.types_pb2 import ReadBack
 
 log = logging.getLogger(__name__)
 
@@ -54,6 +56,7 @@ class Restic:
         self._plan = repository.plan
         self._has_backups = repository.has_backups
         self._kept_sets = repository.kept_sets
+        self._is_damaged = repository.is_damaged
         self._credentials = credentials(repository.plan, repository.secret)
         self._path = f"volumes/{repository.volume}" if repository.volume else "swarm"
         self._ours = f"--host={repository.cluster_id}"
@@ -101,7 +104,9 @@ class Restic:
         return Backup(id=_snapshot_id(done), contents_at=timestamp(int(at)), tags=tags)
 
     async def remove_old(self) -> None:
-        """Applies the retention, unless the repository is in use. Backups that another swarm made stay."""
+        """Applies the retention, unless the repository is in use or damaged. Backups that another swarm made stay."""
+        if self._is_damaged:
+            return
         keep = [f"--keep-{key}={number}" for key, number in kept(self._plan).items()]
         keep += (f"--keep-tag={tag_of(each)}" for each in self._kept_sets)
         words = "forget", "--prune", self._ours, "--group-by=host", *keep
@@ -131,6 +136,30 @@ class Restic:
                 await _dig_holes(directory)
         except (OSError, ValueError) as error:
             raise FailedPrecondition(f"the backup {backup_id} cannot be restored: {error}") from error
+
+    async def read_back(self, part: int, parts: int) -> ReadBack.Damage.ValueType:
+        """Checks the repository's structure, and reads one of `parts` shares of its data. Raises if it cannot tell.
+
+        It takes no lock, so it never hinders a backup. But a concurrent prune then makes files seem to be missing. The next
+        check no longer looks for those files, so a sign of damage counts only if two checks in a row report it."""
+        words = "check", "--no-lock", f"--read-data-subset={part + 1}/{parts}"
+        reports = []
+        for _ in range(2):
+            done = await self._run(*words, check=False, timeout=DATA_TIMEOUT)
+            if done.exit_code == 0:
+                return ReadBack.DAMAGE_NONE
+            reports.append(_errors(done))
+        signs = signs_of_damage(reports[0]) & signs_of_damage(reports[1])
+        if any(each.absent_pack for each in signs):  # restic also says that of all packs if it could not list them
+            packs = set((await self._run("list", "packs", "--no-lock", timeout=DATA_TIMEOUT)).text.split())
+            signs = {each for each in signs if each.absent_pack not in packs}
+        if signs:
+            sign = min(signs)
+            log.warning("%s is damaged: %s", self._location(), sign.line[:MAX_ERROR_LENGTH])
+            return sign.damage
+        if complaint := first_complaint(reports[1]):
+            raise FailedPrecondition(f"{self._plan.target}: {complaint[:MAX_ERROR_LENGTH]}")
+        raise self._failure(done)
 
     async def _create(self) -> None:
         """Each reading of the password gets a key, so that nodes with an older release can open the repository too."""
@@ -195,19 +224,22 @@ class Restic:
 
     def _check(self, done: Completed) -> None:
         if done.exit_code != 0:
-            lines = _errors(done).strip().splitlines() or [f"exit code {done.exit_code}"]
-            of_ssh = [line for line in lines if line.startswith("subprocess sh: ")]
-            reason = of_ssh[-1] if of_ssh else next((line for line in lines if line.startswith("Fatal: ")), lines[0])
-            reason = reason.removeprefix("Fatal: ").removeprefix("subprocess sh: ")
-            if "unable to start the sftp session" in reason:  # restic does not always pass on what ssh said
-                reason = "ssh cannot log in; check the address, the user and both keys"
-            elif WRONG_PASSWORD in reason:
-                reason += f"; {self._about_password}"
-            elif skipped := [line for line in lines if line.startswith("ignoring error for ")]:
-                reason = f"{reason}; the first: {skipped[0].removeprefix('ignoring error for ')}"
-            elif any(_LOCKED in line for line in lines):
-                reason += "; the lock of a host that was lost expires after 30 minutes"
-            raise FailedPrecondition(f"{self._plan.target}: {reason[:MAX_ERROR_LENGTH]}")
+            raise self._failure(done)
+
+    def _failure(self, done: Completed) -> FailedPrecondition:
+        lines = _errors(done).strip().splitlines() or [f"exit code {done.exit_code}"]
+        of_ssh = [line for line in lines if line.startswith("subprocess sh: ")]
+        reason = of_ssh[-1] if of_ssh else next((line for line in lines if line.startswith("Fatal: ")), lines[0])
+        reason = reason.removeprefix("Fatal: ").removeprefix("subprocess sh: ")
+        if "unable to start the sftp session" in reason:  # restic does not always pass on what ssh said
+            reason = "ssh cannot log in; check the address, the user and both keys"
+        elif WRONG_PASSWORD in reason:
+            reason += f"; {self._about_password}"
+        elif skipped := [line for line in lines if line.startswith("ignoring error for ")]:
+            reason = f"{reason}; the first: {skipped[0].removeprefix('ignoring error for ')}"
+        elif any(_LOCKED in line for line in lines):
+            reason += "; the lock of a host that was lost expires after 30 minutes"
+        return FailedPrecondition(f"{self._plan.target}: {reason[:MAX_ERROR_LENGTH]}")
 
 
 def _errors(done: Completed) -> str:

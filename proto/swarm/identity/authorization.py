@@ -171,6 +171,7 @@ ALLOWED: dict[str, frozenset[Role]] = {
     "/swarm.v1.NodeVolumes/Clone": _MANAGER,
     "/swarm.v1.NodeVolumes/CloneTogether": _MANAGER,
     "/swarm.v1.NodeVolumes/BackUpTogether": _MANAGER,
+    "/swarm.v1.NodeVolumes/CheckBackups": _MANAGER,
     "/swarm.v1.NodeProxy/GetTraffic": _MANAGER_OR_LOCAL,
     "/swarm.v1.NodeCopies/Receive": _NODE,
     "/swarm.v1.NodeCopies/Complete": _NODE,

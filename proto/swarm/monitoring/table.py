@@ -71,6 +71,11 @@ VOLUME_BACKUP = _cluster.gauge(
     "Point in time of a volume's newest backup; 0 if it has none.",
     "volume",
 )
+VOLUME_READ_BACK = _cluster.gauge(
+    "swarm_volume_backup_read_timestamp_seconds",
+    "When a part of a volume's backups was last read back and found intact; 0 if never.",
+    "volume",
+)
 VOLUME_COPY = _cluster.gauge(
     "swarm_volume_copy_timestamp_seconds",
     "Point in time of a node's copy of a volume; reported every two minutes.",

@@ -44,10 +44,10 @@ def case(finding: str, command: str, **blanks: str) -> Callable[[Callable[[], Wo
     return register
 
 
-def follows(finding: str) -> pytest.MarkDecorator:
+def follows(*findings: str) -> pytest.MarkDecorator:
     """Gives the test the parameter `finding`."""
-    FOLLOWED.add(finding)
-    return pytest.mark.parametrize("finding", [finding])
+    FOLLOWED.update(findings)
+    return pytest.mark.parametrize("finding", findings)
 
 
 def cases_of(module: str) -> list[Any]:

@@ -11,13 +11,13 @@ import pytest
 from swarm.clock import timestamp
 from swarm.errors import FailedPrecondition
 from swarm.v1.control_pb2 import Backup, BackupRepository
-from swarm.v1.node_pb2 import BackUpTogetherResponse
-from swarm.v1.types_pb2 import Node
+from swarm.v1.node_pb2 import BackUpTogetherResponse, CheckBackupsRequest, CheckBackupsResponse
+from swarm.v1.types_pb2 import Node, ReadBack
 
-from orchestrator.backups import scheduled
+from orchestrator.backups import read_back, scheduled
 from orchestrator.controllers.volumes.backups import RETRY
 from orchestrator.findings.storage.backups import LATE
-from tests.simulation.advice.cases import advised, follows, lose, opened
+from tests.simulation.advice.cases import advised, change, follows, found, lose, opened
 from tests.simulation.advice.command_line import CommandLine
 from tests.simulation.control_plane.copying import EVERY, CopyingWorld
 from tests.simulation.control_plane.leader import Leader
@@ -27,6 +27,9 @@ class BackupWorld(CopyingWorld):
     def __init__(self) -> None:
         super().__init__(1, nodes=3)
         self.full: set[str] = set()  # targets
+        self.damaged: set[str] = set()
+        self.unreadable: set[str] = set()
+        self.parts_read: list[int] = []
         self.loss_rate = 0.0
         self.leader = Leader(self)
 
@@ -34,6 +37,13 @@ class BackupWorld(CopyingWorld):
         if request.plan.target in self.full:
             raise FailedPrecondition("no space left on device")
         return Backup(contents_at=timestamp(self.now))
+
+    def agent_checkbackups(self, node: Node | None, request: CheckBackupsRequest) -> CheckBackupsResponse:
+        target = request.repository.plan.target
+        if target in self.unreadable:
+            raise FailedPrecondition("input/output error")
+        self.parts_read.append(request.part)
+        return CheckBackupsResponse(damage=ReadBack.DAMAGE_CORRUPT if target in self.damaged else ReadBack.DAMAGE_NONE)
 
     async def agent_backuptogether(self, node: Node, requests):
         (repository,) = (await anext(requests)).repositories
@@ -52,6 +62,9 @@ class Restic:
     async def back_up(self, *_: object, **__: object) -> Backup:
         return self.world.agent_backup(None, self.request)
 
+    async def read_back(self, part: int, parts: int) -> int:
+        return self.world.agent_checkbackups(None, CheckBackupsRequest(repository=self.request, part=part)).damage
+
     async def prepare(self) -> None:
         pass
 
@@ -66,12 +79,14 @@ def world() -> BackupWorld:
 @pytest.fixture
 def terminal(world: BackupWorld, monkeypatch: pytest.MonkeyPatch) -> Iterator[CommandLine]:
     monkeypatch.setattr(scheduled, "Restic", partial(Restic, world))
+    monkeypatch.setattr(read_back, "Restic", partial(Restic, world))
     Path("password").write_text("RESTIC_PASSWORD=x")
     with opened(world) as made:
         made.enter("swarmctl secret create vault password")
         api, saved = made.leader, partial(nullcontext, Path("snapshot"))
         loop = scheduled.ScheduledBackups(world.store, api.transactions, api.service.agent_channel, saved, world.clock)
         made.lead(loop.run())
+        made.lead(read_back.BackupReader(world.store, api.transactions, api.service.agent_channel, world.clock).run())
         yield made
 
 
@@ -122,3 +137,54 @@ def test_a_backup_of_the_swarm(terminal: CommandLine, world: BackupWorld, findin
             world.run(RETRY)
         else:
             advice.enter("--backup-to", TARGET="/larger")
+
+
+def read_back_often(terminal: CommandLine, finding: str) -> None:
+    """Gives the subject of the finding backups, and reads a part of them every 20 s."""
+    terminal.enter("swarmctl swarm update --backup-read-back 10m")
+    if finding.startswith("volume:"):
+        back_up_data(terminal)
+    else:
+        terminal.enter("swarmctl swarm update --backup-to /backups --backup-secret vault")
+        terminal.world.run(10)
+
+
+@follows("volume:backups-damaged", "swarm:backups-damaged")
+def test_a_new_repository_after_damage(terminal: CommandLine, world: BackupWorld, finding: str) -> None:
+    world.damaged.add("/backups")
+    read_back_often(terminal, finding)
+    with advised(terminal, finding, "keep that repository") as advice:
+        advice.enter("--backup-to", TARGET="/new")
+    world.unreadable.add("/backups")
+    advice.enter("--backup-to", TARGET="/backups")
+    world.run(10)
+    assert found(terminal, finding), "the damage is remembered"
+
+
+@pytest.mark.slow
+@follows("volume:backups-unread", "swarm:backups-unread")
+def test_reading_back_after_the_target_works_again(terminal: CommandLine, world: BackupWorld, finding: str) -> None:
+    world.unreadable.add("/backups")
+    read_back_often(terminal, finding)
+    assert not found(terminal, finding)
+    world.run(LATE + 60)
+    with advised(terminal, finding, "remove the cause, and wait"):
+        world.unreadable.clear()
+    assert world.parts_read[:3] == [0, 1, 2]
+
+
+def test_an_older_node_and_a_period_of_zero_read_nothing_back(terminal: CommandLine, world: BackupWorld) -> None:
+    primary = world.volume.home.node_id
+    change(world, world.snapshot.nodes[primary], description={"feature_level": 9})
+    change(world, world.snapshot.cluster, spec={"defaults_level": 10})
+    back_up_data(terminal)
+    assert world.volume.backup.stored_in and not world.volume.backup.read_backs
+
+    terminal.enter("swarmctl swarm update --backup-read-back 0")
+    change(world, world.snapshot.nodes[primary], description={"feature_level": 10})
+    world.run(10)
+    assert not world.parts_read
+
+    terminal.enter("swarmctl swarm update --backup-read-back 30d")
+    world.run(60)
+    assert world.parts_read == [0]

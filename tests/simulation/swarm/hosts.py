@@ -50,6 +50,7 @@ LEFT_OUT = {
     *("Raft membership", "roles", "role"),
     # They poll all the time, and no rule depends on them.
     *("backups", "autoscaling", "traffic", "leader alerts", "volume leases", "volumes of teams", "connections of teams"),
+    "reading backups back",
 }  # fmt: skip
 
 

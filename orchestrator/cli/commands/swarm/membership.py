@@ -9,6 +9,7 @@ from typing import Annotated
 import typer
 from swarm.errors import InvalidArgument, ManagerLocked
 from swarm.names import ENROLMENT_PORT
+from swarm.specs.syntax import quantities
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 from swarm.v1 import types_pb2 as types
@@ -201,6 +202,14 @@ class UpdateFlags(BackupFlags, ClusterFlags):
             "--backup-images/--no-backup-images", help="Backups include the swarm's own images that are in use"
         ),
     ] = None
+    backup_read_back: Annotated[
+        str | None,
+        typer.Option(
+            "--backup-read-back",
+            metavar="DURATION",
+            help="Read all backups, also those of volumes, within this time to find damage; 0: never (new swarms: 30d)",
+        ),
+    ] = None
     autolock: Annotated[
         str | None,
         typer.Option("--autolock", metavar="true|false", help="Whether managers that restart wait for the unlock key"),
@@ -215,6 +224,8 @@ class UpdateFlags(BackupFlags, ClusterFlags):
             spec.backups.images = self.backup_images
         elif self.backup_to and spec.backups.target and not spec.backups.images and not spec.default_registry:
             output.note("These backups lack the images that only nodes have; --backup-images includes them.")
+        if self.backup_read_back is not None:
+            spec.backup_read_back.CopyFrom(quantities.duration(self.backup_read_back, "--backup-read-back"))
         if self.autolock is not None:
             if self.autolock not in ("true", "false"):
                 raise InvalidArgument(f"--autolock {self.autolock!r}: write true or false")

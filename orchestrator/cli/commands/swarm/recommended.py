@@ -48,7 +48,7 @@ RECOMMENDATIONS = (
         "--defaults-level 10",
         ClusterSpec(defaults_level=10),
         "Releases and updates wait rather than risk data or a service's last task, and hosts that half work count as down. "
-        "The guide to upgrading has the list.",
+        "Backups are read back within a month, which costs traffic. The guide to upgrading has the list.",
     ),
     Recommendation(
         "--firewall",

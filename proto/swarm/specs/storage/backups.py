@@ -12,7 +12,7 @@ from swarm.specs.scheduling.schedules import Cron
 from swarm.specs.syntax.checks import check_text, refuse
 from swarm.specs.syntax.env_files import Value, decoded, secret_entries
 from swarm.specs.syntax.quantities import count
-from swarm.v1.types_pb2 import BackupPlan, Volume
+from swarm.v1.types_pb2 import BackupPlan, BackupStatus, ReadBack, Volume
 
 SCHEDULE = "@daily"
 KEEP = {"last": 3, "daily": 7, "weekly": 4, "monthly": 6}
@@ -94,6 +94,12 @@ def _values(text: str, name: str) -> dict[str, Value]:
                 f"{name}: line {number} has an invisible character, such as a no-break space; type it again"
             )
     return {key: value for _, key, value in found}
+
+
+def read_back_of(status: BackupStatus, target: str) -> ReadBack:
+    """How far the repository at a target has been read back."""
+    target = target.rstrip("/")
+    return next((each for each in status.read_backs if each.target == target), ReadBack(target=target))
 
 
 class LeftBehind(NamedTuple):

@@ -1,0 +1,88 @@
+"""The leader has the parts of backup repositories read back that are due (`controllers.volumes.read_back`).
+
+This loop knows nothing of running backups, and they do not wait for it. If the leadership ends, the next leader repeats the part.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from dataclasses import KW_ONLY, dataclass
+
+from swarm.clock import Clock, seconds_of
+from swarm.errors import SwarmError
+from swarm.host.restic import DATA_TIMEOUT, Restic
+from swarm.v1.node_pb2 import CheckBackupsRequest
+from swarm.v1.node_pb2_grpc import NodeVolumesStub
+from swarm.v1.types_pb2 import Cluster, ReadBack, Volume
+
+from orchestrator.api.nodes.agents import AgentChannel, call_agent
+from orchestrator.backups.scheduled import PERIOD
+from orchestrator.controllers.volumes import read_back
+from orchestrator.controllers.volumes.backups import RETRY, Subject, repository_of, subjects
+from orchestrator.controllers.volumes.read_back import PARTS, progress_of
+from orchestrator.store import Change, Snapshot, Store, Transactions, Update, copy_of, kinds
+
+log = logging.getLogger(__name__)
+
+
+@dataclass(eq=False)
+class BackupReader:
+    store: Store
+    transactions: Transactions
+    agent_channel: AgentChannel
+    clock: Clock
+    _: KW_ONLY
+    period: float = PERIOD
+
+    async def run(self) -> None:
+        """Runs until cancelled. Each node reads one volume's repository at a time: the one that has waited longest."""
+        running: dict[str, asyncio.Task[None]] = {}  # by the ids of the busy nodes and subjects
+        async with asyncio.TaskGroup() as group:
+            while True:
+                running = {id_: task for id_, task in running.items() if not task.done()}
+                snapshot = self.store.snapshot()
+                for subject in _due(snapshot, self.clock.wall()):
+                    ids = [subject.id, subject.home.node_id] if isinstance(subject, Volume) else [subject.id]
+                    if running.keys().isdisjoint(ids):
+                        running |= dict.fromkeys(ids, group.create_task(self._attempt(snapshot, subject)))
+                await asyncio.sleep(self.period)
+
+    async def _attempt(self, snapshot: Snapshot, subject: Subject) -> None:
+        before = progress_of(subject)
+        try:
+            damage = await self._read(snapshot, subject, before.part)
+            after = read_back.after_result(before, damage, read_back.interval_of(snapshot.cluster), self.clock.wall())
+        except (SwarmError, OSError) as error:
+            log.warning("the backups of %s were not read back: %s", subject.spec.name, error)
+            after = read_back.after_failure(before, str(error), self.clock.wall())
+
+        def record(newest: Snapshot) -> list[Change]:
+            current = newest.cluster if isinstance(subject, Cluster) else newest.table(kinds.VOLUME).get(subject.id)
+            if current is None:
+                return []
+            changed = copy_of(current)
+            read_back.record(changed.backup, after)
+            return [Update(changed)]
+
+        try:
+            await self.transactions.update(record)
+        except SwarmError as error:
+            log.warning("the result of reading back the backups of %s was not recorded: %s", subject.spec.name, error)
+            await asyncio.sleep(RETRY)  # the same part is still due
+
+    async def _read(self, snapshot: Snapshot, subject: Subject, part: int) -> ReadBack.Damage.ValueType:
+        repository = repository_of(snapshot, subject)
+        if isinstance(subject, Cluster):
+            return await Restic(repository).read_back(part, PARTS)
+        node = snapshot.nodes[subject.home.node_id]
+        agent = NodeVolumesStub(self.agent_channel(node))
+        request = CheckBackupsRequest(repository=repository, part=part, parts=PARTS)
+        return (await call_agent(node, lambda _: agent.CheckBackups(request, timeout=DATA_TIMEOUT))).damage
+
+
+def _due(snapshot: Snapshot, now: float) -> list[Subject]:
+    interval = read_back.interval_of(snapshot.cluster)
+    due = (each for each in subjects(snapshot) if interval and read_back.is_due(progress_of(each), interval, now))
+    able = (each for each in due if read_back.can_read(snapshot, each))
+    return sorted(able, key=lambda each: seconds_of(progress_of(each).attempted_at))

@@ -1,0 +1,95 @@
+"""From damage to a backup that restores, with the leader's loops and the restic of Debian 12 and 13."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Callable
+from contextlib import nullcontext
+from pathlib import Path
+from typing import Any
+
+import pytest
+from swarm.errors import FailedPrecondition
+from swarm.host.restic import Restic
+from swarm.v1 import types_pb2 as types
+from swarm.v1.control_pb2 import BackupRepository
+
+from orchestrator.backups.read_back import BackupReader
+from orchestrator.backups.scheduled import ScheduledBackups
+from orchestrator.controllers.volumes.read_back import PARTS, progress_of
+from orchestrator.findings.storage.read_back import read_back_findings
+from orchestrator.store import Create, Update, copy_of
+from tests.integration.orchestrator.backups.test_scheduled import served
+from tests.integration.swarm.host.test_restic import version
+from tests.support.clock import ManualClock
+from tests.support.repositories import flip_a_bit, packs_by_size, part_of
+from tests.unit.orchestrator.dispatcher.worlds import World
+
+__all__ = ["version"]
+pytestmark = pytest.mark.slow
+
+SECRET = b"RESTIC_PASSWORD=x"
+
+
+async def until(world: World, holds: Callable[[types.Cluster], object]) -> None:
+    with world.store.changes() as watch:
+        async with asyncio.timeout(120):
+            while (cluster := world.store.snapshot().cluster) is None or not holds(cluster):
+                await watch.next()
+
+
+async def restored(target: Path, position: int, into: Path) -> bytes:
+    restic = Restic(BackupRepository(plan={"target": str(target)}, secret=SECRET))
+    await restic.restore((await restic.backups())[position].id, into)
+    return (into / "snapshot").read_bytes()
+
+
+async def test_the_advice_leads_to_a_backup_that_restores_and_older_ones_stay(tmp_path: Path) -> None:
+    world, clock, snapshot = World(), ManualClock(), tmp_path / "snapshot"
+    old, new, earlier, later = tmp_path / "old", tmp_path / "new", b"the earlier state", os.urandom(100_000)
+    old.mkdir()
+    new.mkdir()
+    plan = types.BackupPlan(target=str(old), secret="key", keep_last=2)
+    await world.commit(Create(types.Cluster(id="c1", epoch=1, feature_level=10, spec={"defaults_level": 10})))
+    await world.commit(Create(types.Secret(id="s1", number=1, spec={"name": "key", "data": SECRET})))
+
+    async def back_up(state: bytes) -> types.Cluster:
+        snapshot.write_bytes(state)
+        clock.advance(10)
+        cluster = copy_of(world.store.snapshot().cluster or types.Cluster())
+        cluster.spec.backups.CopyFrom(plan)
+        cluster.backup.requested += 1
+        await world.commit(Update(cluster))
+        cluster = copy_of(await served(world, cluster.backup.requested))
+        assert not cluster.backup.problem
+        return cluster
+
+    no_agents: Any = None
+    shared = world.store, world.transactions, no_agents
+    running = [asyncio.create_task(ScheduledBackups(*shared, lambda: nullcontext(snapshot), clock, period=0.01).run())]
+    try:
+        await back_up(earlier)
+        cluster = await back_up(later)
+        flip_a_bit(pack := packs_by_size(old / "swarm")[-1])
+        cluster.backup.read_backs.add(target=str(old), part=part_of(pack, PARTS))
+        await world.commit(Update(cluster))
+        running.append(asyncio.create_task(BackupReader(*shared, clock, period=0.01).run()))
+        await until(world, lambda cluster: progress_of(cluster).damage)
+        (found,) = read_back_findings(world.store.snapshot(), clock.wall())
+        assert found.kind == "backups-damaged" and "swarm update --backup-to TARGET" in found.advice
+
+        await back_up(later)  # the retention would now remove the only backup that restores
+        with pytest.raises(FailedPrecondition, match="ciphertext verification failed"):
+            await restored(old, -1, tmp_path / "spoiled")
+
+        plan.target = str(new)
+        await back_up(later)
+        await until(world, lambda cluster: progress_of(cluster).HasField("intact_at"))
+        assert not list(read_back_findings(world.store.snapshot(), clock.wall()))
+    finally:
+        for task in running:
+            task.cancel()
+        await asyncio.gather(*running, return_exceptions=True)
+    assert await restored(new, -1, tmp_path / "newest") == later
+    assert await restored(old, 0, tmp_path / "oldest") == earlier
