@@ -15,7 +15,9 @@ _COMPLAINTS = {
     ReadBack.DAMAGE_CORRUPT: re.compile(
         "Pack ID does not match|unexpected pack id|unexpected file size|ciphertext verification failed|invalid data returned"
     ),
-    ReadBack.DAMAGE_MISSING: re.compile(r"^pack (?P<pack>[0-9a-f]{64}): does not exist|not found in (index|repository)"),
+    ReadBack.DAMAGE_MISSING: re.compile(
+        r"^pack (?P<pack>[0-9a-f]{64}): does not exist|not found in (index|repository)"
+    ),
 }
 _TRANSIENT = re.compile("retrying after|successful on second attempt")
 _SUMMARY = re.compile("Fatal: (repository contains errors|LoadIndex returned errors)")
