@@ -1,6 +1,6 @@
-"""The leader has the parts of backup repositories read back that are due (`controllers.volumes.read_back`).
+"""The leader starts the checks of backup repositories that are due (`controllers.volumes.read_back`).
 
-This loop knows nothing of running backups, and they do not wait for it. If the leadership ends, the next leader repeats the part.
+This loop and the backups never wait for each other. If the leadership ends, the next leader repeats the part.
 """
 
 from __future__ import annotations

@@ -33,9 +33,9 @@ from orchestrator.findings.stacks.releases import release_findings
 from orchestrator.findings.stacks.sources import source_findings
 from orchestrator.findings.stacks.unfinished import unfinished_findings
 from orchestrator.findings.storage.backups import backup_findings, restore_findings, set_findings
-from orchestrator.findings.storage.read_back import read_back_findings
 from orchestrator.findings.storage.data import anonymous_data_findings
 from orchestrator.findings.storage.plugins import plugin_findings
+from orchestrator.findings.storage.read_back import read_back_findings
 from orchestrator.findings.storage.volumes import volume_findings
 from orchestrator.findings.teams import with_teams
 from orchestrator.findings.workloads.images import image_findings

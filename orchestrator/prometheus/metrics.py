@@ -20,9 +20,9 @@ from swarm.task_causes import has_left
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.controllers.volumes.read_back import progress_of
 from orchestrator.consensus import Consensus
 from orchestrator.controllers.progress import TaskCounts
+from orchestrator.controllers.volumes.read_back import progress_of
 from orchestrator.https.state import certificate_states
 from orchestrator.prometheus.counters import TaskCounters
 from orchestrator.queries.clones import clone_owning

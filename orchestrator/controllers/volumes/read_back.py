@@ -37,7 +37,7 @@ def progress_of(subject: Subject) -> ReadBack:
 
 
 def can_read(snapshot: Snapshot, subject: Subject) -> bool:
-    """Whether the repository is read back. The leader reads that of the swarm's state, and its primary node that of a volume."""
+    """Whether the repository can be read back now. A volume's primary node does that, and the leader for the state."""
     has_backups = subject.backup.stored_in == subject.spec.backups.target
     if not interval_of(snapshot.cluster) or not has_backups or obstacle(snapshot, subject):
         return False
