@@ -108,6 +108,7 @@ BY_ROLE = {
         Backup: id contents_at tags
         BackUpTogetherResponse: waits
         BackUpTogetherResponse.Result: volume error error_kind
+        CheckBackupsResponse: damage
         CloneVolumesResponse: size_bytes frozen_seconds contents_at copied_bytes shares_blocks waits
     """,
     "an image to keep or to fetch": """

@@ -195,3 +195,12 @@ async def test_what_a_container_printed_is_only_on_a_page_with_reasons() -> None
     parts = world.store.snapshot(), world.log, 1, TaskCounters(), [found]
     assert b"hunter2" in manager_page(*parts, with_reasons=True)
     assert b'finding="crashing"' in manager_page(*parts) and b"hunter2" not in manager_page(*parts)
+
+
+async def test_the_time_of_reading_back_is_that_of_the_repository_in_use() -> None:
+    world = await cluster(1)
+    volume = types.Volume(id="v", spec={"name": "data", "backups": {"target": "/new/"}}, backup={"stored_in": "/new/"})
+    volume.backup.read_backs.add(target="/old", intact_at=timestamp(100))
+    volume.backup.read_backs.add(target="/new", intact_at=timestamp(200))
+    await world.commit(Create(volume))
+    assert samples(page(world))['swarm_volume_backup_read_timestamp_seconds{volume="data"}'] == 200
