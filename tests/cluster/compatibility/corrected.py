@@ -18,6 +18,11 @@ class Correction(NamedTuple):
 
 CORRECTIONS = (
     Correction(
+        3,
+        "Lists got Docker's JSON, and `--format full` the earlier one. That was a break, but going back would be another",
+        r"swarmctl (\w+ )?(ls|ps)\b.* --format json → no field",
+    ),
+    Correction(
         9,
         "`stack config` and `stack diff` passed files that could never deploy",
         r"^stack (config|diff) .* became \d+: .*Error: ((services?|secret) \"|\S+ x-release.allow-egress: )",

@@ -124,7 +124,8 @@ def version(context: typer.Context, output_format: Format = "table") -> None:
     manager = _manager_version(context)
     level = _swarm_level(context) if manager else None
     if output_format != "table":
-        document = {"client": client, "server": {"version": manager, "feature_level": level} if manager else None}
+        server = {"version": manager, "feature_level": level} if manager else None
+        document = {"client": client, "server": server, "manager": server}  # Docker's name, and that of version 0.1.0
         output.print_document(output_format, document)
         return
     output.line(f"Client: {client['version']} (Python {client['python']})")
