@@ -19,8 +19,7 @@ from orchestrator.lab import wiring
 
 SIZE = "16G"
 COPY_TIMEOUT = 600.0
-# Names stay in memory as long as contents do. As on XFS, a rename does not write the file's content.
-_OPTIONS = "loop,noinit_itable,commit=30,noauto_da_alloc"
+_OPTIONS = "loop,noinit_itable"  # otherwise ext4's defaults, so that a power cut loses what it would on a server
 _BLOCK = 4096
 _WRITES, _IN_FLIGHT = 4, 8  # columns of a block device's `stat`
 

@@ -31,6 +31,7 @@ from tests.cluster.test_building import SHELL, TAG, Node, node
 from tests.cluster.test_image_peers import NATIVE, Swarm
 from tests.support import docker26
 from tests.support.building import build_with
+from tests.support.disks import expose_missing_syncs
 from tests.support.waiting import eventually
 
 __all__ = ["node"]
@@ -290,6 +291,7 @@ class Hosts(Swarm):
     async def boot(self) -> None:
         await Disk(self.base / "disk").cut_power()
         await Disk(self.base / "disk").mount()
+        expose_missing_syncs(self.base / "disk")
         self.boots += 1
         self.builder = await self.node(f"builder-{self.boots}")
         self.receiver = await self.node(f"receiver-{self.boots}")

@@ -24,6 +24,7 @@ from orchestrator.lab.disks import Disk
 from orchestrator.servers.installation import installing, layout
 from tests.cluster.test_own_images import isolate
 from tests.support import daemon_logs
+from tests.support.disks import expose_missing_syncs
 from tests.support.lab import LOGS, TestLab, temporary_lab
 from tests.support.programs import DOCKER
 from tests.support.waiting import eventually
@@ -34,10 +35,17 @@ REGISTRY = "127.0.0.1:5000"  # in the namespace of w1
 Check = Callable[[], object]
 
 
+def prepare(lab: TestLab, *names: str) -> None:
+    """Call this after hosts have booted."""
+    isolate(lab, *names)
+    for name in names:
+        expose_missing_syncs(lab.host(name).state_directory)
+
+
 @pytest.fixture(scope="module")
 def disk_lab() -> Iterator[TestLab]:
     with temporary_lab(1, 1, with_registry=False, disks=True) as lab:
-        isolate(lab, "m1", "w1")
+        prepare(lab, "m1", "w1")
         lab.import_busybox("box", "cat", "sleep")
         lab.swarmctl("image", "pull", "box", "--node", "w1")
         subprocess.run(["sync", "--file-system", *(host.state_directory for host in lab.layout.hosts)], check=True)
@@ -93,7 +101,7 @@ def cut_power(lab: TestLab, *names: str) -> None:
     logs = daemon_logs.files(lab.layout.state_directory, LOGS)  # they lose their last lines
     lab.swarmctl("lab", "kill", *names)
     lab.swarmctl("lab", "start", *names)
-    isolate(lab, *names)
+    prepare(lab, *names)
     assert not [error for log in logs.values() for error in daemon_logs.errors_in(log)]
     eventually(lambda: lab.swarmctl("image", "pull", "box", "--node", "w1"))  # the hosts reach each other again
     lab.wait_ready()
@@ -237,6 +245,17 @@ def test_an_acknowledged_write_survives(disk_lab: TestLab, tmp_path: Path, kind:
     check()
 
 
+async def test_a_disk_has_the_options_of_a_server_unless_a_test_changes_them(base: Path) -> None:
+    disk = Disk(base / "server")
+    await disk.mount()
+    device = disk.directory.stat().st_dev
+    name = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}").resolve().name
+    options = Path(f"/proc/fs/ext4/{name}/options")
+    assert {"commit=5", "auto_da_alloc"} <= set(options.read_text().split())
+    expose_missing_syncs(disk.directory)
+    assert {"commit=30", "noauto_da_alloc"} <= set(options.read_text().split())
+
+
 async def test_an_upgrade_survives(base: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The test servers share one disk. So this installs on a disk of the lab, and leaves out systemd and the groups."""
     disk = Disk(base / "server")
@@ -249,6 +268,7 @@ async def test_an_upgrade_survives(base: Path, monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setenv("PATH", str(base), prepend=os.pathsep)
 
     for version in ("1", "2"):
+        expose_missing_syncs(disk.directory)
         (layout.ROOT / version / "bin").mkdir(parents=True)
         for program in ("swarmd", "swarmctl"):
             (layout.ROOT / version / "bin" / program).write_text(version)
