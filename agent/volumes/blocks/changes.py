@@ -3,6 +3,9 @@
 After a flush, a file's content follows from its extents and from the sectors that they name. So a block is unchanged if it
 lies in the same sectors as before, and the disk's trace has no write to them. It does not matter which inode has the block.
 
+A remap, such as a reflink into the file, can take blocks away and bring them back. A reader may have seen other contents in
+between. So after a remap, all blocks of the file count as changed.
+
 Nothing is stored. If anything is in doubt, the answer is "unknown", and the caller reads the whole file.
 """
 
@@ -21,13 +24,17 @@ from dataclasses import dataclass
 from pathlib import Path
 from weakref import WeakSet
 
+from agent.volumes.blocks.files import reflink
 from agent.volumes.blocks.ranges import Ranges, common, gaps, union
 from agent.volumes.blocks.trace import Trace
 
 log = logging.getLogger(__name__)
 
 BLOCK = 4096
-READ_INTERVAL = 0.5  # seconds between two reads of a trace
+READ_INTERVAL = 0.5  # seconds after which the files get their writes; an idle trace is read no more often
+READ_PAUSE = (
+    0.02  # seconds between two reads of a busy trace; to fill it meanwhile, a CPU needs 900,000 writes a second
+)
 RETRY_DELAY = 60.0  # seconds after a disk could not be traced
 MAX_RANGES = 100_000  # extents of a file, or separate writes to it; more would take too much time and memory
 # from linux/fiemap.h and linux/fs.h
@@ -56,7 +63,7 @@ class ChangedBlocks:
     """Follows one file for as long as this object lives."""
 
     def __init__(self, disk: _Disk) -> None:
-        self.size = 0
+        self.size = self.inode = 0
         self._disk = disk
         self._places: dict[int, Ranges] = {}  # position on the disk minus that in the file → bytes of the disk
         self._sectors: Ranges = []  # all of those
@@ -73,7 +80,7 @@ class ChangedBlocks:
 
         The caller then makes its copy `size` bytes long. It reads with O_DIRECT, because the cache can lag behind
         direct writes."""
-        if os.fstat(file).st_dev != self._disk.device:
+        if (status := os.fstat(file)).st_dev != self._disk.device:
             return None
         if struct.unpack_from("=I", fcntl.ioctl(file, _GET_FLAGS, bytes(8)))[0] & _NOT_PLAIN:
             return None
@@ -85,13 +92,18 @@ class ChangedBlocks:
             if self._written is None or self._disk.is_closed or len(sectors) > MAX_RANGES:
                 return None
             before, untouched = self._places, gaps(self._written)
-            self._places, self._sectors, self._written, self.size = places, sectors, [], size
+            self._places, self._sectors, self._written = places, sectors, []
+            self.size, self.inode = size, status.st_ino
         same = union(
             (start - shift, end - shift)
             for shift in places.keys() & before.keys()
             for start, end in common(common(places[shift], before[shift]), untouched)
         )
         return Changes(common(data, gaps(same)), data, size)
+
+    def forget_places(self) -> None:
+        """The next `take` returns everything."""
+        self._places = {}
 
     def note(self, recent: Ranges | None = None) -> None:
         """Picks this file's writes from the disk's recent ones. `recent`: their union, if the caller has it."""
@@ -146,15 +158,19 @@ class _Disk:
         threading.Thread(target=self._run, daemon=True).start()
 
     def _probe(self, directory: Path) -> None:
-        """Raises OSError unless a write shows up where it should."""
+        """Raises OSError unless a write shows up where it should, and a reflink too."""
         blocks, size = ChangedBlocks(self), 3 * (block := max(BLOCK, os.statvfs(directory).f_bsize))
-        with tempfile.TemporaryFile(dir=directory, buffering=0) as file:
+        with tempfile.TemporaryFile(dir=directory, buffering=0) as file, tempfile.TemporaryFile(dir=directory) as twin:
             file.write(bytes(size))
             blocks.take(file.fileno(), size)
             os.pwrite(file.fileno(), b"x" * block, block)
             found = blocks.take(file.fileno(), size)
-        if found is None or not common(found.changed, [(block, 2 * block)]):
-            raise OSError("a test write did not appear in the kernel's trace")
+            if found is None or not common(found.changed, [(block, 2 * block)]):
+                raise OSError("a test write did not appear in the kernel's trace")
+            if reflink(file.fileno(), twin.fileno()) and reflink(twin.fileno(), file.fileno()):
+                found = blocks.take(file.fileno(), size)
+                if found is None or found.changed != found.data:
+                    raise OSError("a test reflink did not appear in the kernel's trace")
 
     def read(self) -> None:
         try:
@@ -162,6 +178,10 @@ class _Disk:
         except OSError as error:
             log.warning("large files of volumes are read whole once more: %s", error)
             self.close()
+        for file in self.files if self._trace.remapped else ():
+            if file.inode in self._trace.remapped:
+                file.forget_places()
+        self._trace.remapped.clear()
 
     def close(self) -> None:
         with _lock:
@@ -172,10 +192,18 @@ class _Disk:
     def _run(self) -> None:
         try:
             while not self.is_closed:
-                time.sleep(READ_INTERVAL)
+                self._drain(until=time.monotonic() + READ_INTERVAL)
                 self._hand_out()
         finally:
             self.close()
+
+    def _drain(self, until: float) -> None:
+        """Reads events soon after they arrive. Any program on the disk can fill the trace with a burst of writes."""
+        while not self.is_closed and (left := until - time.monotonic()) > 0:
+            self._trace.wait(left)
+            with _lock:
+                self.read()
+            time.sleep(READ_PAUSE)
 
     def _hand_out(self) -> None:
         with _lock:

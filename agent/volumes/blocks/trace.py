@@ -1,6 +1,8 @@
 """Learns from the kernel which sectors of a disk are written.
 
 It reads the trace event `block_rq_complete`, in a trace instance of its own. Every write ends there, however a program made it.
+It also reads the file system's events for a remap: a call that gives a file other blocks without a write, such as a reflink.
+
 A trace that has lost an event fails for good. Two things show a loss: the kernel's note in the trace, and the disk's own count
 of written sectors.
 """
@@ -11,6 +13,7 @@ import fcntl
 import os
 import re
 import secrets
+import select
 import time
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -26,6 +29,18 @@ MAX_READS = 20_000  # of some kilobytes each; a disk that writes faster than we 
 COMMIT_WAITS = 0, 0.001, 0.01, 0.1  # seconds; an event that is half written hides the later ones of its CPU
 _PREFIX = "swarmd-"
 _EVENT = re.compile(rb"block_rq_complete: \S+ (\w+) \(\) (\d+) \+ (\d+)")
+_REMAP_EVENTS = (
+    "ext4/ext4_collapse_range",
+    "ext4/ext4_insert_range",
+    "xfs/xfs_collapse_file_space",
+    "xfs/xfs_insert_file_space",
+    "xfs/xfs_reflink_remap_range",
+    "xfs/xfs_swap_extent_before",
+    "xfs/xfs_exchrange_before",
+)
+_REMAP = re.compile(
+    rb"^(?:ext4|xfs)_.* ino (\w+)", re.MULTILINE
+)  # the last inode of a line; a reflink's source comes first
 
 
 class Trace:
@@ -36,6 +51,8 @@ class Trace:
         self._disk = place.parent if exists(place / "partition") else place
         self._first_sector = 0 if self._disk == place else int((place / "start").read_text())
         _check(place.name, self._disk)
+        self.remapped: set[int] = set()  # inodes; `read` adds to them, and the caller clears them
+        self._device, self._arrivals = device, select.epoll()
         with ExitStack() as stack:
             self._open(stack)
             self._seen = self._last_count = self._counted()  # sectors
@@ -55,16 +72,25 @@ class Trace:
         stack.callback(_remove, instance)
         self._pipe = held(os.open(instance / "trace_pipe", os.O_RDONLY | os.O_NONBLOCK))
         fcntl.flock(lock, fcntl.LOCK_UN)
+        self._arrivals.register(self._pipe, select.EPOLLIN)  # unlike `poll`, it does not keep a closed trace alive
         held(os.open(instance / "free_buffer", os.O_WRONLY))  # the trace stops if this process is killed
         major, minor = map(int, (self._disk / "dev").read_text().split(":"))
         for name, value in {
             "options/disable_on_free": 1,
             "options/context-info": 0,
             "buffer_size_kb": BUFFER_KIB,
+            "buffer_percent": 0,  # any event ends `wait`
             "events/block/block_rq_complete/filter": f'dev == {major << 20 | minor} && nr_sector > 0 && !(rwbs ~ "R*")',
             "events/block/block_rq_complete/enable": 1,
         }.items():
             (instance / name).write_text(str(value))
+        for event in filter(exists, (instance / "events" / name for name in _REMAP_EVENTS)):
+            (event / "filter").write_text(f"dev == {os.major(self._device) << 20 | os.minor(self._device)}")
+            (event / "enable").write_text("1")
+
+    def wait(self, timeout: float) -> None:
+        """Returns when there is an event to read, or after `timeout` seconds. Another thread may meanwhile read or close."""
+        self._arrivals.poll(timeout)
 
     def read(self) -> Ranges:
         """The bytes of all writes that have completed since the last call, unsorted."""
@@ -74,7 +100,9 @@ class Trace:
         self._last_count = counted
         for wait in COMMIT_WAITS:
             time.sleep(wait)
-            for kind, sector, count in _EVENT.findall(self._text()):
+            text = self._text()
+            self.remapped.update(int(inode, 0) for inode in _REMAP.findall(text))
+            for kind, sector, count in _EVENT.findall(text):
                 start = (int(sector) - self._first_sector) * SECTOR
                 written.append((start, start + int(count) * SECTOR))
                 self._seen += 0 if b"D" in kind else int(count)  # the disk counts discards apart

@@ -9,8 +9,9 @@ import os
 import random
 import subprocess
 from collections.abc import AsyncIterator, Callable
-from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
+from contextlib import AsyncExitStack, asynccontextmanager, closing, nullcontext
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from swarm.clock import SystemClock
@@ -22,6 +23,7 @@ from agent.volumes.blocks import changes, files, patches, spares, trace
 from agent.volumes.replication import capture, rounds, transfer
 from tests.integration.agent.volumes.replication.test_capture import TICK, described, times
 from tests.integration.agent.volumes.replication.test_copies import Copying, copying
+from tests.support.waiting import TIMEOUT, until
 
 __all__ = ["copying"]
 pytestmark = [pytest.mark.slow, pytest.mark.root]
@@ -257,6 +259,72 @@ async def test_a_copy_is_right_after(copying: Copying, patched: Path, event: Cal
     assert not (await copy(copying)).problems
 
 
+@pytest.mark.parametrize(
+    ("table", "away", "back"),
+    [
+        ("xfs", 'cp --reflink "$1" "$2" && cp --reflink "$3" "$1"', 'cp --reflink "$2" "$1" && rm "$2"'),
+        ("xfs", 'fallocate --insert-range -l 8192 "$1"', 'fallocate --collapse-range -l 8192 "$1"'),
+        ("ext4", 'fallocate --insert-range -l 8192 "$1"', 'fallocate --collapse-range -l 8192 "$1"'),
+    ],
+    indirect=["table"],
+    ids=["reflink", "shift on xfs", "shift on ext4"],
+)
+@pytest.mark.parametrize("is_brief", [False, True])
+async def test_blocks_that_return_to_their_place_after_rsync_has_read_the_file_are_sent(
+    copying: Copying, patched: Path, monkeypatch: pytest.MonkeyPatch, *, away: str, back: str, is_brief: bool
+) -> None:
+    """`is_brief`: the blocks are away only during the pass."""
+    saved, other = (copying.source.with_name(name) for name in ("saved", "other"))
+    other.write_bytes(os.urandom(SIZE))
+    commands, send = [away, back], rounds.send
+
+    async def run_next() -> None:
+        if commands:
+            await run(["sh", "-c", commands.pop(0), "sh", patched, saved, other])
+
+    async def send_between(*arguments, **options) -> int:
+        if is_brief:
+            await run_next()
+        sent = await send(*arguments, **options)
+        await run_next()
+        return sent
+
+    if not is_brief:
+        await run_next()
+    restart_the_receiver(copying, patched)
+    monkeypatch.setattr(rounds, "send", send_between)
+    monkeypatch.setattr(patches, "secrets", Mock(randbelow=lambda _: 1))  # no sample, which would cover this small file
+    assert not (await copy(copying)).problems and not commands
+
+
+@pytest.mark.parametrize("table", ["xfs"], indirect=True)
+async def test_a_reflink_of_a_file_is_no_change_of_it(copying: Copying, patched: Path) -> None:
+    await run(["cp", "--reflink", patched, copying.source.with_name("saved")])
+    assert (await copy(copying, lambda: write_page(patched, 20))).sent < SIZE // 4
+
+
+async def test_the_trace_is_read_before_a_neighbour_fills_it(table: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(changes, "READ_INTERVAL", 2 * TIMEOUT)
+    monkeypatch.setattr(trace, "BUFFER_KIB", 64)  # about 1,000 events
+    seen, read = [], trace.Trace.read
+    monkeypatch.setattr(trace.Trace, "read", lambda self: (found := read(self), seen.extend(found))[0])
+    blocks, neighbour = changes.follow(table.parent), str(table.with_name("neighbour"))
+    with (
+        closing(blocks._disk),
+        files.opened(str(table), os.O_RDONLY) as file,
+        files.opened(neighbour, os.O_WRONLY | os.O_DIRECT | os.O_CREAT) as direct,
+        mmap.mmap(-1, PAGE) as page,
+    ):
+        blocks.take(file, SIZE)
+        for _ in range(10):
+            seen.clear()
+            for _ in range(400):
+                os.pwrite(direct, page, 0)
+            await until(lambda: len(seen) >= 400)
+        write_page(table, 1)
+        assert sum(end - start for start, end in blocks.take(file, SIZE).changed) < SIZE // 4
+
+
 async def test_the_blocks_of_a_failed_round_go_with_the_next(
     copying: Copying, patched: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -351,6 +419,7 @@ def test_a_patch_stays_inside_the_copy(tmp_path: Path, path: bytes) -> None:
     ("table", "replacement", "reason"),
     [
         ("ext4", (trace.Trace, "read", lambda _: []), "a test write did not appear"),
+        ("xfs", (trace, "_REMAP_EVENTS", ()), "a test reflink did not appear"),
         ("ext4", (trace, "exists", lambda path: path.name != "mq" and os.access(path, os.F_OK)), "not a plain disk"),
         ("xfs", (Path, "read_bytes", lambda _: b"/dev/a /a xfs rw,rtdev=/dev/b 0 0"), "XFS has a realtime device"),
     ],
@@ -362,6 +431,7 @@ async def test_a_doubtful_disk_is_not_traced(
     def traces() -> set[Path]:
         return {path for link in Path("/proc/self/fd").iterdir() if (path := link.resolve()).name == "trace_pipe"}
 
+    monkeypatch.setattr(changes, "_refused", {})  # the next XFS on this loop device has the same id
     before = traces()
     with monkeypatch.context() as patched:
         patched.setattr(*replacement)
