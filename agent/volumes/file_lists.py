@@ -26,7 +26,7 @@ from swarm.host.process import CommandFailed, kill_group, run, start_helper
 from swarm.host.python import python
 
 from agent.host.disk import remove_tree
-from agent.volumes.listing import GONE, records
+from agent.volumes.listing import GONE, Settled, records
 
 TIMEOUT = 3600.0
 MAX_SHARES = 8
@@ -41,9 +41,9 @@ comm -z -3 "$3.wanted" "$3.found" > "$3"
 """
 
 
-async def write_list(source: Path, settled_at: float, listing: IO[bytes]) -> None:
+async def write_list(source: Path, settled: Settled, listing: IO[bytes]) -> None:
     """Replaces the content of `listing`. Raises SwarmError."""
-    words = *_LISTING, "list", str(source), str(listing.fileno()), repr(settled_at)
+    words = *_LISTING, "list", str(source), str(listing.fileno()), repr(settled.before), *map(str, settled.but)
     done = await run(words, timeout=TIMEOUT, check=False, pass_fds=[listing.fileno()])
     if done.exit_code != 0:
         raise InternalError(f"the files of {source} cannot be listed: {done.complaint}")

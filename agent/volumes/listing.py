@@ -19,9 +19,20 @@ import os
 import stat
 import sys
 from collections.abc import Iterator
+from typing import NamedTuple
 
 _CHUNK_BYTES = 1 << 20
 GONE = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
+
+
+class Settled(NamedTuple):
+    """Says which files cannot change without a new ctime. By default, none."""
+
+    before: float = 0.0  # those with a lower ctime
+    but: frozenset[int] = frozenset()  # except these inodes, in which a write may still be running
+
+    def includes(self, status: os.stat_result) -> bool:
+        return status.st_ctime < self.before and status.st_ino not in self.but
 
 
 class Tree:
@@ -78,14 +89,14 @@ def version(status: os.stat_result) -> bytes:
     return b"%d:%d.%09d0" % (status.st_ino, *divmod(status.st_ctime_ns, 10**9))
 
 
-def record(path: bytes, status: os.stat_result, settled_at: float) -> bytes:
+def record(path: bytes, status: os.stat_result, settled: Settled) -> bytes:
     """With its zero byte."""
     if stat.S_ISREG(status.st_mode):
         time = b"%d.%09d0" % divmod(status.st_mtime_ns, 10**9)
     else:
         time = stat.filemode(status.st_mode)[0].encode()
     return b"%b %b %b\0" % (
-        version(status) if status.st_ctime < settled_at else os.urandom(16).hex().encode(),
+        version(status) if settled.includes(status) else os.urandom(16).hex().encode(),
         time,
         path,
     )
@@ -100,10 +111,10 @@ def records(descriptor: int) -> Iterator[bytes]:
         yield from found
 
 
-def _list(root: str, settled_at: float) -> Iterator[bytes]:
+def _list(root: str, settled: Settled) -> Iterator[bytes]:
     """What vanishes meanwhile is left out. Its directory then has a new version."""
     with Tree(root) as tree:
-        yield record(b"", os.stat(root), settled_at)  # noqa: PTH116
+        yield record(b"", os.stat(root), settled)  # noqa: PTH116
         waiting = [b""]
         while waiting:
             parent = waiting.pop()
@@ -115,7 +126,7 @@ def _list(root: str, settled_at: float) -> Iterator[bytes]:
                     status = os.lstat(name, dir_fd=handle)
                 except FileNotFoundError:
                     continue
-                yield record(path := join(parent, name), status, settled_at)
+                yield record(path := join(parent, name), status, settled)
                 if stat.S_ISDIR(status.st_mode):
                     waiting.append(path)
 
@@ -155,12 +166,12 @@ def _changed(root: str, known: _Known) -> Iterator[bytes]:
 
 
 def main(command: str, root: str, descriptor: str, *arguments: str) -> None:
-    """* `list ROOT DESCRIPTOR SETTLED_AT` writes a list to the descriptor.
+    """* `list ROOT DESCRIPTOR BEFORE [INODE...]` writes a list to the descriptor. The last arguments are those of `Settled`.
     * `compare ROOT DESCRIPTOR INDEX SHARES` reads a share of a list. For each line of its input, it prints a line with a number
       and then so many bytes: the paths that have changed or are gone. The root is `.` there."""
     if command == "list":
         with open(f"/proc/self/fd/{descriptor}", "wb") as listing:  # noqa: PTH123
-            listing.writelines(_list(root, float(arguments[0])))
+            listing.writelines(_list(root, Settled(float(arguments[0]), frozenset(map(int, arguments[1:])))))
         return
     known = _share(int(descriptor), *map(int, arguments))
     for _ in sys.stdin:

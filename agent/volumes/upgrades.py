@@ -41,7 +41,7 @@ async def fingerprint(path: Path) -> str:
     if not await asyncio.to_thread(path.is_dir):
         return listing.version(await asyncio.to_thread(path.stat)).decode()
     with tempfile.TemporaryFile() as listed:
-        await write_list(path, math.inf, listed)
+        await write_list(path, listing.Settled(math.inf), listed)
         return await asyncio.to_thread(_digest, listed.fileno())
 
 

@@ -1,8 +1,9 @@
 """Collects the changed blocks of a volume's large files, on its primary node.
 
-A patch has all blocks that have changed since a file's baseline. So it fits every copy of the file that was read at that
-time or later, even a torn one. rsync makes the first copy. From then on, it leaves the file out for each node that has
-completed the last round. A node that has missed a round gets the file from rsync again, and then the same patch.
+A patch has all blocks that have changed since a file's baseline. That includes blocks that were changed and put back. So it
+fits every copy of the file that was read at that time or later, even a torn one. rsync makes the first copy. From then on,
+it leaves the file out for each node that has completed the last round. A node that has missed a round gets the file from
+rsync again, and then the same patch.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from agent.volumes.blocks import files
 from agent.volumes.blocks.attributes import read_attributes
 from agent.volumes.blocks.changes import ChangedBlocks, Changes, follow
 from agent.volumes.blocks.ranges import Ranges, common, union
-from agent.volumes.listing import GONE, Tree, split
+from agent.volumes.listing import GONE, Settled, Tree, split
 
 IN_MEMORY = 32 << 20  # bytes of a round's patches; more go to the disk
 BUSY_ROUNDS = 250  # after so many without a change, rsync looks at a file again, and its spares are removed
@@ -93,11 +94,11 @@ class Patches:
         return path in self._baseline.files
 
     def add(
-        self, path: bytes, handle: int, status: os.stat_result, check: Callable[[int], None], settled_at: float
+        self, path: bytes, handle: int, status: os.stat_result, check: Callable[[int], None], settled: Settled
     ) -> bool:
         """Adds what has changed in a file since the last call. Returns False if the file must be sent in another way.
 
-        Blocks, and raises OSError. `check` gets the size of each part. `settled_at`: see `capture.settle`."""
+        Blocks, and raises OSError. `check` gets the size of each part."""
         known = self._baseline.files.pop(path, None)  # so an error cannot lose changes
         if known is None or not stat.S_ISREG(status.st_mode) or status.st_nlink != 1:
             return False
@@ -109,7 +110,7 @@ class Patches:
             if changes is None:
                 return False
             known.last, known.unsent = changes, union(known.unsent, changes.changed)
-            known.settled_ctime = status.st_ctime_ns if status.st_ctime < settled_at else 0
+            known.settled_ctime = status.st_ctime_ns if settled.includes(status) else 0
             wanted = changes.changed if path in self._parts else common(known.unsent, changes.data)
             self._store(path, files.read(file, wanted), check)
         holes = [edge for hole in changes.holes for edge in hole]

@@ -7,8 +7,9 @@ It starts from a list of the files' versions (`listing`). A partial capture has 
    file costs one `stat`, and an unchanged directory is not read.
 3. After the thaw, the new tree is built from the pool. The source is not read again.
 
-A file is settled if its ctime is older than the last sync. Any later change gives it a new ctime, even a write to a
-mapped page. So a file that changes during step 1 has another version in step 2, and its torn copy is never used.
+A file is settled if its ctime is older than the last sync, and no write to it was still running then (`running_writes`).
+Any later change gives it a new ctime, even a write to a mapped page. So a file that changes during step 1 has another
+version in step 2, and its torn copy is never used.
 Copies are reflinks if the file system has them (XFS, btrfs). Those share their blocks with the source.
 
 The files of a database never settle. Step 1 copies large ones anyway, and step 2 copies only their changed blocks (`blocks`).
@@ -32,15 +33,18 @@ from swarm.clock import Clock
 from swarm.errors import DeadlineExceeded, InternalError, SwarmError
 from swarm.host import durable
 from swarm.host.process import run
+from swarm.host.threads import in_own_thread
 from swarm.rpc.cancellation import cancelled
 
 from agent.host.disk import disk_error, remove_tree
 from agent.volumes.blocks.changes import why_not_followed
 from agent.volumes.blocks.patches import Patches
 from agent.volumes.file_lists import comparing, write_list
+from agent.volumes.listing import Settled
 from agent.volumes.replication.pool import Limits as Limits  # noqa: PLC0414
 from agent.volumes.replication.pool import Pool
 from agent.volumes.replication.pool import has_reflinks as has_reflinks  # noqa: PLC0414
+from agent.volumes.running_writes import await_writes
 
 MAX_PASSES = 4
 SYNC_TIMEOUT = 600.0
@@ -51,11 +55,17 @@ Quiesce = Callable[[], AbstractAsyncContextManager[None]]  # in this context no 
 LIMITS = Limits()
 
 
-async def settle(source: Path, clock: Clock, limits: Limits) -> float:
-    """Writes all changes to the disk. Files that are older than the returned time cannot change without a new time."""
-    settled_at = clock.wall() - limits.clock_tick
+async def settle(source: Path, clock: Clock, limits: Limits) -> Settled:
+    """Waits for running writes, and puts all changes on the disk. Raises SwarmError."""
+    before = clock.wall() - limits.clock_tick
+    try:
+        writing = await in_own_thread(lambda: await_writes(source, before, before - limits.longest_write), SYNC_TIMEOUT)
+    except TimeoutError as error:
+        raise DeadlineExceeded(f"a write to the disk of {source} did not complete within {SYNC_TIMEOUT:g} s") from error
+    except (OSError, RuntimeError) as error:  # the latter if the host has no thread left
+        raise InternalError(f"the volume {source.name} cannot be copied: {error}") from error
     await durable.sync_file_system(source)
-    return settled_at
+    return Settled(before, writing)
 
 
 async def too_slow(source: Path, limits: Limits, expected: float, cause: str = "") -> DeadlineExceeded:
@@ -142,12 +152,12 @@ class Capture:
             await self._run(self._pool.add_listed, unsent)
         took = math.inf
         for _ in range(MAX_PASSES):
-            began, settled_at = self._clock.monotonic(), await settle(self._source, self._clock, self._limits)
+            began, settled = self._clock.monotonic(), await settle(self._source, self._clock, self._limits)
             synced = self._clock.monotonic()
             async with self._step(SYNC_TIMEOUT):
                 changed = await self._changed()
             async with self._step():
-                await self._run(self._pool.add_ahead, changed, settled_at)
+                await self._run(self._pool.add_ahead, changed, settled)
             took, before = self._clock.monotonic() - began, took
             expected = self._clock.monotonic() - synced
             if expected <= self._limits.max_frozen and (took <= self._limits.short_pass or took > before / 2):

@@ -22,7 +22,7 @@ from agent.volumes.blocks.changes import ChangedBlocks, follow
 from agent.volumes.blocks.files import ignoring, opened, path_of, reflink
 from agent.volumes.blocks.patches import Patches
 from agent.volumes.blocks.ranges import common, pieces
-from agent.volumes.listing import Tree, join, record, records, split, version
+from agent.volumes.listing import Settled, Tree, join, record, records, split, version
 
 _CHUNK_BYTES = 16 << 20
 _Found = tuple[bytes, int, os.stat_result]  # a relative path, an O_PATH descriptor and its status
@@ -35,6 +35,7 @@ class Limits:
     max_frozen: float = 10.0  # seconds; a copy that needs longer fails, and the containers resume
     short_pass: float = 1.0  # seconds; after a pass that took no longer, little is left
     clock_tick: float = 1.0  # seconds; file times come from a coarser clock, and some file systems keep whole seconds
+    longest_write: float = 60.0  # seconds that an asynchronous direct write may take; twice the timeout of most disks
     large_bytes: int = 4 << 20  # larger files are copied ahead even if they keep changing
     compared_bytes: int = 256 << 10  # two chunks of this size stay in the CPU cache
     max_followed: int = 1000  # large files of a volume whose changed blocks are known; the largest ones
@@ -57,11 +58,11 @@ class Pool:
         self, source: Path, directory: Path, listing: IO[bytes], limits: Limits, patches: Patches | None, *, whole: bool
     ) -> None:
         self._limits, self._patches = limits, patches
-        self.followed: set[bytes] = set()  # large files that keep changing, and whose changed blocks are known
+        self.followed: set[bytes] = set()  # files that are not settled, and whose changed blocks are known
         self.directory = directory
         self.abandoned = False
         self._source, self._listing, self._whole = source, listing, whole
-        self._settled_at = 0.0
+        self._settled = Settled()
         self._listed_names: dict[bytes, bytearray] = {}  # directory → its listed entries, each followed by a slash
         self._missed: set[bytes] = set()  # listed paths that `add_listed` did not find as they were listed
         self._versions: dict[str, int] = {}  # inode → ctime
@@ -92,8 +93,8 @@ class Pool:
                     self._missed.remove(path)
         self._missed.update(unsent)
 
-    def add_ahead(self, changed: list[bytes], settled_at: float) -> None:
-        self._settled_at = settled_at
+    def add_ahead(self, changed: list[bytes], settled: Settled) -> None:
+        self._settled = settled
         visit = partial(self._visit, self._missed.union(changed), with_new=True)
         self._check_room(visit)
         self._add_ahead(visit())
@@ -104,16 +105,18 @@ class Pool:
     def _add_ahead(self, found: Iterator[_Found]) -> None:
         followed = set()
         for path, handle, status in found:
-            settled = status.st_ctime < self._settled_at
-            if self._patches is not None and self._patches.add(
-                path, handle, status, self._check_write, self._settled_at
-            ):
+            settled = self._settled.includes(status)
+            if self._patches is not None and self._patches.add(path, handle, status, self._check_write, self._settled):
                 followed.add(path)
-            elif not stat.S_ISDIR(status.st_mode) and (settled or status.st_size >= self._limits.large_bytes):
+            elif not stat.S_ISDIR(status.st_mode) and (settled or self._is_worth_following(status)):
                 with ignoring(errno.ENODATA):
                     if self._add(handle, status, settled=settled) in self._blocks and not settled:
                         followed.add(path)
         self.followed = followed
+
+    def _is_worth_following(self, status: os.stat_result) -> bool:
+        """A database with direct writes may have many small files that rest, but are not settled yet."""
+        return status.st_size >= self._limits.large_bytes or status.st_ino in self._settled.but
 
     def add_rest(self, changed: list[bytes]) -> None:
         self._is_frozen = True
@@ -123,9 +126,7 @@ class Pool:
             self._directories.pop(path, None)
         for path, handle, status in self._visit(self._changed, with_new=True):
             self._changed[path] = status
-            if self._patches is not None and self._patches.add(
-                path, handle, status, self._check_write, self._settled_at
-            ):
+            if self._patches is not None and self._patches.add(path, handle, status, self._check_write, self._settled):
                 self._patches.complete(path, handle, status)
             else:
                 self._note(path, handle, status)
@@ -158,7 +159,7 @@ class Pool:
                     new.write(each + b"\0")
                     if listed in linked:
                         self._files.setdefault(path, linked[listed])
-            new.writelines(record(path, status, self._settled_at) for path, status in found.items())
+            new.writelines(record(path, status, self._settled) for path, status in found.items())
             new.seek(0)
             with Path(path_of(self._listing.fileno())).open("wb") as listing:
                 shutil.copyfileobj(new, listing)
@@ -226,7 +227,7 @@ class Pool:
     def _copy_changes(self, old: int, new: int, status: os.stat_result, *, is_new: bool) -> bool:
         """Returns False if the file's changed blocks are not known."""
         blocks = self._blocks.pop(_inode(status), None)  # so an error cannot lose changes
-        if is_new and status.st_size >= self._limits.large_bytes and self._limits.max_followed and not self._is_frozen:
+        if is_new and self._is_worth_following(status) and self._limits.max_followed and not self._is_frozen:
             blocks = follow(self._source)
         if blocks is None or (changes := blocks.take(old, status.st_size)) is None:
             return False

@@ -30,6 +30,7 @@ from swarm.v1.copies_pb2 import CopyTransfer
 
 from agent.volumes.blocks.patches import Baseline, Patches
 from agent.volumes.file_lists import largest_files, write_list
+from agent.volumes.listing import Settled
 from agent.volumes.replication.capture import (
     LIMITS,
     MAX_PASSES,
@@ -107,7 +108,7 @@ class _RoundSteps:
     limits: Limits
     baseline: Baseline
     moment: str = field(default_factory=lambda: secrets.token_hex(8))  # joins a partial pass to the one before
-    settled_at: float = 0.0
+    settled: Settled = field(default_factory=Settled)
     took: float = math.inf  # seconds of the last pass ahead
     expected: float = 0.0  # the same without the sync, so about those of a frozen pass
     at: float = 0.0  # when the files were quiesced
@@ -197,7 +198,7 @@ class _RoundSteps:
             began = self.clock.monotonic()
             try:
                 async with asyncio.timeout(limit):
-                    await write_list(self.source, self.settled_at, passes.listing)
+                    await write_list(self.source, self.settled, passes.listing)
             except TimeoutError as error:
                 raise DeadlineExceeded(
                     f"the files of the volume {self.start.volume} cannot be listed within {limit:g} s"
@@ -216,9 +217,9 @@ class _RoundSteps:
 
     async def _list(self) -> float:
         """Returns the monotonic time at which the disk was synced."""
-        self.settled_at = await settle(self.source, self.clock, self.limits)
+        self.settled = await settle(self.source, self.clock, self.limits)
         synced = self.clock.monotonic()
-        await write_list(self.source, self.settled_at, self.passes.listing)
+        await write_list(self.source, self.settled, self.passes.listing)
         return synced
 
     def _last(self, moment: str = "") -> CopyTransfer.Start:

@@ -112,10 +112,10 @@ def _lists(step):
     async def settle(source, clock, limits):
         """No file is settled, because the kernel stamps files with the real time."""
         await step()
-        return 0.0
+        return listing.Settled()
 
-    async def write_list(source, settled_at, file):
-        listing.main("list", str(source), str(file.fileno()), str(settled_at))
+    async def write_list(source, settled, file):
+        listing.main("list", str(source), str(file.fileno()), str(settled.before))
 
     @asynccontextmanager
     async def comparing(source, file):

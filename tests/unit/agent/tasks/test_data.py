@@ -16,6 +16,7 @@ from swarm.v1 import types_pb2 as types
 from agent.session.mirror import Mirror
 from agent.tasks import data
 from agent.volumes import upgrades
+from agent.volumes.listing import Settled
 from agent.volumes.replication import capture
 from tests.support.waiting import until
 from tests.unit.agent.fakes import make_revision, make_task, mirror_of
@@ -38,8 +39,8 @@ def world(desired: types.TaskState.ValueType = RUNNING) -> Mirror:
 
 @pytest.fixture
 async def rows(agents: Agents, monkeypatch: pytest.MonkeyPatch) -> Path:
-    async def settle(*_: object) -> float:
-        return 0.0  # without a sync of the machine's disk, no file is settled
+    async def settle(*_: object) -> Settled:
+        return Settled()  # without a sync of the machine's disk, no file is settled
 
     monkeypatch.setattr(capture, "settle", settle)
     monkeypatch.setattr(data, "has_sent_data", AsyncMock(return_value=False))

@@ -24,6 +24,7 @@ from swarm.v1.copies_pb2 import CopyTransfer
 
 from agent.host import processes
 from agent.volumes import file_lists, listing
+from agent.volumes.listing import Settled
 from agent.volumes.replication import capture, rounds, transfer
 from tests.integration.agent.volumes.replication.test_copies import LONG_AGO, Copying, copying
 from tests.support.waiting import TIMEOUT, idle, until
@@ -353,7 +354,7 @@ async def test_several_processes_share_the_comparison(copying: Copying) -> None:
     for name in names:
         copying.write(name, "")
     with tempfile.TemporaryFile() as listing:
-        await file_lists.write_list(copying.source, float("inf"), listing)
+        await file_lists.write_list(copying.source, Settled(float("inf")), listing)
         async with file_lists.comparing(copying.source, listing, share_bytes=1000) as changed:
             assert await changed() == []
             await asyncio.sleep(TICK)

@@ -26,6 +26,7 @@ from agent.runtime.interface import ContainerPhase, ContainerState, ExecResult
 from agent.volumes.blocks.patches import Baseline
 from agent.volumes.copies import CopyStore
 from agent.volumes.file_lists import write_list
+from agent.volumes.listing import Settled
 from agent.volumes.replication import transfer
 from agent.volumes.replication.capture import Limits
 from agent.volumes.replication.freezing import Freezer
@@ -77,7 +78,7 @@ class Copying:
         if complete:
             start.contents_at.CopyFrom(timestamp(at))
         with tempfile.TemporaryFile() as listing:
-            await write_list(self.source, time.time() + (60 if settled else -60), listing)
+            await write_list(self.source, Settled(time.time() + (60 if settled else -60)), listing)
             steps = Steps(listing)
             steps.go.set()
             steps.valid.set()
