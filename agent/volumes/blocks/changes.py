@@ -32,9 +32,7 @@ log = logging.getLogger(__name__)
 
 BLOCK = 4096
 READ_INTERVAL = 0.5  # seconds after which the files get their writes; an idle trace is read no more often
-READ_PAUSE = (
-    0.02  # seconds between two reads of a busy trace; to fill it meanwhile, a CPU needs 900,000 writes a second
-)
+READ_PAUSE = 0.02  # seconds between two reads of a busy trace; it fills only at 900,000 writes a second and CPU
 RETRY_DELAY = 60.0  # seconds after a disk could not be traced
 MAX_RANGES = 100_000  # extents of a file, or separate writes to it; more would take too much time and memory
 # from linux/fiemap.h and linux/fs.h

@@ -38,9 +38,8 @@ _REMAP_EVENTS = (
     "xfs/xfs_swap_extent_before",
     "xfs/xfs_exchrange_before",
 )
-_REMAP = re.compile(
-    rb"^(?:ext4|xfs)_.* ino (\w+)", re.MULTILINE
-)  # the last inode of a line; a reflink's source comes first
+# The last inode of a line, because a reflink's source comes first.
+_REMAP = re.compile(rb"^(?:ext4|xfs)_.* ino (\w+)", re.MULTILINE)
 
 
 class Trace:
