@@ -404,7 +404,9 @@ class World:
         self.report(agent, task_id, made)
 
     def report(self, agent: Agent, task_id: str, status: TaskStatus) -> None:
-        if agent.reachable and agent.node_id in self.agents:
+        """The dispatcher ignores reports on the tasks of other nodes. A restored swarm may have placed a task again."""
+        task = self.snapshot.tasks.get(task_id)
+        if agent.reachable and agent.node_id in self.agents and (task is None or task.node_id == agent.node_id):
             self.commit("agent", [SetTaskStatus(task_id, status)])
 
     # --------------------------------------------------------------------------------------------------------- users

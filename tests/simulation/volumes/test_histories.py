@@ -19,7 +19,7 @@ from tests.simulation.volumes.world import VolumeWorld
 
 @pytest.mark.essential
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [*range(32), 80, 406])
+@pytest.mark.parametrize("seed", [*range(32), 80, 406, 1050])
 def test_no_history_loses_a_write_silently(seed: int) -> None:
     assert live(seed).starts
 
