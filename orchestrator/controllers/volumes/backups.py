@@ -20,11 +20,12 @@ from swarm.clock import seconds_of
 from swarm.errors import NotFound
 from swarm.feature_levels import BACKUP_SETS, has_defaults
 from swarm.specs.scheduling.schedules import next_firing
-from swarm.specs.storage.backups import SCHEDULE, read_back_of
+from swarm.specs.storage.backups import MAX_KEPT, SCHEDULE, read_back_of
 from swarm.v1.control_pb2 import BackupRepository
 from swarm.v1.types_pb2 import BackupPlan, Cluster, Config, Secret, ServiceRevision, Volume
 
 from orchestrator.images import catalog
+from orchestrator.queries.restores import are_backups_read
 from orchestrator.queries.standby import ON_STANDBY, is_on_standby
 from orchestrator.scheduler.volumes.contents import awaited_node
 from orchestrator.scheduler.volumes.placement import is_lost, report_of, where_lost
@@ -124,8 +125,12 @@ def repository(snapshot: Snapshot, plan: BackupPlan, volume: str = "") -> Backup
 
 
 def repository_of(snapshot: Snapshot, subject: Subject) -> BackupRepository:
-    """For its next backup. Raises NotFound."""
+    """For its next backup. Raises NotFound.
+
+    While backups are read, all of them stay. restic's lock alone would not cover the time between two fetches."""
     found = repository(snapshot, subject.spec.backups, subject.spec.name if isinstance(subject, Volume) else "")
     found.has_backups = subject.backup.stored_in == found.plan.target
     found.is_damaged = bool(read_back_of(subject.backup, found.plan.target).damage)
+    if are_backups_read(snapshot, found.volume):
+        found.plan.keep_last = MAX_KEPT
     return found

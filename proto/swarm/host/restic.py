@@ -37,6 +37,9 @@ _NO_REPOSITORY = re.compile(
 )
 # restic 0.18 retries for 15 minutes if it cannot open the repository, even if a key is wrong or the bucket does not exist yet.
 _CANNOT_OPEN = re.compile(rb"^Stat\(<config/\w*>\) returned error, retrying after \S+ (.*)\n", re.MULTILINE)
+# It also retries a lock that it cannot write, as with a key that may only read.
+_CANNOT_LOCK = re.compile(rb"^Save\(<lock/\w*>\) returned error|unable to create lock in backend", re.MULTILINE)
+_CANNOT_BEGIN = re.compile(_CANNOT_OPEN.pattern + b"|" + _CANNOT_LOCK.pattern, re.MULTILINE)
 _ID_LENGTH = 8  # as restic lists them
 _BUCKET_NOT_MADE = "client.MakeBucket"
 _BUCKET_PAUSE = 1.0  # seconds
@@ -127,9 +130,17 @@ class Restic:
         return [Backup(id=id_, contents_at=timestamp(at), tags=tags) for at, id_, tags in found]
 
     async def restore(self, backup_id: str, directory: Path) -> None:
-        """Puts what `back_up` stored into `directory`. Before restic 0.15, holes need room until the restore ends."""
+        """Puts what `back_up` stored into `directory`. Before restic 0.15, holes need room until the restore ends.
+
+        Its lock keeps `remove_old` from deleting what it reads, on whichever host that runs. If it gets no lock, it
+        neither waits nor fails: the repository may be full or read-only, or have the lock of a lost host."""
         sparse = ("--sparse",) if b"--sparse" in (await run(["restic", "help", "restore"])).stdout else ()
-        await self._run("restore", "--no-lock", *sparse, f"--target={directory}", "--", backup_id, timeout=DATA_TIMEOUT)
+        words = *sparse, f"--target={directory}", "--", backup_id
+        done = await self._run("restore", *words, check=False, timeout=DATA_TIMEOUT, kill_on=_CANNOT_BEGIN)
+        if done.exit_code != 0 and _CANNOT_LOCK.search(done.stderr):
+            log.warning("%s cannot be locked, so the backup %s is read without a lock", self._location(), backup_id)
+            done = await self._run("restore", "--no-lock", *words, check=False, timeout=DATA_TIMEOUT)
+        self._check(done)
         try:
             await asyncio.to_thread(_repair_links, directory)
             if not sparse:
@@ -194,6 +205,7 @@ class Restic:
         cwd: Path | None = None,
         timeout: float = METADATA_TIMEOUT,
         stdin: bytes | None = None,
+        kill_on: re.Pattern[bytes] = _CANNOT_OPEN,
     ) -> Completed:
         target, variables = self._plan.target, self._credentials.variables
         if target.startswith("/"):
@@ -210,11 +222,11 @@ class Restic:
                 target = f"sftp:{sftp['host']}:{sftp['path']}"
             environment = {**variables, "RESTIC_REPOSITORY": f"{target.rstrip('/')}/{self._path}", "TZ": "UTC"}
             command = ["restic", *options, *words]
-            kill_on = None if stdin else _CANNOT_OPEN  # `run` cannot do both
+            watched = None if stdin else kill_on  # `run` cannot do both
             for password in self._credentials.passwords:
                 environment["RESTIC_PASSWORD"] = password
                 done = await run(
-                    command, env=environment, cwd=cwd, stdin=stdin, timeout=timeout, check=False, kill_on=kill_on
+                    command, env=environment, cwd=cwd, stdin=stdin, timeout=timeout, check=False, kill_on=watched
                 )
                 if done.exit_code == 0 or WRONG_PASSWORD not in _errors(done):
                     break

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 from swarm.clock import timestamp
 from swarm.errors import FailedPrecondition, InvalidArgument
-from swarm.specs.storage.backups import check_plan, credentials, set_keep
+from swarm.specs.storage.backups import MAX_KEPT, check_plan, credentials, kept, set_keep
 from swarm.v1 import types_pb2 as types
+from swarm.v1.stacks_pb2 import Stack
 
-from orchestrator.controllers.volumes.backups import RETRY, due_at
+from orchestrator.controllers.volumes.backups import RETRY, due_at, repository_of
 from orchestrator.findings.storage.backups import LATE, backup_findings
 from orchestrator.objects.backups import check_secret_update
 from orchestrator.objects.plain import PLAIN
@@ -96,3 +99,24 @@ def test_the_quotes_of_a_password_stay_because_older_repositories_need_them() ->
     check_secret_update(snapshot, plain, quoted)
     with pytest.raises(FailedPrecondition, match="Its quotes"):
         check_secret_update(snapshot, quoted, plain)
+
+
+@pytest.mark.parametrize(
+    ("stack", "spares"),
+    [
+        ({"restore": {"id": "r", "stage": "STAGE_FETCHING", "volumes": [{"name": "data"}]}}, True),
+        ({"restore": {"id": "r", "stage": "STAGE_FETCHING", "volumes": [{"name": "other"}]}}, False),
+        ({"restore": {"id": "r", "stage": "STAGE_FETCHING", "volumes": [{"name": "data"}], "error": "failed"}}, False),
+        ({"restore": {"id": "r", "stage": "STAGE_DONE", "volumes": [{"name": "data"}]}}, False),
+        ({"copy": {"from_backups": True, "volumes": [{"source": "data"}]}}, True),
+        ({"copy": {"from_backups": True, "volumes": [{"source": "data", "is_filled": True}]}}, False),
+        ({"copy": {"from_backups": True, "volumes": [{"source": "data"}], "error": "failed"}}, False),
+        ({"copy": {"volumes": [{"source": "data"}]}}, False),
+    ],
+)
+def test_all_backups_stay_while_a_restore_or_a_clone_needs_one(stack: dict[str, Any], spares: bool) -> None:
+    data = backed_up()
+    data.spec.backups.secret, data.spec.backups.keep_last = "vault", 1
+    stored = Stack(id="s", spec={"name": "shop"}, **stack), types.Secret(id="k", number=1, spec={"name": "vault"})
+    snapshot = world().with_changes(map(Create, stored))
+    assert kept(repository_of(snapshot, data).plan) == {"last": MAX_KEPT if spares else 1}

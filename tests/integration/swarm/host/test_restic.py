@@ -10,12 +10,14 @@ import threading
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from typing import Any
 
 import pytest
 from swarm.clock import timestamp
 from swarm.errors import FailedPrecondition
-from swarm.host.process import kill_group, run
+from swarm.host.process import Completed, kill_group, run
 from swarm.host.restic import Restic
+from swarm.rpc.cancellation import cancelled
 from swarm.specs.storage.backup_sets import as_tags, set_of
 from swarm.v1.control_pb2 import BackupRepository
 from swarm.v1.types_pb2 import BackupPlan, BackupSet
@@ -261,3 +263,61 @@ async def test_a_partial_backup_does_not_displace_a_complete_set(tmp_path: Path)
         await repository.back_up(content, label.at.seconds, as_tags(label))
     await repository.remove_old()
     assert list(map(set_of, await repository.backups()))[-2:] == [complete, partial]
+
+
+async def test_the_retention_removes_nothing_during_a_restore(
+    target: Path, content: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (content / "table").write_bytes(os.urandom(2_000_000))
+    await restic(target).prepare()
+    good = await restic(target).back_up(content, DAY)
+    (content / "table").write_text("damaged")
+    damaged = await restic(target).back_up(content, 2 * DAY)
+
+    async def slowly(command: list[str], **options: Any) -> Completed:
+        return await run(["restic", "--limit-download=1", *command[1:]] if good.id in command else command, **options)
+
+    monkeypatch.setattr("swarm.host.restic.run", slowly)
+    restoring = asyncio.create_task(restic(target).restore(good.id, tmp_path / "back"))
+    try:
+        async with asyncio.timeout(120):
+            while not (tmp_path / "back/content").exists():  # noqa: ASYNC110
+                await asyncio.sleep(0.05)
+        await restic(target).remove_old()
+        assert not restoring.done()
+        assert await restic(target).backups() == [good, damaged]
+    finally:
+        await cancelled(restoring)
+    await restic(target).prepare()
+    await restic(target).remove_old()
+    assert await restic(target).backups() == [damaged]
+
+
+@pytest.mark.root
+async def test_a_restore_reads_a_repository_that_it_cannot_lock(target: Path, content: Path, tmp_path: Path) -> None:
+    (content / "day").write_text("monday")
+    await restic(target).prepare()
+    made = await restic(target).back_up(content, DAY)
+    await run(["mount", "--bind", "-o", "ro", target, target])
+    try:
+        await restic(target).restore(made.id, tmp_path / "back")
+    finally:
+        await run(["umount", target])
+    assert (tmp_path / "back/content/day").read_text() == "monday"
+
+
+async def test_a_restore_does_not_wait_for_an_exclusive_lock(target: Path, content: Path, tmp_path: Path) -> None:
+    (content / "table").write_bytes(data := os.urandom(2_000_000))
+    await restic(target).prepare()
+    made, repository = await restic(target).back_up(content, DAY), target / "volumes/data"
+    line = "restic", "--no-cache", "--limit-download=1", "-r", repository, "check", "--read-data"
+    checking = asyncio.create_task(run(line, env={"RESTIC_PASSWORD": "a"}, timeout=600))
+    try:
+        async with asyncio.timeout(120):
+            while not any(len(lock.name) == 64 for lock in repository.glob("locks/*")):  # noqa: ASYNC110
+                await asyncio.sleep(0.05)
+        await restic(target).restore(made.id, tmp_path / "back")
+        assert not checking.done()
+    finally:
+        await cancelled(checking)
+    assert (tmp_path / "back/content/table").read_bytes() == data
