@@ -190,6 +190,7 @@ class NodeVolumesService(NodeVolumesServicer):
             size, content = await _fetch(start, requests, directory), directory / CONTENT
             listed = await Restic(start.repository).backups() if start.backup_id and not start.apart else []
             restored = [each for each in listed if each.id == start.backup_id] + listed[-1:]
+            await asyncio.to_thread(volumes.check_replaceable, name)
             yield control.VolumeTransfer(ready=True)
             try:
                 async with asyncio.timeout(PROCEED_TIMEOUT):

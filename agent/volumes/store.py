@@ -359,8 +359,7 @@ class VolumeStore(VolumeUses):
                     released = self._released.upcoming
         async with self._lock(name):
             users = await asyncio.to_thread(self.users, name)
-            if standalone := ", ".join(user[:12] for user in users if self.is_standalone(user)):
-                raise InUse(f"the volume {name} is used on this node by {standalone}; remove these containers first")
+            self._check_no_standalone(name, users)
             if users:
                 raise InUse(f"the volume {name} is used on this node by {', '.join(users)}; stop these tasks first")
             yield self.path(name)
@@ -378,6 +377,15 @@ class VolumeStore(VolumeUses):
         async with self.unused(name) as path:
             self._check_here(name)
             yield path
+
+    def check_replaceable(self, name: str) -> None:
+        """Raises what `at_rest` would still raise after all tasks have stopped. Reads files."""
+        self._check_no_standalone(name, self.users(name))
+        self._check_here(name)
+
+    def _check_no_standalone(self, name: str, users: Iterable[str]) -> None:
+        if standalone := ", ".join(user[:12] for user in users if self.is_standalone(user)):
+            raise InUse(f"the volume {name} is used on this node by {standalone}; remove these containers first")
 
     def _check_here(self, name: str) -> None:
         if plugin := self.plugin_of(name):

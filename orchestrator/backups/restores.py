@@ -29,6 +29,7 @@ from swarm.v1.stacks_pb2 import Stack, StackRestore
 from orchestrator.api.calls import CONFLICTS
 from orchestrator.api.nodes.agents import AgentChannel, call_agent
 from orchestrator.api.restores import steps
+from orchestrator.api.restores.trial import try_restore
 from orchestrator.controllers.volumes.backups import repository_of
 from orchestrator.delivery.releases.carrying import Carrier
 from orchestrator.delivery.releases.history import Commits
@@ -103,6 +104,8 @@ class _Restore:
                     group.create_task(self._replace(each, fetched, may_replace))
                 for _ in left:
                     await fetched.acquire()
+                if restore.stage == StackRestore.STAGE_FETCHING:
+                    await self._decided(partial(try_restore, now=now(), ids=ids))
                 await self._write(steps.stop)
                 await self._until(steps.have_stopped, "its tasks have not stopped")
                 await self._write(lambda snapshot, stack: steps.begin_replacing(snapshot, stack, now(), ids))

@@ -12,7 +12,7 @@ from swarm.specs.containers.task_parts import image_users
 from swarm.specs.images.trust import enforce, is_signed, repository_of, rule_for, signers_of
 from swarm.v1.plugins_pb2 import Plugin
 from swarm.v1.trust_pb2 import TrustRuleSpec, Verification
-from swarm.v1.types_pb2 import Service, ServiceRevision, TaskSpec
+from swarm.v1.types_pb2 import Service, ServiceRevision, ServiceSpec, TaskSpec
 
 from orchestrator.store import Change, Create, Snapshot, Update, kinds
 from orchestrator.store.states import is_live
@@ -81,6 +81,12 @@ def added_to(service: Service | None, task: TaskSpec) -> list[ImageUse]:
         return []
     present = uses_of(service.spec.task, service.id)
     return [use for use in uses_of(task, service.id) if not use.digest or use not in present]
+
+
+def added_by_specs(snapshot: Snapshot, specs: Iterable[ServiceSpec]) -> list[ImageUse]:
+    """Like `added_to`, for the services with the names of these specs."""
+    stored = {each.spec.name: each for each in snapshot.services if not each.removing}
+    return [use for spec in specs for use in added_to(stored.get(spec.name), spec.task)]
 
 
 def added_by(snapshot: Snapshot, changes: Iterable[Change]) -> Iterator[ImageUse]:

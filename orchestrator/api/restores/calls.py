@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
 
 from swarm.audit.calls import current_call
@@ -9,15 +10,20 @@ from swarm.identity.authorization import is_member
 from swarm.rpc.servers import current_peer
 from swarm.v1.control_pb2 import RestoreStackRequest
 from swarm.v1.stacks_pb2 import Stack, StackRestore
+from swarm.v1.types_pb2 import ServiceSpec
 
 from orchestrator.api.calls import Context, require_written
 from orchestrator.api.restores.plan import plan_restore
+from orchestrator.api.restores.starting import start_warnings
+from orchestrator.api.restores.trial import try_restore
 from orchestrator.api.stacks.calls import StackCalls
 from orchestrator.delivery.releases.history import stack_changes
 from orchestrator.delivery.releases.options import ReleaseOptions
 from orchestrator.delivery.requests.rollbacks import roll_back
+from orchestrator.images.trust import added_by_specs
 from orchestrator.objects.volumes import services_using
 from orchestrator.queries.clones import stack_named
+from orchestrator.queries.stacks import services_of
 from orchestrator.store import Change, Snapshot, copy_of
 from orchestrator.store.threads import in_thread
 from orchestrator.teams.admission import owning_team
@@ -36,17 +42,28 @@ class RestoreCalls(StackCalls):
                 owning_team(snapshot, {restore.team}, "volume", each.name)
                 for user in services_using(snapshot).get(each.name, ()):
                     owning_team(snapshot, {restore.team}, "service", user)
-        if restore.release:  # a refusal of the rollback must not come when the volumes are replaced
-            options = ReleaseOptions(team=restore.team, actor=restore.actor)
-            trial = partial(roll_back, name=name, number=restore.release, now=self.clock.wall(), ids=self.ids)
-            await in_thread(snapshot, partial(trial, options=options, dry_run=True))
-        if request.dry_run:
-            return restore
-        restore.id = self.ids()
 
         def begin(newest: Snapshot) -> list[Change]:
             stack = copy_of(stack_named(newest, name))
             stack.restore.CopyFrom(restore)
             return stack_changes(newest, name, stack, self.ids)
 
+        specs = await in_thread(snapshot, partial(self._specs_after, name=name, restore=restore))
+        restore.warnings.extend(await self._admit_images(added_by_specs(snapshot, specs)))
+        await in_thread(self.store.snapshot(), lambda newest: self._try(newest.with_changes(begin(newest)), name))
+        if request.dry_run:  # the client shows this plan before each restore
+            restore.warnings.extend(await start_warnings(snapshot, specs, self.resolve, self.agent_channel))
+            return restore
+        restore.id = self.ids()
         return require_written(await self._write(Stack, request.request_id, begin)).restore
+
+    def _specs_after(self, snapshot: Snapshot, name: str, restore: StackRestore) -> Sequence[ServiceSpec]:
+        """The services with which the stack continues. Raises SwarmError."""
+        if not restore.release:
+            return [each.spec for each in services_of(snapshot, name)]
+        options, now = ReleaseOptions(team=restore.team, actor=restore.actor), self.clock.wall()
+        made = roll_back(snapshot, name, restore.release, now, ids=self.ids, options=options, dry_run=True)
+        return made.release.contents.services
+
+    def _try(self, snapshot: Snapshot, name: str) -> None:
+        try_restore(snapshot, stack_named(snapshot, name), self.clock.wall(), self.ids)

@@ -41,7 +41,7 @@ def node_for(snapshot: Snapshot, entry: StackRestore.Volume) -> str:
 def stop(snapshot: Snapshot, stack: Stack) -> Commits:
     """Also the services without volumes, because they write through the others. Those that a user has stopped stay so."""
     changes: list[Change] = []
-    for service in _affected(snapshot, stack):
+    for service in affected(snapshot, stack):
         if not service.stopped or starts_at(service) is not None:
             changed = with_stopped(service, True)
             changed.restore_stop.stack = stack.spec.name
@@ -51,7 +51,7 @@ def stop(snapshot: Snapshot, stack: Stack) -> Commits:
 
 def have_stopped(snapshot: Snapshot, stack: Stack) -> bool:
     """A task on a lost node only has to be marked for shutdown. Raises Conflict if a service was started meanwhile."""
-    for service in _affected(snapshot, stack):
+    for service in affected(snapshot, stack):
         if not service.stopped:
             raise Conflict(f"another command has started service {service.spec.name}")
         for task in snapshot.tasks.of_service(service.id):
@@ -113,7 +113,7 @@ def return_to_release(snapshot: Snapshot, stack: Stack, now: float, ids: IdSourc
     """Raises SwarmError."""
     restore, name = stack.restore, stack.spec.name
     target = next((each for each in snapshot.releases.named(name) if each.number == restore.release), None)
-    if target is None or any(_rollbacks(snapshot, stack)) or not differs(snapshot, target):
+    if target is None or any(rollbacks(snapshot, stack)) or not differs(snapshot, target):
         return []
     options = ReleaseOptions(actor=restore.actor, team=restore.team)
     return roll_back(snapshot, name, target.number, now, ids=ids, options=options, crosses_one_way=True).commits
@@ -121,7 +121,7 @@ def return_to_release(snapshot: Snapshot, stack: Stack, now: float, ids: IdSourc
 
 def is_written(snapshot: Snapshot, stack: Stack) -> bool:
     """Whether the services have their specs. Raises the error of a rollback that has failed."""
-    releases = list(_rollbacks(snapshot, stack))
+    releases = list(rollbacks(snapshot, stack))
     if failed := next((each for each in releases if each.state in _FAILED), None):
         raise kind_named(failed.error_kind)(f"the return to release {stack.restore.release} failed: {failed.error}")
     return all(each.state != stacks.RELEASE_STATE_PENDING for each in releases)
@@ -133,7 +133,7 @@ def finish(snapshot: Snapshot, stack: Stack) -> Commits:
     changed.restore.stage = StackRestore.STAGE_DONE
     own = {each.spec.name for each in services_of(snapshot, stack.spec.name)}
     dropped = {
-        name for each in _rollbacks(snapshot, stack) for name in own - {one.name for one in each.contents.services}
+        name for each in rollbacks(snapshot, stack) for name in own - {one.name for one in each.contents.services}
     }
     waiting = (
         each
@@ -165,14 +165,16 @@ def _left(stack: Stack) -> list[StackRestore.Volume]:
     return [each for each in stack.restore.volumes if not each.is_replaced]
 
 
-def _affected(snapshot: Snapshot, stack: Stack) -> list[Service]:
+def affected(snapshot: Snapshot, stack: Stack) -> list[Service]:
+    """The services that the restore stops."""
     using = services_using(snapshot)
     names = {each.spec.name for each in services_of(snapshot, stack.spec.name)}
     names.update(*(using.get(each.name, ()) for each in stack.restore.volumes))
     return [each for each in snapshot.services if each.spec.name in names and not each.removing]
 
 
-def _rollbacks(snapshot: Snapshot, stack: Stack) -> Iterator[Release]:
+def rollbacks(snapshot: Snapshot, stack: Stack) -> Iterator[Release]:
+    """Those since all volumes were replaced, the oldest first."""
     for release in snapshot.releases.named(stack.spec.name):
         if release.number > stack.restore.last_release and release.source == stacks.RELEASE_SOURCE_ROLLBACK:
             yield release

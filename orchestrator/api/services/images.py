@@ -56,7 +56,7 @@ async def check_images(
     async def look_up(image: str) -> CheckImagesResponse:
         digest = parse_image_reference(image).digest
         try:
-            found = (await own(image, digest) if own else None) or await _look_up(image, resolve, default_registry)
+            found = (await own(image, digest) if own else None) or await ask_registry(image, resolve, default_registry)
         except PermissionDenied:
             return CheckImagesResponse(refused=[image])
         except SwarmError as error:
@@ -114,7 +114,7 @@ async def pin_image(
     else:
         advice = partial(_advice, container.image, own, similar)
         try:
-            found = await _look_up(container.image, resolve, default_registry)
+            found = await ask_registry(container.image, resolve, default_registry)
             if not found.platforms and found.digest == before.container.image_digest:
                 found = _pin_of(before)
         except NotFound as error:
@@ -178,7 +178,7 @@ async def _platforms_of(image: str, digest: str, resolve: Resolver, default_regi
     with contextlib.suppress(SwarmError):
         reference = image if "@" in image else f"{image}@{digest}"
         return ResolveImageResponse(
-            digest=digest, platforms=(await _look_up(reference, resolve, default_registry)).platforms
+            digest=digest, platforms=(await ask_registry(reference, resolve, default_registry)).platforms
         )
     return ResolveImageResponse(digest=digest)
 
@@ -236,7 +236,7 @@ def _last_to_pin(image: str, services: Iterable[Service]) -> Service | None:
     return max(pinning, key=lambda service: service.meta.version, default=None)
 
 
-async def _look_up(image: str, resolve: Resolver, default_registry: str) -> ResolveImageResponse:
+async def ask_registry(image: str, resolve: Resolver, default_registry: str) -> ResolveImageResponse:
     """Asks the registry. Raises NotFound, which says what to do, and other SwarmErrors."""
     try:
         async with asyncio.timeout(RESOLVE_TIMEOUT):

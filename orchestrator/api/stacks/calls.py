@@ -63,7 +63,7 @@ from orchestrator.delivery.requests.deploying import abandon, deploy
 from orchestrator.delivery.requests.history import described
 from orchestrator.delivery.requests.rollbacks import roll_back
 from orchestrator.findings.storage.volumes import interval_warnings
-from orchestrator.images.trust import added_to, has_rules
+from orchestrator.images.trust import added_by_specs, has_rules
 from orchestrator.queries.clones import stack_named
 from orchestrator.services.databases import is_database
 from orchestrator.stacks.checks import line_refusals
@@ -160,10 +160,7 @@ class StackCalls(ServiceCalls):
         if has_rules(snapshot) and not self._submitted_by(request.request_id):
             trial = await in_thread(snapshot, partial(decide, now=self.clock.wall(), ids=self.ids))
             if trial.is_new:
-                warnings: list[str] = []
-                for spec in trial.release.contents.services:
-                    added = added_to(service_named(snapshot, spec.name), spec.task)
-                    warnings += await self._admit_images(added)
+                warnings = await self._admit_images(added_by_specs(snapshot, trial.release.contents.services))
                 decide = partial(decide, options=replace(options, warnings=warnings))
         return await self._submit(request.request_id, decide)
 

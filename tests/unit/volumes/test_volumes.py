@@ -505,6 +505,22 @@ def test_a_refused_restore_of_a_lost_volume_leaves_its_service_started(swarm: Sw
     assert not swarm.api.api.snapshot.services.by_name("db").stopped
 
 
+@pytest.mark.parametrize(("obstacle", "said"), [("container", "remove these containers"), ("move", "moves to another")])
+def test_a_restore_is_refused_before_it_stops_a_service(swarm: Swarm, obstacle: str, said: str) -> None:
+    swarm.make("w1", "data", STANDALONE)
+    archive = swarm.run("volume", "backup", "data").output
+    node, home = copy_of(swarm.api.api.snapshot.nodes["w1"]), types.VolumeHome(node_id="w1")
+    node.description.feature_level = 6
+    if obstacle == "move":
+        home.next_node_id = "m1"
+    else:
+        swarm.api.run(swarm.nodes["w1"].provide(STANDALONE, types.VolumeSpec(name="data"), None))
+    swarm.api.commit([Create(types.Volume(id="v", spec={"name": "data"}, home=home)), Update(node)])
+    swarm.api.call("CreateService", control.CreateServiceRequest(spec=mounting("db", "data")))
+    refused = swarm.run("volume", "restore", "--restart", "data", stdin=archive)
+    assert refused.code and said in refused.errors and "Stopping" not in refused.errors
+
+
 def test_a_node_knows_a_volume_until_all_its_traces_are_removed(swarm: Swarm) -> None:
     store = swarm.nodes["w1"]
     assert not store.knows("data")

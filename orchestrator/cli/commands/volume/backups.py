@@ -8,7 +8,7 @@ import re
 import sys
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from typing import IO, Annotated, Any
 
@@ -236,9 +236,8 @@ def restore(
         for response in _transfer(context, requests):
             if response.ready:
                 users = VolumeUsers(managers, volume, running)
-                cleanup.enter_context(users.stopped())
-                primary = _make_primary(managers, summary, node_id, users) if counts else types.Volume()
-                later.put(control.VolumeTransfer(proceed=primary))
+                primary = cleanup.enter_context(_taken_over(managers, summary, node_id, users)) if counts else None
+                later.put(control.VolumeTransfer(proceed=primary or types.Volume()))
                 later.put(None)
             elif response.aside:
                 output.note(f"The old contents are now the volume {response.aside}")
@@ -281,19 +280,33 @@ def _used_elsewhere(summary: control.VolumeSummary, node_id: str) -> list[str]:
     return [*(each.node_name for each in summary.nodes if each.node_id != node_id), *summary.down_nodes]
 
 
+@contextmanager
+def _taken_over(
+    managers: Managers, summary: control.VolumeSummary, node_id: str, users: VolumeUsers
+) -> Iterator[types.Volume | None]:
+    """Stops the services for the context. Yields the volume, with the node as its primary, or None if it has none."""
+    if summary.home.node_id:
+        _resting(managers, summary)  # this refusal must not cost an outage
+    with users.stopped():
+        yield _make_primary(managers, summary, node_id, users) if summary.home.node_id else None
+
+
 def _make_primary(managers: Managers, summary: control.VolumeSummary, node_id: str, users: VolumeUsers) -> types.Volume:
-    """Promotes the node if the volume's primary node is lost. Returns the volume, or an empty one if it has no
-    primary node."""
-    if not summary.home.node_id:
-        return types.Volume()
-    volume: types.Volume = _VOLUMES.get(managers, summary.id)
-    if volume.home.next_node_id:
-        raise FailedPrecondition(f'volume "{volume.spec.name}" moves to another node; restore it when it has arrived')
+    """Promotes the node if the volume's primary node is lost."""
+    volume = _resting(managers, summary)
     if volume.home.node_id == node_id and not _is_lost(managers, volume):
         return volume
     empty = all(copy.node_id != node_id for copy in summary.copies)
     with users.during_promotion():
         return promoted(managers, control.PromoteVolumeRequest(reference=summary.spec.name, node=node_id, empty=empty))
+
+
+def _resting(managers: Managers, summary: control.VolumeSummary) -> types.Volume:
+    """The volume as it is now. Raises FailedPrecondition if it moves."""
+    volume: types.Volume = _VOLUMES.get(managers, summary.id)
+    if volume.home.next_node_id:
+        raise FailedPrecondition(f'volume "{volume.spec.name}" moves to another node; restore it when it has arrived')
+    return volume
 
 
 def _is_lost(managers: Managers, volume: types.Volume) -> bool:
