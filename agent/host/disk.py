@@ -85,11 +85,11 @@ def used_percent(disk: os.statvfs_result) -> float:
     return 100 * max(used / max(1, used + disk.f_bavail), (disk.f_files - disk.f_favail) / max(1, disk.f_files))
 
 
-async def tree_sizes(paths: Sequence[Path], *, timeout: float = SIZE_TIMEOUT) -> list[int]:
+async def tree_sizes(paths: Sequence[Path], *, timeout: float = SIZE_TIMEOUT, without_holes: bool = False) -> list[int]:
     """Returns the bytes of the files below each path, without other file systems. A path that is gone has 0."""
     if not paths:
         return []
-    done = await run([*_TREES, "sizes", *paths], timeout=timeout, check=False)
+    done = await run([*_TREES, "data" if without_holes else "sizes", *paths], timeout=timeout, check=False)
     return [int(size) for _, size in zip_longest(paths, done.stdout.split(), fillvalue=b"0")]
 
 

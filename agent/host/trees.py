@@ -79,7 +79,7 @@ def walk(cursor: Cursor, *, one_file_system: bool = False) -> Iterator[tuple[str
         yield name, status, is_directory
 
 
-def sizes(*roots: str) -> None:
+def sizes(*roots: str, without_holes: bool = False) -> None:
     """Prints the bytes of each tree. A file with several names counts once. After an error, the sum so far is printed."""
     counted: set[tuple[int, int]] = set()
     for root in roots:
@@ -93,10 +93,15 @@ def sizes(*roots: str) -> None:
                         if (file := (status.st_dev, status.st_ino)) in counted:
                             continue
                         counted.add(file)
-                    total += status.st_size
+                    total += min(status.st_size, status.st_blocks * 512) if without_holes else status.st_size
         except OSError as error:
             sys.stderr.write(f"{root}: {error}\n")
         sys.stdout.write(f"{total}\n")
+
+
+def data(*roots: str) -> None:
+    """Like `sizes`, but without the holes of sparse files."""
+    sizes(*roots, without_holes=True)
 
 
 def link(source: str, target: str) -> None:
@@ -162,7 +167,7 @@ def remove(root: str) -> None:
 
 
 if __name__ == "__main__":
-    actions: dict[str, Callable[..., None]] = {"sizes": sizes, "link": link, "chown": chown, "remove": remove}
+    actions: dict[str, Callable[..., None]] = {each.__name__: each for each in (sizes, data, link, chown, remove)}
     try:
         actions[sys.argv[1]](*sys.argv[2:])
     except OSError as error:

@@ -73,10 +73,14 @@ class CopyStore:
         """The volumes that have a complete or partial copy on this node."""
         return sorted(place.name for place in self._directory.glob("*"))
 
+    def directory(self, volume: str) -> Path:
+        """It holds all copies of the volume, also a partial one."""
+        return self._directory / volume
+
     async def size(self, volume: str) -> int | None:
         """How many bytes the copies of a volume take. None if counting takes too long."""
         with suppress(DeadlineExceeded):
-            (size,) = await tree_sizes([self._directory / volume])
+            (size,) = await tree_sizes([self.directory(volume)])
             return size
         return None
 

@@ -37,7 +37,7 @@ Kind = Literal[
     "image-one-holder", "image-refused", "image-unreachable", "ipv6-unencrypted", "job-failed", "key-rotation",
     "lacks-tasks", "left", "maintenance", "mixed-versions", "moving", "near-limit", "needs-approval", "new-image", "no-console",
     "no-leader", "no-proxy", "no-relay", "no-team-limits", "not-listening", "not-ready", "not-removed", "notifications",
-    "other-contents", "others-ahead",
+    "no-room", "other-contents", "others-ahead",
     "paused", "plain-ingress", "plugin-failed", "pools-exhausted", "proxy-constraint", "proxy-dns", "rehearsal", "restarting",
     "restore-unfinished", "rolled-back", "server-errors", "size-limit", "stalled", "standby", "starting", "stopped",
     "superseded", "team-constraint", "unconnected", "unfit", "unreachable", "unstable", "untrusted-image", "update-paused",

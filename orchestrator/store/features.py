@@ -53,6 +53,7 @@ ATTACHMENT_ERRORS = 9  # `ContainerAttachment.error_kind`
 QUIET_RELAYS = 9  # older managers expect four heartbeats a second from each other
 NAMED_PROXIES = 10  # `Cluster.named_proxies`: an older manager would select proxies by their present names
 GIVEN_VOLUMES = 10  # `Node.given`: an older leader would not keep it up to date
+VOLUME_ROOM = 10  # `NodeDescription.volume_room`
 SUPPORTED = 10  # the highest level that this program reads and writes
 
 

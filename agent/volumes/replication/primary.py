@@ -34,6 +34,7 @@ from agent.session.mirror import Mirror
 from agent.volumes.copies import About, copied_to
 from agent.volumes.replication.freezing import Freezer
 from agent.volumes.replication.generations import activate, note_successor
+from agent.volumes.replication.room import RoomReporter, Subjects
 from agent.volumes.replication.sizes import ReplacedSizes
 from agent.volumes.replication.snapshots import next_label
 from agent.volumes.store import VolumeStore
@@ -137,6 +138,7 @@ class PrimaryVolumes:
         self._reported: Sequence[types.HeldVolume] = ()
         self._reported_at = -NEVER
         self._reported_contents: Sequence[types.Contents] = ()
+        self._room = RoomReporter(self.store, self.clock, self._to_measure, self.report)
         self.used, self.missing = self.store.used(), self.store.missing()  # as last reported
         for used in self.used:  # earlier releases wrote no markers
             if not used.by_hand:
@@ -197,6 +199,7 @@ class PrimaryVolumes:
         sizes, measuring = ReplacedSizes(self.store), None
         async with asyncio.TaskGroup() as group:
             group.create_task(self._schedule(group))
+            group.create_task(self._room.run())
             while True:
                 changed = self._changed.upcoming  # also notices changes during this pass
                 if not await self._adopt():  # a failed attempt is a change too, and must not repeat itself at once
@@ -233,6 +236,16 @@ class PrimaryVolumes:
         description.used_volumes.extend(self.used)
         description.missing_volumes.extend(self.missing)
         self._reported_contents = list(map(_without_progress, contents))
+        self._room.describe(description)
+
+    def _to_measure(self) -> Subjects:
+        declared, copies = list(self.mirror().every(types.Volume)), self.store.copies
+        copied = (each for each in declared if each.id in self._progress)
+        sending = [each.spec.name for each in copied if set(copied_to(each)) - self._progress[each.id].reached]
+        wanted = (each.spec.name for each in declared if self.node_id in copied_to(each))
+        return Subjects(
+            [each.name for each in self.used], sending, [each for each in wanted if not copies.complete(each)]
+        )
 
     def _has_unreported_last_copy(self, held: Sequence[types.HeldVolume]) -> bool:
         return any(

@@ -62,6 +62,7 @@ from orchestrator.delivery.requests.approval import approve
 from orchestrator.delivery.requests.deploying import abandon, deploy
 from orchestrator.delivery.requests.history import described
 from orchestrator.delivery.requests.rollbacks import roll_back
+from orchestrator.findings.storage.room import room_warnings
 from orchestrator.findings.storage.volumes import interval_warnings
 from orchestrator.images.trust import added_by_specs, has_rules
 from orchestrator.queries.clones import stack_named
@@ -109,6 +110,7 @@ class StackCalls(ServiceCalls):
         checked = await self.CheckStack(to_check, context)
         refuse(map(FailedPrecondition, checked.problems), NOTHING_DEPLOYED)
         warnings = [*lost, *await self._pin_all(request, stack), *interval_warnings(snapshot, stack.volumes)]
+        warnings += room_warnings(snapshot, stack.volumes)
         if any(spec.routes for spec in stack.services):
             with suppress(InUse):  # by a service that the release changes; `CheckStack` has refused the other cases
                 warnings += await self._proxy_warnings(snapshot)

@@ -23,6 +23,7 @@ from orchestrator.controllers.volumes.primaries import successor_copy
 from orchestrator.findings.finding import CRITICAL, NOTE, STEP, WARNING, Kind, finding
 from orchestrator.findings.storage.data import return_to_snapshots
 from orchestrator.findings.storage.ignored import ignored_contents
+from orchestrator.findings.storage.room import lack_of_room
 from orchestrator.queries.advice import origin_of, reference, references
 from orchestrator.scheduler.volumes.contents import candidates, conflict_on, nodes_with, on_node
 from orchestrator.scheduler.volumes.placement import (
@@ -80,6 +81,8 @@ def _of_volume(snapshot: Snapshot, volume: types.Volume, now: float) -> Iterator
         yield found
     if slow := slow_copies(snapshot, volume, volume.spec.copies):
         yield slow
+    if lack := lack_of_room(snapshot, volume, volume.spec):
+        yield lack
     is_restored = seconds_of(volume.rewind.at) > (since := seconds_of(volume.home.since))
     if volume.home.HasField("contents_at") and now - since < MENTIONED_FOR and not is_restored:
         yield _replaced(snapshot, volume)

@@ -17,6 +17,7 @@ from swarm.v1.types_pb2 import Node, ReadBack
 from orchestrator.backups import read_back, scheduled
 from orchestrator.controllers.volumes.backups import RETRY
 from orchestrator.findings.storage.backups import LATE
+from orchestrator.store import Update, copy_of
 from tests.simulation.advice.cases import advised, change, follows, found, lose, opened
 from tests.simulation.advice.command_line import CommandLine
 from tests.simulation.control_plane.copying import EVERY, CopyingWorld
@@ -123,6 +124,31 @@ def test_a_backup_after_a_move(terminal: CommandLine, world: BackupWorld, findin
     terminal.enter(f"swarmctl service move db {min(set(world.agents) - {world.volume.home.node_id})}")
     with advised(terminal, finding, "mount /backups on both") as advice:
         advice.enter("--now")
+
+
+def report_room(world: BackupWorld, node_id: str, **gibibytes: int) -> None:
+    node = copy_of(world.snapshot.nodes[node_id])
+    del node.description.volume_room[:]
+    if gibibytes:
+        node.description.volume_room.add(name="data", **{key: value << 30 for key, value in gibibytes.items()})
+    world._api([Update(node)])
+
+
+@pytest.mark.slow
+@follows("volume:no-room")
+@pytest.mark.parametrize("moves", [True, False])
+def test_a_disk_is_too_small_for_a_backup(terminal: CommandLine, world: BackupWorld, finding: str, moves: bool) -> None:
+    primary = world.volume.home.node_id
+    report_room(world, primary, size_bytes=54, room_bytes=41)
+    assert not found(terminal, finding), "it has no backups"
+    back_up_data(terminal)
+    (note,) = found(terminal, finding)
+    assert note.note and note.problem == f"needs 54GiB on {primary} for a backup, but has room for 41GiB"
+    with advised(terminal, finding, f"enlarge the disk of {primary}, or free 13GiB on it") as advice:
+        if moves:
+            advice.enter("service move", NODE=min(set(world.agents) - {primary}))
+        else:
+            report_room(world, primary)
 
 
 @follows("swarm:backup-failed")

@@ -95,6 +95,7 @@ BY_ROLE = {
         NodeDescription: missing_volumes
         HeldVolume: name generation contents_at problem moved_bytes size_bytes sent_ahead_to froze volume_id leased settled
         HeldVolume: shortest_interval
+        VolumeRoom: name size_bytes room_bytes
         UsedVolume: name used_at by_hand empty size_bytes
         Contents: name volume_id generation contents_at
         ContentsVersion: forgotten

@@ -21,7 +21,7 @@ from swarm.volume_versions import OPEN, contains
 from agent.host.layout import Directories
 from agent.services import volumes as service
 from agent.volumes.history import History
-from agent.volumes.replication import backups, capture, rounds
+from agent.volumes.replication import backups, capture, room, rounds
 from agent.volumes.replication.freezing import Freezer
 from agent.volumes.replication.primary import CHECK_INTERVAL, PrimaryVolumes
 from agent.volumes.store import SwarmHooks, VolumeStore
@@ -74,6 +74,30 @@ async def test_a_volume_is_not_copied_any_more_once_its_removal_returns(
         await asyncio.wait_for(began.wait(), 10)
         await primaries.store.remove("data")
         assert ended.is_set() and not running.done()
+    finally:
+        await cancelled(running)
+
+
+@pytest.mark.parametrize("is_primary", [True, False])
+async def test_both_ends_of_a_first_copy_are_measured(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_primary: bool
+) -> None:
+    monkeypatch.setattr(rounds, "copy_round", lambda *_, **__: asyncio.Event().wait())
+    monkeypatch.setattr(room, "INTERVAL", 0.01)
+    monkeypatch.setattr(room, "tree_sizes", lambda paths, **_: asyncio.sleep(0, [0, 2 << 30]))
+    data = volume(1, keeps_own=True)
+    if not is_primary:
+        data.home.node_id, data.copies[0].node_id = "n1", "n2"
+    primaries = await primary_of(data, tmp_path)
+
+    def reported() -> list[tuple[str, int]]:
+        primaries.describe(description := types.NodeDescription())
+        return [(each.name, each.size_bytes) for each in description.volume_room]
+
+    monkeypatch.setattr("agent.volumes.replication.capture.has_reflinks", lambda *_: True)
+    running = asyncio.create_task(primaries.run())
+    try:
+        await until(lambda: reported() == [("data", (2 << 30) * is_primary)])
     finally:
         await cancelled(running)
 

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, nullcontext
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from swarm.errors import ResourceExhausted, Unavailable
@@ -17,6 +17,7 @@ from swarm.v1 import types_pb2 as types
 from agent.host.layout import Directories
 from agent.volumes.replication import rounds, sets
 from agent.volumes.replication.primary import MAX_HOLD_BACK, PrimaryVolumes
+from agent.volumes.replication.room import RoomReporter
 from agent.volumes.store import SwarmHooks, VolumeStore
 from tests.unit.agent.fakes import FakeRuntime
 
@@ -81,6 +82,7 @@ class Node:
 async def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Node]:
     node = Node(tmp_path)
     monkeypatch.setattr(rounds, "copy_round", node.copy_round)
+    monkeypatch.setattr(RoomReporter, "update", AsyncMock())  # it starts a process, which needs real time
     monkeypatch.setattr(sets, "NodeCopiesStub", lambda _: node)
     for name in BOTH:
         await node.store.create(types.VolumeSpec(name=name))
