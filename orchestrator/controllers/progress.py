@@ -308,7 +308,8 @@ def _outcome_of_waiting(state: ServiceState) -> tuple[Outcome.ValueType, str]:
     other = None if missing is None else state.snapshot.services.by_name(missing.service)
     if missing is None or other is None:
         return OUTCOME_UNSPECIFIED, ""
-    found = _measure(state.snapshot, other, UpdateStatus(), state.now)
+    was_requested = other.update_status.state == UPDATE_STATE_ROLLBACK_COMPLETED and not was_rolled_back(other)
+    found = _measure(state.snapshot, other, other.update_status if was_requested else UpdateStatus(), state.now)
     if found.outcome in (OUTCOME_UNSPECIFIED, OUTCOME_CONVERGED):
         return OUTCOME_UNSPECIFIED, f"waiting until service {describe(missing)}"
     return OUTCOME_FAILED, f"service {state.service.spec.name} waits because {found.message}"

@@ -63,6 +63,26 @@ def test_the_release_of_a_set_outlives_the_history_and_returns_without_its_migra
     assert {task.id for task in world.snapshot.tasks.of_service(world.service("migrate").id)} <= tasks
 
 
+def test_a_service_that_the_release_brings_back_waits_for_its_stopped_dependency(world: StackWorld) -> None:
+    world.release("B", extra="good")
+    request = back_up(world)
+    world.release("C")
+    stack = copy_of(stack_named(world.snapshot, "shop"))
+    stack.restore.CopyFrom(plan_restore(world.snapshot, request))
+    world._api([Update(stack)])
+    for step in (
+        steps.stop,
+        lambda _, stack: steps.begin_starting(stack),
+        lambda snapshot, stack: steps.return_to_release(snapshot, stack, world.now, world.new_id),
+    ):
+        world._write(step(world.snapshot, stack_named(world.snapshot, "shop")))
+        world.run(30)
+    assert steps.is_written(world.snapshot, stack_named(world.snapshot, "shop"))
+    world._write(steps.finish(world.snapshot, stack_named(world.snapshot, "shop")))
+    world.finish()
+    assert world.versions() == {"B"} and world.task_ids("extra")
+
+
 def test_a_manual_change_is_undone_only_if_it_came_after_the_set(world: StackWorld) -> None:
     before = back_up(world)
     assert plan_restore(world.snapshot, before).release == 0, "it runs already"
