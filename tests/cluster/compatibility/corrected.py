@@ -23,6 +23,16 @@ CORRECTIONS = (
         r"swarmctl (\w+ )?(ls|ps)\b.* --format json → no field",
     ),
     Correction(
+        4,
+        "The keys `x-copies` and `x-backups` were ignored, and a file could fill the client's memory",
+        r"^stack (config|diff) .*(x-copies|x-backups|longer than 16 MiB)",
+    ),
+    Correction(
+        7,
+        "`stack config` did not try to convert the files, so it passed those that could never deploy",
+        r"^stack config .* became 2: (?!.*(cannot be read|is not set; set it|nothing to deploy|the name of a stack))",
+    ),
+    Correction(
         9,
         "`stack config` and `stack diff` passed files that could never deploy",
         r"^stack (config|diff) .* became \d+: .*Error: ((services?|secret) \"|\S+ x-release.allow-egress: )",
