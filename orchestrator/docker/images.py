@@ -25,7 +25,11 @@ from orchestrator.docker.times import NEVER, moment, when
 PUBLIC = "docker.io/"
 FILTERS = ("dangling", "label", "label!", "reference", "before", "since", "until")
 NO_NAME = "<none>:<none>"
-_EMPTY_CONFIG = {"Cmd": None, "Entrypoint": None, "Env": None, "Labels": None, "User": "", "WorkingDir": ""}
+EMPTY_CONFIG = {  # `inspect` has these fields even if the image leaves them out
+    **dict.fromkeys(("Cmd", "Entrypoint", "Env", "Labels", "OnBuild", "Volumes")),
+    **dict.fromkeys(("Domainname", "Hostname", "Image", "User", "WorkingDir"), ""),
+    **dict.fromkeys(("AttachStdin", "AttachStdout", "AttachStderr", "OpenStdin", "StdinOnce", "Tty"), False),
+}
 
 
 def short_name(name: str, default_registry: str) -> str:
@@ -78,7 +82,7 @@ def listed(image: node.ImageInfo, default_registry: str, version: tuple[int, int
 def inspected(found: node.InspectImageResponse, default_registry: str, version: tuple[int, int]) -> Json:
     image, document = found.image, json.loads(found.document or "{}")
     tags, digests = names_of(image, default_registry)
-    config = {**_EMPTY_CONFIG, **json.loads(found.config or "{}")}
+    config = {**EMPTY_CONFIG, **json.loads(found.config or "{}")}
     return {
         "Id": image.id,
         "RepoTags": tags,

@@ -62,7 +62,7 @@ def test_a_change_touches_the_shards_that_name_its_files_or_else_all():
     def names(*paths):
         return {shard.name for shard in touched_by(paths)}
 
-    always = {"unit", "integration", "simulation"}
+    always = {"unit", "integration", "simulation", "compatibility"}
     assert names() == set()
     assert names("agent/proxy/sites.py", "tests/cluster/test_dns.py") == {*always, "https", "networks"}
     assert names("tests/cluster/test_new.py") == {*always, "services"}

@@ -28,6 +28,16 @@ CORRECTIONS = (
         r"^stack (config|diff) .*(x-copies|x-backups|longer than 16 MiB)",
     ),
     Correction(
+        5,
+        "`build.extra_hosts` and the label `swarm.domain` were ignored, so `stack` took them as they were written",
+        r"^stack (config|diff) .*(no field \S+\.build\.extra_hosts\.|label swarm\.domain)",
+    ),
+    Correction(
+        9,
+        "A container was created with a size or a MAC address that no container can have",
+        r"(ShmSize': -1\}\}|a wrong MAC address) → 201 became 400",
+    ),
+    Correction(
         7,
         "`stack config` did not try to convert the files, so it passed those that could never deploy",
         r"^stack config .* became 2: (?!.*(cannot be read|is not set; set it|nothing to deploy|the name of a stack))",
@@ -49,6 +59,7 @@ CORRECTIONS = (
         "The filters `before` and `since` matched nothing for an unknown name, which looked like an empty host",
         r"filters=\{'(before|since)'.* → 200 became 404",
     ),
+    Correction(8, "A container that had exited had figures in its statistics", r"app/stats stream=0 → no field"),
     Correction(9, "An image could be named like an id", r"tag repo=sha256 → 201 became 400"),
     Correction(9, "An image in use was reported as removed, and stayed", r"DELETE /images/one in use → 200 became 409"),
 )

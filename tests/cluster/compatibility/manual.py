@@ -16,13 +16,16 @@ from tests.unit.orchestrator.cli.test_documents import BLOCK, COMMENT, PRINTED_A
 # One image of busybox stands in for all of these.
 IMAGES = ("web", "web:2", "api", "app", "shop:2", "nginx", "nginx:1.27", "redis", "postgres:17", "alpine", "busybox")
 SERVER = """-c 'EXPOSE 80' -c 'CMD ["/bin/sh", "-c", "trap exit TERM; httpd -f -p 80 & wait"]'"""
-_QUICK = "{update_config: {monitor: 0s}, rollback_config: {monitor: 0s}}"
+# Both swarms must choose the same node, because `docker ps` and volumes belong to one.
+_DEPLOY = (
+    "{update_config: {monitor: 0s}, rollback_config: {monitor: 0s}, placement: {constraints: [node.role==manager]}}"
+)
 FILES = {
     "compose.yaml": f"""
 version: "3.9"
 services:
-  web: {{image: web, ports: ["8099:80"], environment: [V], deploy: {_QUICK}}}
-  db: {{image: "postgres:17", volumes: ["data:/data"], deploy: {_QUICK}}}
+  web: {{image: web, ports: ["8099:80"], environment: [V], deploy: {_DEPLOY}}}
+  db: {{image: "postgres:17", volumes: ["data:/data"], deploy: {_DEPLOY}}}
 volumes: {{data: }}
 """,
     "Dockerfile": "FROM busybox\nCOPY Dockerfile /\n",

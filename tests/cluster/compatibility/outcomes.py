@@ -34,7 +34,8 @@ def fields_of(value: Any, path: str = "") -> Iterator[str]:
     if isinstance(value, dict):
         for key, inner in value.items():
             yield (name := f"{path}.{_VARYING_KEY.sub('*', key)}")
-            yield from fields_of(inner, name)
+            if key.lower() != "labels":  # their keys are data
+                yield from fields_of(inner, name)
     elif value == []:
         yield path + _NO_ENTRIES
     elif isinstance(value, list):

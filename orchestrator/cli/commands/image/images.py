@@ -37,6 +37,7 @@ from orchestrator.cli.images.transfers import (
 )
 from orchestrator.cli.invocation import JsonFormat, NoConfirmation, for_each, inspect_each, session
 from orchestrator.cli.startup.lazy import takes
+from orchestrator.docker.images import EMPTY_CONFIG
 from orchestrator.wording import words
 
 PRUNE_TIMEOUT = 600.0
@@ -306,7 +307,7 @@ def document(response: node.InspectImageResponse) -> dict[str, Any]:
         "architecture": response.architecture,
         "os": response.os,
         "layers": list(response.layers),
-        "config": json.loads(response.config or "{}", object_hook=UserKeys),
+        "config": UserKeys({**EMPTY_CONFIG, **json.loads(response.config or "{}", object_hook=UserKeys)}),
     }
 
 

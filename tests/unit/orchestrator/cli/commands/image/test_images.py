@@ -216,7 +216,8 @@ def test_inspecting_shows_what_an_image_is_made_of(script: Script, swarmctl: Run
     (shown,) = json.loads(result.out)
     assert (shown["id"], shown["names"], shown["digest"]) == ("sha256:abc", ["r/web:1"], "sha256:def")
     assert (shown["architecture"], shown["os"], shown["layers"]) == ("amd64", "linux", ["sha256:l"])
-    assert (shown["size_bytes"], shown["config"]) == (5, {"Cmd": ["sh"], "Labels": {"a.b": "c"}})
+    assert shown["size_bytes"] == 5
+    assert shown["config"].items() >= {"Cmd": ["sh"], "Labels": {"a.b": "c"}, "Env": None, "User": ""}.items()
     assert script.asked("Inspect")[1].reference == "web:1"
     script.answers["Inspect"] = answer
     labels = "{{json .Config.Labels}} {{.RepoTags}}"
