@@ -78,6 +78,12 @@ async def has_services(managers: Managers, network_id: str) -> bool:
     return network_id in (one.network for each in found for one in each.service.spec.task.networks)
 
 
+async def has_containers(managers: Managers, network_id: str) -> bool:
+    """Whether a standalone container is attached to the network."""
+    found = [node async for page in pages(managers.control.ListNodes, {}) for node in page.nodes]
+    return any(each.attachment.network_id == network_id for node in found for each in node.attachments)
+
+
 async def networks_by_id(managers: Managers) -> dict[str, types.Network]:
     return {network.id: network for network in await networks(managers)}
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Iterable
 from contextlib import suppress
 
@@ -20,6 +21,7 @@ from orchestrator.docker_api.swarm.changes import retry_while_removing
 
 routes = Routes()
 WARNINGS_TIMEOUT = 10.0  # seconds
+DETACH_TIMEOUT = 3.0  # seconds until the managers know that a container has just exited
 
 
 @routes.add("GET", "/networks")
@@ -60,8 +62,11 @@ async def repeated_warnings(call: Call, references: Iterable[str]) -> list[str]:
 @routes.add("DELETE", "/networks/{name}", status=204)
 async def remove(call: Call) -> None:
     found = await lookup.network(call.managers, call.name)
+    detached_by = time.monotonic() + DETACH_TIMEOUT
 
     async def is_being_removed() -> bool:
+        if time.monotonic() >= detached_by and await lookup.has_containers(call.managers, found.id):
+            return False
         return not await lookup.has_services(call.managers, found.id)
 
     request = control.RemoveRequest(reference=found.id, force=True)  # Docker's command line asks before ingress goes

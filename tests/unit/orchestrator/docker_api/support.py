@@ -19,6 +19,7 @@ class SwarmClient:
     """Asks the API of a swarm whose managers are real."""
 
     def __init__(self, served: ServedApi) -> None:
+        self.served = served
         endpoint = Endpoint("m1", served.host.removeprefix("unix://"))
         self.api = api_of_swarm(Managers(lambda: [endpoint]))
 

@@ -22,7 +22,7 @@ from orchestrator.docker.loose import parse
 from orchestrator.docker.parts import WITHOUT_EFFECT
 from orchestrator.docker.service_spec import read_spec, shown_spec, updated_spec
 from orchestrator.docker_api.router import DockerApi
-from orchestrator.docker_api.swarm import events
+from orchestrator.docker_api.swarm import changes, events, networks
 from orchestrator.store import Update, copy_of, kinds
 from tests.unit.orchestrator.api.support import ServedApi
 from tests.unit.orchestrator.docker_api.support import SwarmClient, document
@@ -392,6 +392,18 @@ async def test_one_request_changes_the_swarm_and_rotates(client: SwarmClient) ->
     assert await update({"Labels": {"a": "b"}}, first["Version"]["Index"]) == (409, second)
     status, third = await update(second["Spec"], second["Version"]["Index"])
     assert status == 200 and third["TLSInfo"] == second["TLSInfo"] and third["JoinTokens"] != second["JoinTokens"]
+
+
+async def test_a_network_with_a_container_is_refused_without_a_long_wait(
+    client: SwarmClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(networks, "DETACH_TIMEOUT", 0.0)
+    monkeypatch.setattr(changes, "RETRY_DELAY", None)  # so a retry would fail
+    _, made = await client.ask("POST", "/networks/create", {"Name": "back", "Driver": "overlay", "Attachable": True})
+    (host,) = map(copy_of, client.served.api.store.snapshot().nodes)
+    host.attachments.add(request={"names": ["box"]}, attachment={"network_id": made["Id"]})
+    client.served.commit([Update(host)])
+    assert 'container "box"' in (await client.ask("DELETE", "/networks/back"))[1]["message"]
 
 
 async def test_the_ingress_network_is_replaced_while_it_is_unused(client: SwarmClient) -> None:
