@@ -100,7 +100,7 @@ class ClusterCalls(Calls):
         written = await self._write(types_pb2.Cluster, request.request_id, decide)
         after = self.store.snapshot()
         warnings += trusted_warnings(after, added)
-        warnings += constraint_warnings(require_cluster(after), old_proxy)
+        warnings += constraint_warnings(after, old_proxy)
         if console != old_console:
             warnings += console_warnings(after, (service.spec for service in after.services.routed()))
             await self.until_served(console)

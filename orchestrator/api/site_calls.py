@@ -8,7 +8,7 @@ from swarm.errors import AlreadyExists, FailedPrecondition, NotFound
 from swarm.host.labs import in_lab
 from swarm.rpc.servers import current_peer
 from swarm.specs.https.console import console_spec
-from swarm.specs.https.proxies import FORGEABLE, forgeable_constraints, remembered
+from swarm.specs.https.proxies import DEFAULT_CONSTRAINTS, FORGEABLE, forgeable_constraints, remembered
 from swarm.specs.networking.domains import parse_domain
 from swarm.specs.scheduling.constraints import parse_constraint
 from swarm.v1 import control_pb2, types_pb2
@@ -20,6 +20,8 @@ from orchestrator.api.route_list import list_routes
 from orchestrator.https import internal_ca, orders, staging
 from orchestrator.https.issuers import directory_of
 from orchestrator.identity.membership import require_cluster
+from orchestrator.queries.proxies import proxy_nodes
+from orchestrator.queries.routes import all_routed
 from orchestrator.services.routes import check_routes
 from orchestrator.store import Snapshot, kinds
 from orchestrator.store.hidden import shown
@@ -46,10 +48,17 @@ def check_address_change(snapshot: Snapshot, old: ProxySpec, new: ProxySpec) -> 
         raise NotFound(f'proxy.address_secret: there is no secret "{secret}"; `swarmctl secret create` makes one')
 
 
-def constraint_warnings(cluster: types_pb2.Cluster, old: ProxySpec) -> Iterator[str]:
-    """Warns of each new constraint of the proxies that relies on a host's word, or that names no node."""
+def constraint_warnings(snapshot: Snapshot, old: ProxySpec) -> Iterator[str]:
+    """Warns of each new constraint of the proxies that relies on a host's word or names no node, and if no proxy is left."""
+    cluster = require_cluster(snapshot)
+    constraints = cluster.spec.proxy.constraints
+    if constraints != old.constraints and all_routed(snapshot) and not proxy_nodes(snapshot):
+        yield (
+            f"no node serves the domains now, because none meets {' and '.join(constraints or DEFAULT_CONSTRAINTS)}; "
+            "--proxy-constraint-rm removes a constraint"
+        )
     forgeable, before = forgeable_constraints(cluster), set(map(parse_constraint, old.constraints))
-    for text in cluster.spec.proxy.constraints:
+    for text in constraints:
         if (constraint := parse_constraint(text)) in before:
             continue
         if text in forgeable:

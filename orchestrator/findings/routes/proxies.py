@@ -142,5 +142,7 @@ def missing_proxies(snapshot: Snapshot) -> Iterator[Finding]:
         )
     else:
         reason = f"no node meets {' and '.join(proxy.constraints or DEFAULT_CONSTRAINTS)}"
-        advice = f"label a node with `{swarmctl('node update --label-add KEY=VALUE NODE')}`, or {others}"
+        can_label = any(parse_constraint(text).key.startswith("node.labels.") for text in proxy.constraints)
+        label = f"label a node with `{swarmctl('node update --label-add KEY=VALUE NODE')}`, or "
+        advice = label + others if can_label else others
     yield finding("swarm", "", "no-proxy", f"no node serves the domains: {reason}", advice, severity=CRITICAL)

@@ -32,7 +32,8 @@ def ignored_contents(snapshot: Snapshot) -> Iterator[Finding]:
                 name,
                 "contents-ignored",
                 f"has contents on {shown} that do not count, because the managers did not put them there",
-                f"if you know where they come from, and want to use them: {_to_use(snapshot, volume, service, first)}. "
+                "if you know where they come from, and want them in place of the contents in use: "
+                f"{_to_use(snapshot, volume, service, first)}. "
                 f"To discard them: {swarmctl('volume rm --node {} {}', reference(snapshot, first), name)}",
                 severity=NOTE,
             )
@@ -45,7 +46,7 @@ def _to_use(snapshot: Snapshot, volume: Volume, service: Service, node: Node) ->
     ready = [reference(snapshot, each) for each in holders if each.status.state == NODE_STATE_READY]
     if ready and not volume.home.conflict:
         restore = swarmctl("volume restore --restart --node {} {}", ready[0] if len(ready) == 1 else "NODE", name)
-        return f"{swarmctl('volume backup --node {} {}', there, name)} | {restore}"
+        return f"`{swarmctl('volume backup --node {} {}', there, name)} | {restore}`, and then discard them"
     if has_primary(volume) or not holders:
-        return swarmctl("volume promote --node {} {}", there, name)
+        return f"`{swarmctl('volume promote --node {} {}', there, name)}`"
     return origin_of(snapshot, service.spec.labels).lasting(command_to_move(snapshot, service.spec, holders[0]))

@@ -249,8 +249,8 @@ def _left_data(
             "data-elsewhere",
             f"runs on {here}, but what it wrote to its volume {volume} before is on {there}",
             f"to continue with those older contents (the current ones become {volume}.before-TIME): "
-            f"{swarmctl('volume backup --node {} {}', old, volume)} | "
-            f"{swarmctl('volume restore --restart --node {} {}', new, volume)}. "
+            f"`{swarmctl('volume backup --node {} {}', old, volume)} | "
+            f"{swarmctl('volume restore --restart --node {} {}', new, volume)}`. "
             f"Afterwards, or to discard them: {swarmctl('volume rm --node {} {}', old, volume)}, "
             f"or if {old} is gone: {swarmctl('node rm {}', old)}",
             since=since,

@@ -30,7 +30,8 @@ from orchestrator.stacks.model import Stack
 from orchestrator.stacks.offline import offline_refusals, offline_warnings
 
 _ANY_NAME = "stack"
-_EMPTY = "the files name nothing to deploy; if their services have profiles, choose one with --profile"
+_PROFILES = "if their services have profiles, choose one with --profile"
+_EMPTY = f"the files name nothing to deploy; {_PROFILES}"
 
 StackName = Annotated[str, typer.Argument(metavar="STACK", help="Name of the stack")]
 ProjectName = Annotated[
@@ -90,10 +91,9 @@ def read_stack(
         deployed = cache(lambda: read_deployed(session(context).control(), project.name))
         keys = DataKeys(lambda: session(context).control(), project.name, is_optional=compares)
         stack = converted(project, os.environ, user_files(), problems, builds=builds, deployed=deployed, data_key=keys)
-        if _is_empty(stack):
-            if not compares:
-                raise InvalidArgument(_EMPTY)
-            problems.warnings.append(_EMPTY)
+        if _is_empty(stack) and not compares:
+            raise InvalidArgument(_EMPTY)
+        problems.warnings += _without_services(stack)
     return stack
 
 
@@ -118,7 +118,7 @@ def _checked(options: FileFlags, name: str, workspace: Workspace, problems: Prob
     project = _load(options, name, workspace, problems)
     stack = converted(project, os.environ, user_files(), problems)
     refuse(offline_refusals(stack))
-    problems.warnings += [_EMPTY] if _is_empty(stack) else offline_warnings(stack)
+    problems.warnings += [*_without_services(stack), *(() if _is_empty(stack) else offline_warnings(stack))]
     return project
 
 
@@ -129,6 +129,11 @@ def _workspace(installed: Callable[[str], Installed]) -> Workspace:
 
 def _load(options: FileFlags, name: str, workspace: Workspace, problems: Problems) -> Project:
     return load(options.compose_file or (), workspace, problems, name=name, profiles=options.profile or ())
+
+
+def _without_services(stack: Stack) -> list[str]:
+    """A warning if no service is active."""
+    return [] if stack.services else [_EMPTY if _is_empty(stack) else f"the files have no active service; {_PROFILES}"]
 
 
 def _is_empty(stack: Stack) -> bool:

@@ -75,11 +75,14 @@ class Swarm(Api):
         await self.service.RemoveNode(control.RemoveNodeRequest(reference=node_id, force=True), CONTEXT)
 
     async def select(self, *constraints: str) -> list[str]:
-        """Sends the spec back as a client does, and returns the warnings."""
+        """Sends the spec back as a client does, and returns the warnings but that of an outage."""
         cluster = (await self.service.GetCluster(control.GetClusterRequest(), CONTEXT)).cluster
         request = control.UpdateClusterRequest(spec=cluster.spec, version=cluster.meta.version)
         request.spec.proxy.constraints[:] = constraints
-        return list((await self.service.UpdateCluster(request, CONTEXT)).warnings)
+        warnings = (await self.service.UpdateCluster(request, CONTEXT)).warnings
+        outage = [each for each in warnings if each.startswith("no node serves the domains now")]
+        assert bool(outage) == (not proxy_nodes(self.snapshot))
+        return [each for each in warnings if each not in outage]
 
     async def upgrade(self) -> None:
         cluster = require_cluster(self.snapshot)
@@ -126,6 +129,13 @@ async def test_a_client_that_sends_the_spec_back_changes_nothing() -> None:
     await swarm.select()
     await swarm.select(EDGE)
     assert swarm.proxies() == {"w2"}
+
+
+async def test_constraints_that_no_label_can_meet_get_no_advice_to_label_a_node() -> None:
+    swarm = await with_edge()
+    await swarm.select(EDGE, "node.hostname==other")
+    (found,) = (each for each in proxy_findings(swarm.snapshot) if each.kind == "no-proxy")
+    assert found.advice.startswith("choose other nodes: ")
 
 
 async def test_a_proxy_that_is_renamed_stays_one() -> None:

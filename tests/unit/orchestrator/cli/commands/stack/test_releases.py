@@ -263,6 +263,10 @@ def test_only_deploy_refuses_files_without_active_services(swarm: Swarm, text: s
         assert "nothing to deploy" in swarm.run(f"stack {command} -c {swarm.file} s")
 
 
+def test_a_forgotten_profile_gets_a_warning_even_if_a_config_is_left(swarm: Swarm) -> None:
+    assert "--profile" in swarm.deploy("services: {a: {image: x, profiles: [debug]}}\nconfigs: {c: {content: x}}")
+
+
 def test_config_only_warns_of_a_volume_that_may_have_got_its_backups_by_a_command(swarm: Swarm) -> None:
     text = "services: {a: {image: x, volumes: ['v:/v']}}\nvolumes: {v: {}}\nx-release: {prove-backups: '@daily'}"
     assert "has backups" in swarm.deploy(text, code=10)
