@@ -38,9 +38,14 @@ CORRECTIONS = (
         r"(ShmSize': -1\}\}|a wrong MAC address) → 201 became 400",
     ),
     Correction(
+        6,
+        "A guard, an owner or a context that was written wrongly, or names another swarm, was ignored",
+        r"^stack (config|diff) .*(swarm\.owner is|x-domains?: |x-context: )",
+    ),
+    Correction(
         7,
         "`stack config` did not try to convert the files, so it passed those that could never deploy",
-        r"^stack config .* became 2: (?!.*(cannot be read|is not set; set it|nothing to deploy|the name of a stack))",
+        r"^stack config .* became 2: .*Error: (?!.*(cannot be read|is not set; set it|nothing to deploy|the name of a stack))",
     ),
     Correction(
         9,
