@@ -114,7 +114,14 @@ def survey(root: Path) -> Script:
         "swarmctl cert issue -o survey survey",
     ]
     reads = ["status", "info", "version", "system df", "service ps web", "service history web", "stack history shop"]
-    reads += ["stack services shop", "stack ps shop", "node ps m1", "events --since 1h", "audit", "stats --no-stream"]
+    reads += [
+        "stack services shop",
+        "stack ps shop",
+        "node ps m1 w1 w2",
+        "events --since 1h",
+        "audit",
+        "stats --no-stream",
+    ]
     for kind in sorted(set(kinds) - {"lab", "context"}):
         reads.append(f"{kind} ls")
         lines.append(f"swarmctl {kind} ls -q | xargs swarmctl {kind} inspect")
