@@ -44,6 +44,14 @@ CORRECTIONS = (
     ),
     Correction(
         7,
+        "Pods ran without the guards that their manifests state, and `x-avoid` and `x-autoscale` were ignored",
+        r"^stack diff .*(Error: \S+ (Pod|PersistentVolume(Claim)?) |Error: \S+ services\.web\.deploy(\.x-autoscale\S+)?: )",
+    ),
+    Correction(
+        7, "Workloads depended on an install hook, which ran again on live data", r"no field \.services\.p\.depends_on$"
+    ),
+    Correction(
+        7,
         "`stack config` did not try to convert the files, so it passed those that could never deploy",
         r"^stack config .* became 2: .*Error: (?!.*(cannot be read|is not set; set it|nothing to deploy|the name of a stack))",
     ),

@@ -25,7 +25,7 @@ class Site(World):
         super().__init__(seed, nodes=3)
         self.pulls_end_at = 0.0
         cluster = copy_of(self.snapshot.cluster)
-        cluster.spec.proxy.constraints.append(f"node.hostname=={PROXY}")
+        cluster.spec.proxy.constraints.append(f"node.id=={PROXY}")
         self.commit("api", [Update(cluster)])
         for number in range(4):
             self.create_service(f"s{number}", self._any_spec(number))
