@@ -33,11 +33,6 @@ CORRECTIONS = (
         r"^stack (config|diff) .*(no field \S+\.build\.extra_hosts\.|label swarm\.domain)",
     ),
     Correction(
-        9,
-        "A container was created with a size or a MAC address that no container can have",
-        r"(ShmSize': -1\}\}|a wrong MAC address) → 201 became 400",
-    ),
-    Correction(
         6,
         "A guard, an owner or a context that was written wrongly, or names another swarm, was ignored",
         r"^stack (config|diff) .*(swarm\.owner is|x-domains?: |x-context: )",
@@ -54,6 +49,13 @@ CORRECTIONS = (
         7,
         "`stack config` did not try to convert the files, so it passed those that could never deploy",
         r"^stack config .* became 2: .*Error: (?!.*(cannot be read|is not set; set it|nothing to deploy|the name of a stack))",
+    ),
+    Correction(8, "The key `x-clone` was ignored, even with a wrong value", r"^stack (config|diff) .*Error: .*x-clone"),
+    Correction(8, "A container that had exited had figures in its statistics", r"app/stats stream=0 → no field"),
+    Correction(
+        9,
+        "A container was created with a size or a MAC address that no container can have",
+        r"(ShmSize': -1\}\}|a wrong MAC address) → 201 became 400",
     ),
     Correction(
         9,
@@ -72,7 +74,6 @@ CORRECTIONS = (
         "The filters `before` and `since` matched nothing for an unknown name, which looked like an empty host",
         r"filters=\{'(before|since)'.* → 200 became 404",
     ),
-    Correction(8, "A container that had exited had figures in its statistics", r"app/stats stream=0 → no field"),
     Correction(9, "An image could be named like an id", r"tag repo=sha256 → 201 became 400"),
     Correction(9, "An image in use was reported as removed, and stayed", r"DELETE /images/one in use → 200 became 409"),
 )
