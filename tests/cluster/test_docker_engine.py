@@ -59,7 +59,7 @@ def test_a_container_runs_exits_and_runs_again(client: Any) -> None:
     assert eventually(lambda: container.logs() == b"begin\n")
     assert container.exec_run(["sh", "-c", "echo $A; echo no >&2; exit 3"], demux=True) == (3, (b"1\n", b"no\n"))
     assert container.stats(stream=False)["pids_stats"]["current"] >= 1
-    assert next(row[-1] for row in container.top()["Processes"]).startswith("sh -c")
+    assert any(row[-1].startswith("sh -c") for row in container.top()["Processes"])  # process ids wrap around
     container.pause()
     container.reload()
     assert container.status == "paused"

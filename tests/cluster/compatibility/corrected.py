@@ -75,7 +75,7 @@ CORRECTIONS = (
         r"filters=\{'(before|since)'.* → 200 became 404",
     ),
     Correction(9, "An image could be named like an id", r"tag repo=sha256 → 201 became 400"),
-    Correction(9, "An image in use was reported as removed, and stayed", r"DELETE /images/one in use → 200 became 409"),
+    Correction(9, "An image in use lost its last name without `force`", r"DELETE /images/one in use → 200 became 409"),
 )
 
 
