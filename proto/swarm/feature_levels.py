@@ -61,6 +61,7 @@ KEPT_FOR_ROLLBACKS = 9  # as a default: what an unfinished update or release may
 RESTORE_QUESTION = 9  # as a default: `volume restore` asks before it leaves other volumes ahead
 DOCKER_FILTERS = 9  # as a default: the filters `before` and `since` of `swarmctl ps` mean what they mean in Docker
 JOINED_COMMANDS = 10  # `DeployStackRequest.joined_commands`
+COMPARISONS = 10  # agents compare copies, and moves wait for that; as a default: an overdue comparison is a problem
 READ_BACK = 10  # `BackupStatus.read_backs`, and agents check repositories; as a default: backups are read back
 
 # Labels of the swarm, because the managers of every release store those. `swarm upgrade` sets them.

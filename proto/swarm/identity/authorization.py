@@ -175,6 +175,8 @@ ALLOWED: dict[str, frozenset[Role]] = {
     "/swarm.v1.NodeProxy/GetTraffic": _MANAGER_OR_LOCAL,
     "/swarm.v1.NodeCopies/Receive": _NODE,
     "/swarm.v1.NodeCopies/Complete": _NODE,
+    "/swarm.v1.NodeCopies/Checksum": _NODE,
+    "/swarm.v1.NodeCopies/UpdateComparison": _NODE,
     **{"/swarm.v1.ImageTracker/" + method: _NODE for method in ("Locate", "ResolveName", "AuthorizeTransfer")},
     "/swarm.v1.ImageTracker/Permit": _MANAGER,
     "/swarm.v1.ImagePeers/Fetch": _NODE,

@@ -94,10 +94,11 @@ BY_ROLE = {
         Heartbeat: lease_request
         NodeDescription: missing_volumes
         HeldVolume: name generation contents_at problem moved_bytes size_bytes sent_ahead_to froze volume_id leased settled
-        HeldVolume: shortest_interval
+        HeldVolume: shortest_interval compared_with compared_bytes
+        CopyComparison: began_at finished_at differing found_at found example set_aside not_set_aside unreadable
         VolumeRoom: name size_bytes room_bytes
         UsedVolume: name used_at by_hand empty size_bytes
-        Contents: name volume_id generation contents_at
+        Contents: name volume_id generation contents_at compared
         ContentsVersion: forgotten
         ContentsVersion.Branch: id position
         Term: series number
@@ -171,7 +172,7 @@ PASSED_ON = """
     NodeVolumes: Transfer
     NodeSystem: GetReport GetDiskUsage Prune
     NodeUsage: GetUsageHistory
-    NodeCopies: Receive Complete
+    NodeCopies: Receive Complete Checksum UpdateComparison
     ImagePeers: Fetch
     Images: CheckLogin ListBuildCache PruneBuildCache
     Metrics: Scrape
