@@ -71,6 +71,7 @@ from agent.tasks.host import TaskHost
 from agent.tasks.records import TaskRecords
 from agent.tasks.supervisor import TaskSupervisor
 from agent.tasks.team_limits import TeamLimits
+from agent.volumes.comparison.receiver import ComparedCopies
 from agent.volumes.leases import Leases
 from agent.volumes.replication.generations import protect_copy
 from agent.volumes.replication.primary import PrimaryVolumes
@@ -319,6 +320,7 @@ class Member:
             lambda: self.assigned.mirror.every(types.Volume),
             self._volumes_changed,
             lambda volume, start: protect_copy(self.volumes, volume, start, self._parts.clock),
+            ComparedCopies(self.volumes, self.clock),
         )
         add_NodeCopiesServicer_to_server(copies, server.server)
         address = join_address(host, self.record.agent_port)

@@ -9,6 +9,7 @@ STATE/volumes/.copies/NAME has these directories, each with the files in `conten
 * `earlier/*` are some copies that were replaced (`retention` decides which). They share unchanged files in the same way.
 
 Beside them, `versions` is the list of files that came with the last pass, and `spares` has older versions of large files.
+`comparison` records how far the primary node has compared the copy with the volume.
 
 The copies of a set wait in `incoming` until all have arrived. STATE/volumes/.copies-completing names their round while they are
 exchanged, so that a node that loses power can exchange the rest.
@@ -19,6 +20,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+import secrets
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
@@ -33,7 +35,7 @@ from swarm.host.paths import exists
 from swarm.host.process import CommandFailed, run
 from swarm.rpc.cancellation import carried_through
 from swarm.v1 import types_pb2 as types
-from swarm.v1.copies_pb2 import CompleteCopiesRequest, CopyTransfer
+from swarm.v1.copies_pb2 import ComparisonRecord, CompleteCopiesRequest, CopyTransfer
 from swarm.v1.node_pb2 import StoredCopy
 
 from agent.host.disk import RESERVE, disk_error, exchange, link_tree, remove_tree, reserve, tree_sizes
@@ -50,6 +52,7 @@ LOW_SPACE_RESERVES = 5  # reserves; with less free space, earlier copies are rem
 IN_FLIGHT = 1 << 20  # bytes that rsync may still write after a check of the free space
 MAX_RESERVED_INODES = 10_000
 _CONTENT, _ABOUT, _SIZE, _EARLIER, _SPARES = "content", "about", "size", "earlier", "spares"
+_COMPARISON = "comparison"
 About = CopyTransfer.Start  # the metadata of a volume's contents or of a copy
 
 
@@ -62,6 +65,7 @@ class CopyStore:
         self._trusted: set[str] = set()  # the volumes whose `incoming` this process began, if no sync has failed
         self._spares: dict[str, Spares] = {}
         self._waiting: dict[str, About] = {}  # the same for a last pass that waits for the rest of its set
+        self._sessions: dict[str, str] = {}  # see `ComparisonRecord.session`
         self._completing, self._completing_lock = volumes / ".copies-completing", asyncio.Lock()
 
     def held(self) -> Sequence[About]:
@@ -100,6 +104,22 @@ class CopyStore:
     def content(self, volume: str) -> Path:
         """The files of the complete copy. Later passes may remove them, except in a `hold` context."""
         return self._directory / volume / "complete" / _CONTENT
+
+    def trees(self, volume: str) -> list[Path]:
+        """The files of the complete copy and of the incoming one, if they exist."""
+        return list(filter(exists, (self.content(volume), self._directory / volume / "incoming" / _CONTENT)))
+
+    def comparison(self, volume: str) -> ComparisonRecord:
+        """It has only a session if no comparison has begun."""
+        record = ComparisonRecord()
+        with suppress(OSError, DecodeError):
+            record = ComparisonRecord.FromString((self._directory / volume / _COMPARISON).read_bytes())
+        record.session = self._sessions.setdefault(volume, secrets.token_hex(8))
+        return record
+
+    def store_comparison(self, volume: str, record: ComparisonRecord) -> None:
+        """Raises OSError, also if the copy was removed."""
+        durable.write_atomically(self._directory / volume / _COMPARISON, record.SerializeToString())
 
     def earlier(self, volume: str) -> Sequence[tuple[About, Path]]:
         """Copies from before the complete one, newest first, each with the directory of its files.
@@ -157,6 +177,12 @@ class CopyStore:
         from agent.volumes.blocks.spares import Spares
 
         return self._spares.setdefault(volume, Spares(self._directory / volume / _SPARES))
+
+    async def drop_spares(self, volume: str) -> None:
+        """Later rounds then build only on the complete copy. The caller holds the volume. Raises Unavailable."""
+        if volume in self._waiting:
+            raise Unavailable(f"a new copy of the volume {volume} waits for the rest of its set")
+        await remove_tree(self._directory / volume / _SPARES)
 
     async def free_space(self, volume: str) -> float:
         """Removes earlier copies if the disk is low on space. The caller holds the volume.
@@ -343,6 +369,7 @@ class CopyStore:
         """Like `remove`, for a caller that holds the volume."""
         self._moments.pop(volume, None)
         self._spares.pop(volume, None)
+        self._sessions.pop(volume, None)
         self._waiting.pop(volume, None)
         await remove_tree(self._directory / volume)
 

@@ -16,7 +16,7 @@ from swarm import volume_versions
 from swarm.errors import is_disk_full
 from swarm.host import durable
 from swarm.host.paths import exists
-from swarm.v1.types_pb2 import Contents, Term
+from swarm.v1.types_pb2 import Contents, ContentsVersion, Term
 
 from agent.volumes.copies import About, read_about, write_about
 
@@ -46,6 +46,7 @@ class History:
     def reported(self, name: str, about: About, *, in_use: bool) -> Contents:
         """The contents for the managers. Reports are rare, so one of a volume in use must stay ahead of all its copies."""
         report = volume_versions.summary(name, about)
+        report.compared = about.compared
         branch, _ = self._tips.get(name, (0, 0))  # not its position, which another thread may be raising
         if in_use and about.version.branches and about.version.branches[-1].id == branch:
             report.version.branches[-1].position = volume_versions.OPEN
@@ -104,6 +105,12 @@ class History:
                 own = Term(series=self._new_id(), number=1)
                 about.version.CopyFrom(volume_versions.in_term(about.version, own, terms))
 
+    def note_compared(self, name: str, version: ContentsVersion) -> None:
+        """Records that the successor of the contents of this version has their files. The next write ends that."""
+        with self.changing(name) as about:
+            if about.version.branches and about.version.branches == version.branches:
+                about.compared = True
+
     def fork(self, name: str) -> None:
         """The next position of the volume will be on a new branch."""
         self._tips.pop(name, None)
@@ -115,6 +122,7 @@ class History:
 
     def _advance(self, name: str, about: About) -> None:
         self._ensure_term(about)
+        about.compared = False
         about.version.CopyFrom(
             volume_versions.advanced(about.version, 0 if self._is_ours(name, about) else self._new_id())
         )

@@ -85,6 +85,11 @@ def join(parent: bytes, name: bytes) -> bytes:
     return parent + b"/" + name if parent else name
 
 
+def is_inside(path: bytes) -> bool:
+    """Whether a path from another node names something below the root of a tree."""
+    return not {b"", b".", b".."} & set(path.split(b"/")) and b"\0" not in path
+
+
 def version(status: os.stat_result) -> bytes:
     return b"%d:%d.%09d0" % (status.st_ino, *divmod(status.st_ctime_ns, 10**9))
 

@@ -94,6 +94,8 @@ class VolumeStore(VolumeUses):
         self._released = Pulse()
         self._provided: set[str] = set()  # the containers that got volumes from this process
         self.sole_users: dict[str, str] = {}  # volume → a container; the entry goes when another one gets the volume
+        # Old contents that were set aside → the volume that has all their writes. They go if a comparison confirms that.
+        self.duplicates: dict[str, str] = {}
         self.copies = CopyStore(self._directory)
         self.history = History(self._directory)
         self.expected = ExpectedVolumes(directories.state / "volumes-expected")

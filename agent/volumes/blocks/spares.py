@@ -25,7 +25,7 @@ from agent.volumes.blocks import files
 from agent.volumes.blocks.attributes import read_attributes, write_attributes, write_times
 from agent.volumes.blocks.patches import BUSY_ROUNDS, digest_at
 from agent.volumes.blocks.ranges import Ranges, common, paired, union
-from agent.volumes.listing import GONE, Tree, split
+from agent.volumes.listing import GONE, Tree, is_inside, split
 
 MAX_FREE = 2  # versions of a file: one for the next round, and one for when a copy stays as an earlier one
 MAX_MISSED = 200_000  # ranges; a version that has missed more is not worth their memory
@@ -69,7 +69,7 @@ class Spares:
     def apply(self, tree: Path, messages: Iterator[FilePatch], check: Callable[[int], None]) -> None:
         """Patches the files below `tree`. `check` gets the size of each write. Raises Conflict if a patch does not fit."""
         for first in messages:
-            if {b"", b".", b".."} & set(first.path.split(b"/")) or b"\0" in first.path:
+            if not is_inside(first.path):
                 raise InvalidArgument(f"{first.path[:80]!r} is not a path inside a volume")
             parent, name = split(first.path)
             with Tree(str(tree)) as opened, ExitStack() as stack:

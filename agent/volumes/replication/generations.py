@@ -2,7 +2,7 @@
 
 The managers raise the generation of a volume when other contents become the volume. The new primary node then activates
 its copy, its own contents, or an empty volume. The previous contents are never merged. They become the volume
-`NAME.before-TIME`, unless the copy has all their writes.
+`NAME.before-TIME`. If the copy has all their writes, a comparison removes that volume later (`comparison.leftovers`).
 """
 
 from __future__ import annotations
@@ -74,7 +74,8 @@ async def _activate(store: VolumeStore, volume: types.Volume, clock: Clock) -> N
         await asyncio.to_thread(_record, store, volume, copy or About(), is_copy=copy is not None)
         await store.copies.forget(name)
     if duplicate:  # last, so that an interruption loses nothing
-        await store.remove(duplicate)
+        store.duplicates[duplicate] = name
+        store.swarm.changed()
 
 
 def _has_all_writes(copy: About | None, own: About | None) -> bool:

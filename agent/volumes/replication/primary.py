@@ -2,7 +2,7 @@
 
 Each of these volumes gets a round (`rounds`) every minute, or as its settings say. The volumes of a set get theirs together
 (`sets`), as soon as one is due. If a volume leaves this node, its last round waits until no container uses it. Then the copies
-are complete, and are marked as final.
+are complete, and are marked as final. Between the rounds, the copies are compared with the volume (`comparison`).
 """
 
 from __future__ import annotations
@@ -31,6 +31,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.volume_versions import term_of
 
 from agent.session.mirror import Mirror
+from agent.volumes.comparison.schedule import Comparisons
 from agent.volumes.copies import About, copied_to
 from agent.volumes.replication.freezing import Freezer
 from agent.volumes.replication.generations import activate, note_successor
@@ -139,6 +140,7 @@ class PrimaryVolumes:
         self._reported_at = -NEVER
         self._reported_contents: Sequence[types.Contents] = ()
         self._room = RoomReporter(self.store, self.clock, self._to_measure, self.report)
+        self._comparisons = Comparisons(self.store, self.clock, self.changed)
         self.used, self.missing = self.store.used(), self.store.missing()  # as last reported
         for used in self.used:  # earlier releases wrote no markers
             if not used.by_hand:
@@ -200,6 +202,7 @@ class PrimaryVolumes:
         async with asyncio.TaskGroup() as group:
             group.create_task(self._schedule(group))
             group.create_task(self._room.run())
+            group.create_task(self._comparisons.run())
             while True:
                 changed = self._changed.upcoming  # also notices changes during this pass
                 if not await self._adopt():  # a failed attempt is a change too, and must not repeat itself at once
@@ -209,6 +212,7 @@ class PrimaryVolumes:
                     if volume.id not in self._progress:
                         self._progress[volume.id] = ReplicationState()
                         self.changed()
+                await self._comparisons.find_leftovers()
                 held, used = await asyncio.to_thread(lambda: (self.held(), self.store.used()))
                 missing, versions = await asyncio.to_thread(lambda: (self.store.missing(), self.store.contents()))
                 if (unmeasured := sizes.fill_in(used, versions)) and (measuring is None or measuring.done()):
@@ -295,6 +299,9 @@ class PrimaryVolumes:
             )
             for about in self.store.copies.held()
         }
+        for name, held in found.items():
+            if (record := self.store.copies.comparison(name)).HasField("result"):
+                held.comparison.CopyFrom(record.result)
         copied_here = {each.spec.name for each in self.mirror().every(types.Volume) if self.node_id in copied_to(each)}
         for about in self.store.own():
             copy = found.get(about.volume)
@@ -315,6 +322,7 @@ class PrimaryVolumes:
             held.shortest_interval.FromSeconds(round(seconds))
         if progress.settled.ToNanoseconds():
             held.settled.CopyFrom(progress.settled)
+        self._comparisons.describe(held)
         return held
 
     # ---------------------------------------------------------------------------------------------------------- rounds
@@ -351,6 +359,7 @@ class PrimaryVolumes:
         """The volumes that need rounds, grouped by those that get them together. Forgets the state of those that have left."""
         mine = {each.id: each for each in self.mine() if each.id in self._progress}
         self._progress = {id_: each for id_, each in self._progress.items() if id_ in mine or id_ in self._running}
+        self._comparisons.follow(mine.values())
         sets: dict[tuple[str, str], list[types.Volume]] = {}
         for volume in mine.values():
             progress = self._progress[volume.id]
@@ -366,6 +375,7 @@ class PrimaryVolumes:
 
     def _due(self, volumes: Sequence[types.Volume], now: float) -> float:
         due = min(self._progress[each.id].due(each) for each in volumes)
+        due = min([due, *(self._comparisons.round_due(each) for each in volumes if not _is_leaving(each))])
         if due <= now and any(
             each.home.HasField("leaving_since") and self._has_stopping_tasks(each) for each in volumes
         ):
@@ -405,6 +415,26 @@ class PrimaryVolumes:
             progress.covered = began
             if progress.problem and progress.problem != before:
                 log.warning("the volume %s was not copied: %s", name, progress.problem)
+        self.changed()
+        for volume, progress in volumes:
+            if not isinstance(result := made.results[volume.spec.name], Exception):
+                await self._compare(volume, progress, members[volume.spec.name].targets, result)
+
+    async def _compare(
+        self, volume: types.Volume, progress: ReplicationState, targets: Mapping[str, CopyTarget], made: Round
+    ) -> None:
+        """Lets the comparisons judge what a round has made. That ends as soon as stopped tasks wait for the next round."""
+
+        def is_awaited() -> bool:
+            current = self.mirror().find(types.Volume, volume.id) or volume
+            return _is_leaving(volume) or _is_leaving(current) or progress.began < progress.stopped_at
+
+        if not is_awaited():
+            async with asyncio.TaskGroup() as group:
+                judging = group.create_task(self._comparisons.after_round(volume, targets, made, progress.began))
+                judging.add_done_callback(lambda _: self.changed())
+                await self._changed.wait_until(lambda: judging.done() or is_awaited())
+                judging.cancel()
 
     def _freeze(self, names: Collection[str]) -> Quiesce:
         return lambda: self.freezer.frozen(lambda: sorted({user for name in names for user in self.store.users(name)}))
@@ -442,17 +472,21 @@ class PrimaryVolumes:
             async with self.store.unused(name) as source:
                 start = await self._label(volume)
                 start.left_at.CopyFrom(primary.leaving_since)
-                return await copy_round(start, source, targets, nullcontext, self.clock)
+                made = await copy_round(start, source, targets, nullcontext, self.clock)
+                if self._comparisons.is_compared(volume) and not made.problems:
+                    await asyncio.to_thread(self.store.history.note_compared, name, start.version)
+                return made
         progress.size = (await self.store.size(name) or 0) if primary.next_node_id else 0
         start = await self._label(volume)
         start.set_round = set_round
         baseline = progress.baselines.get(primary.generation) or Baseline()
         progress.baselines = {} if commands.before else {primary.generation: baseline}
+        quiesce = (lambda: self.freezer.prepared(self.store.users(name), commands)) if commands.before else freeze
         return await copy_round(
             start,
             self.store.path(name),
             targets,
-            (lambda: self.freezer.prepared(self.store.users(name), commands)) if commands.before else freeze,
+            self._comparisons.reading_in(volume, quiesce),
             self.clock,
             changing=bool(commands.before),
             scratch=self.store.scratch,
@@ -493,6 +527,10 @@ class PrimaryVolumes:
         progress.moved += size
         if current.home.rate and not current.home.HasField("leaving_since"):
             await asyncio.sleep(size / current.home.rate)
+
+
+def _is_leaving(volume: types.Volume) -> bool:
+    return volume.home.HasField("leaving_since")
 
 
 def _without_progress(report: types.Contents) -> types.Contents:

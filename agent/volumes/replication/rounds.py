@@ -26,7 +26,7 @@ from pathlib import Path
 from swarm.clock import Clock, timestamp
 from swarm.errors import Conflict, DeadlineExceeded, InternalError, ResourceExhausted, SwarmError
 from swarm.rpc.cancellation import cancelled, carried_through
-from swarm.v1.copies_pb2 import CopyTransfer
+from swarm.v1.copies_pb2 import ComparisonRecord, CopyTransfer
 
 from agent.volumes.blocks.patches import Baseline, Patches
 from agent.volumes.file_lists import largest_files, write_list
@@ -55,6 +55,7 @@ class Round:
     sent: int  # bytes
     problems: Mapping[str, SwarmError] = field(default_factory=dict)  # node id → why it has no new copy
     ahead: frozenset[str] = frozenset()  # the nodes that took all but the last differences
+    comparisons: Mapping[str, ComparisonRecord] = field(default_factory=dict)  # of the nodes that can compare copies
 
 
 async def copy_round(
@@ -92,7 +93,8 @@ async def copy_round(
     finally:
         with passes.listing:
             await passes.cancel()
-    return Round(round_steps.at, 0.0 if changing else round_steps.froze, passes.sent, passes.problems, ahead)
+    froze = 0.0 if changing else round_steps.froze
+    return Round(round_steps.at, froze, passes.sent, passes.problems, ahead, passes.comparisons)
 
 
 @dataclass
@@ -237,6 +239,7 @@ class _Passes:
         self.listing = tempfile.TemporaryFile()  # noqa: SIM115  `copy_round` closes it
         self.sent = 0
         self.problems: dict[str, SwarmError] = {}
+        self.comparisons: dict[str, ComparisonRecord] = {}
         self.done: set[str] = set()
         self.take_partial = self.take_patches = self.missed_files = False  # of the last passes; see `Steps`
         self.base = ""  # for the next passes; see `Steps`
@@ -308,9 +311,11 @@ class _Passes:
 
     async def finish(self) -> None:
         """Waits until the targets have everything on their disks."""
-        for id_, (task, _) in self._running.items():
+        for id_, (task, steps) in self._running.items():
             try:
                 self.sent += await task
+                if steps.comparison is not None:
+                    self.comparisons[id_] = steps.comparison
             except SwarmError as error:
                 self.problems[id_] = error
         succeeded = [steps for id_, (_, steps) in self._running.items() if id_ not in self.problems]

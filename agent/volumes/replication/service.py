@@ -7,14 +7,23 @@ from contextlib import aclosing
 from dataclasses import dataclass
 from typing import Any
 
-from swarm.errors import Conflict, PermissionDenied
+from swarm.errors import Conflict, FailedPrecondition, PermissionDenied
 from swarm.rpc.cancellation import carried_through
 from swarm.rpc.servers import current_peer
 from swarm.rpc.streams import first_of
 from swarm.v1 import types_pb2 as types
-from swarm.v1.copies_pb2 import CompleteCopiesRequest, CompleteCopiesResponse, CopyTransfer
+from swarm.v1.copies_pb2 import (
+    ChecksumRequest,
+    ChecksumResponse,
+    ComparisonRecord,
+    CompleteCopiesRequest,
+    CompleteCopiesResponse,
+    CopyTransfer,
+    UpdateComparisonRequest,
+)
 from swarm.v1.copies_pb2_grpc import NodeCopiesServicer
 
+from agent.volumes.comparison.receiver import ComparedCopies
 from agent.volumes.copies import CopyStore, copied_to
 
 
@@ -28,6 +37,7 @@ class NodeCopiesService(NodeCopiesServicer):
     volumes: Callable[[], Iterable[types.Volume]]
     arrived: Callable[[], None] = lambda: None
     prepare: Callable[[types.Volume, CopyTransfer.Start], Awaitable[None]] | None = None
+    compared: ComparedCopies | None = None
 
     async def Receive(self, requests: AsyncIterator[CopyTransfer], context: Any) -> AsyncIterator[CopyTransfer]:
         from agent.volumes.replication.transfer import receive
@@ -55,6 +65,23 @@ class NodeCopiesService(NodeCopiesServicer):
         finally:
             self.arrived()
         return CompleteCopiesResponse()
+
+    async def Checksum(self, request: ChecksumRequest, context: Any) -> ChecksumResponse:
+        return await self._compared_for(request).checksums(request)
+
+    async def UpdateComparison(self, request: UpdateComparisonRequest, context: Any) -> ComparisonRecord:
+        compared = self._compared_for(request)
+        try:
+            return await carried_through(compared.update(request))
+        finally:
+            self.arrived()
+
+    def _compared_for(self, request: ChecksumRequest | UpdateComparisonRequest) -> ComparedCopies:
+        start = CopyTransfer.Start(volume=request.volume, generation=request.generation)
+        check_sender(self.volumes(), start, current_peer().name, self.node_id)
+        if self.compared is None:
+            raise FailedPrecondition(f"node {self.node_id} does not compare copies")
+        return self.compared
 
 
 def check_sender(

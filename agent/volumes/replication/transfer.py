@@ -24,7 +24,7 @@ from swarm.errors import (
     sent_kind,
 )
 from swarm.rpc.cancellation import cancelled, carried_through, raise_if_cancelled
-from swarm.v1.copies_pb2 import CopyTransfer, FilePatch
+from swarm.v1.copies_pb2 import ComparisonRecord, CopyTransfer, FilePatch
 from swarm.v1.copies_pb2_grpc import NodeCopiesStub
 
 from agent.volumes import file_lists
@@ -63,6 +63,7 @@ class Steps:
     takes_patches: bool = False  # a result
     left_out: Sequence[bytes] = ()  # a result
     takes_partial: bool = False  # a result: the other node takes partial passes and packed data
+    comparison: ComparisonRecord | None = None  # a result, unless the other node is too old to compare copies
     missed_files: bool = False  # a result, only of a pass that does not complete the copy
     ready: asyncio.Event = field(default_factory=asyncio.Event)  # the other node is ready
     go: asyncio.Event = field(default_factory=asyncio.Event)  # set by the caller: now read the files
@@ -83,6 +84,7 @@ async def send(
                 response = await _begin(call, start, target.name)
                 steps.takes_partial, steps.takes_patches = response.partial, response.HasField("patch_base")
                 steps.left_out = steps.patched if steps.base and response.patch_base == steps.base else ()
+                steps.comparison = response.comparison if response.HasField("comparison") else None
                 steps.ready.set()
                 await steps.go.wait()
                 async with asyncio.timeout(target.stall_timeout) as deadline:
@@ -252,7 +254,8 @@ async def receive(
             target = await copies.begin(start)
             huge = await rsync.has_huge_file(target)  # before the response, upon which the sender may freeze containers
             spares = copies.spares(start.volume)
-            yield CopyTransfer(start=start, partial=True, patch_base=spares.moment)
+            comparison = copies.comparison(start.volume)
+            yield CopyTransfer(start=start, partial=True, patch_base=spares.moment, comparison=comparison)
             listing = _Listing(requests)
             receiving = contextlib.AsyncExitStack()
             try:

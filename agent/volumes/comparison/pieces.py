@@ -1,0 +1,132 @@
+"""Divides the files of a tree into pieces, and reads their checksums. The functions block, and raise OSError."""
+
+from __future__ import annotations
+
+import errno
+import hashlib
+import os
+import stat
+from collections.abc import Container, Iterable, Iterator, Sequence
+from contextlib import ExitStack
+from itertools import groupby, islice
+from operator import attrgetter
+from pathlib import Path
+from typing import NamedTuple
+
+from agent.volumes.blocks import files
+from agent.volumes.blocks.ranges import union
+from agent.volumes.listing import GONE, Tree, join, split, version
+
+PIECE_BYTES = 64 << 10  # in a larger piece, a database would have changed some page since the last round
+BATCH = 64  # pieces that are read without a rest
+READ_TIMEOUT = 60.0  # seconds for one batch
+_UNREADABLE = (errno.EIO, errno.EBADMSG, errno.EUCLEAN)  # from the disk, and from the checksums of file systems
+
+
+class Piece(NamedTuple):
+    path: bytes = b""
+    offset: int = 0
+
+
+class Reading(NamedTuple):
+    """A piece as it was read, and its file just afterwards. All is empty if there is no regular file."""
+
+    checksum: bytes = b""  # also empty if the disk failed
+    size: int = 0  # of the piece
+    version: bytes = b""  # the inode and its ctime
+    modified: int = 0  # the mtime
+
+    @property
+    def has_failed(self) -> bool:
+        return bool(self.version) and not self.checksum
+
+
+class Walk:
+    """The pieces of a tree from `start` on, sorted by path. It keeps no file open, and the tree may change meanwhile.
+
+    `skipped`: the files whose remaining pieces it leaves out."""
+
+    def __init__(self, root: Path, start: Piece, skipped: Container[bytes] = ()) -> None:
+        self._root, self._start, self._skipped = root, start, skipped
+        self._pieces = self._below(b"")
+
+    def take(self) -> list[Piece]:
+        """The next batch. Empty at the end. After an error, the walk must not be used again."""
+        with Tree(str(self._root)) as self._tree:
+            return list(islice(self._pieces, BATCH))
+
+    def _below(self, root: bytes) -> Iterator[Piece]:
+        waiting = [(root, self._names(root))]
+        while waiting:
+            parent, names = waiting[-1]
+            if not names:
+                waiting.pop()
+            elif (status := self._status(path := join(parent, names.pop()))) is None:
+                continue
+            elif stat.S_ISDIR(status.st_mode):
+                waiting.append((path, self._names(path)))
+            elif stat.S_ISREG(status.st_mode):
+                first = self._start.offset if path == self._start.path else 0
+                for offset in range(first, status.st_size + 1, PIECE_BYTES):  # an empty piece shows where a file ends
+                    if path in self._skipped:
+                        break
+                    yield Piece(path, offset)
+
+    def _names(self, directory: bytes) -> list[bytes]:
+        """The last name comes first."""
+        above = join(directory, b"")
+        first = self._start.path.removeprefix(above).split(b"/")[0] if self._start.path.startswith(above) else b""
+        return sorted((name for name in self._tree.names(directory) if name >= first), reverse=True)
+
+    def _status(self, path: bytes) -> os.stat_result | None:
+        parent, name = split(path)
+        with files.ignoring(*GONE):
+            if (directory := self._tree.directory(parent)) is not None:
+                return os.lstat(name, dir_fd=directory)
+        return None
+
+
+def read(root: Path, pieces: Iterable[Piece], *, cached: bool = False) -> list[Reading]:
+    """Reads from the disk, which leaves the page cache to the containers. `cached`: as other programs read."""
+    found: list[Reading] = []
+    with Tree(str(root)) as tree:
+        for path, of_file in groupby(pieces, attrgetter("path")):
+            found += _read_file(tree, path, [piece.offset for piece in of_file], cached=cached)
+    return found
+
+
+def _read_file(tree: Tree, path: bytes, offsets: Sequence[int], *, cached: bool) -> list[Reading]:
+    parent, name = split(path)
+    with ExitStack() as stack:
+        handle = None
+        with files.ignoring(*GONE):
+            if (directory := tree.directory(parent)) is not None:
+                handle = stack.enter_context(files.opened(name, os.O_PATH | os.O_NOFOLLOW, directory))
+        if handle is None or not stat.S_ISREG(os.fstat(handle).st_mode):
+            return [Reading()] * len(offsets)
+        found: dict[int, tuple[bytes, int]] = {}
+        with files.ignoring(*_UNREADABLE):
+            found = _checksums(handle, offsets, cached=cached)
+        status = os.fstat(handle)
+    return [Reading(*found.get(offset, (b"", 0)), version(status), status.st_mtime_ns) for offset in offsets]
+
+
+def _checksums(handle: int, offsets: Sequence[int], *, cached: bool) -> dict[int, tuple[bytes, int]]:
+    """Maps each offset to the checksum and the size of its piece."""
+    if not cached:
+        with files.ignoring(errno.EINVAL):  # some file systems have no direct reads
+            return _checksums_with(os.O_DIRECT, handle, offsets)
+    return _checksums_with(0, handle, offsets)
+
+
+def _checksums_with(flags: int, handle: int, offsets: Sequence[int]) -> dict[int, tuple[bytes, int]]:
+    found = {}
+    with files.opened(files.path_of(handle), os.O_RDONLY | flags) as file:
+        for start, data in files.read(file, union((offset, offset + PIECE_BYTES) for offset in offsets)):
+            for inside in range(0, len(data), PIECE_BYTES):
+                found[start + inside] = _checksum(memoryview(data)[inside : inside + PIECE_BYTES])
+    return dict.fromkeys(offsets, _checksum(b"")) | found
+
+
+def _checksum(data: bytes | memoryview) -> tuple[bytes, int]:
+    return hashlib.blake2b(data, digest_size=16).digest(), len(data)

@@ -1,0 +1,141 @@
+"""The side of a comparison on the node that has the copy: it reads checksums, stores the record, and prepares repairs.
+
+The primary node wins, but the damage may be on its disk. So before a repair, the copy's versions of the differing files
+become a volume `NAME.before-TIME`, which only users remove. It has hard links, so making it takes neither time nor space.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import stat
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from swarm.clock import Clock
+from swarm.errors import InternalError, InvalidArgument, Unavailable
+from swarm.host import durable
+from swarm.host.paths import exists
+from swarm.host.threads import in_own_thread
+from swarm.v1.copies_pb2 import ChecksumRequest, ChecksumResponse, ComparisonRecord, UpdateComparisonRequest
+
+from agent.host.disk import disk_error
+from agent.volumes.comparison.pieces import PIECE_BYTES, READ_TIMEOUT, Piece, read
+from agent.volumes.listing import Tree, is_inside, split
+from agent.volumes.replication.generations import superseded_name
+from agent.volumes.store import VolumeStore
+
+log = logging.getLogger(__name__)
+
+MAX_SET_ASIDE, MAX_SET_ASIDE_BYTES = 5, 2 << 30  # volumes for each copy, and their bytes together
+MAX_PIECES = 2000  # in one request
+MAX_SHOWN = 200  # characters of a path in the node's report
+
+
+@dataclass(eq=False)
+class ComparedCopies:
+    """The caller has checked that the requests come from the volume's primary node. The methods raise SwarmError."""
+
+    store: VolumeStore
+    clock: Clock
+    _reading: asyncio.Lock = field(default_factory=asyncio.Lock, init=False)  # so primary nodes slow each other down
+
+    async def checksums(self, request: ChecksumRequest) -> ChecksumResponse:
+        """Rounds continue meanwhile. That can only cause a suspect, and no round runs while the primary node judges those."""
+        pieces = [Piece(each.path, each.offset) for each in request.pieces]
+        _check_paths(piece.path for piece in pieces)
+        if len(pieces) > MAX_PIECES or any(piece.offset % PIECE_BYTES or piece.offset >> 62 for piece in pieces):
+            raise InvalidArgument(f"ask for at most {MAX_PIECES} pieces, each at a multiple of {PIECE_BYTES} bytes")
+        async with self._reading:
+            tree = self._trees(request.volume)[0]
+            try:
+                found = await in_own_thread(lambda: read(tree, pieces), READ_TIMEOUT)
+            except (OSError, RuntimeError) as error:  # the latter if the host has no thread left
+                raise InternalError(f"the copy in {tree} cannot be read: {str(error) or 'its disk hangs'}") from error
+        return ChecksumResponse(checksums=[each.checksum for each in found])
+
+    async def update(self, request: UpdateComparisonRequest) -> ComparisonRecord:
+        """Do not cancel it."""
+        _check_paths((*request.set_aside, *request.send_again))
+        copies, name, record = self.store.copies, request.volume, request.record
+        record.DiscardUnknownFields()
+        result = record.result
+        result.example, result.unreadable = result.example[:MAX_SHOWN], result.unreadable[:MAX_SHOWN]
+        stored = copies.comparison(name).result.set_aside
+        result.set_aside[:] = [each for each in stored if exists(self.store.path(each))]
+        try:
+            if request.drop_spares or request.set_aside or request.send_again:
+                async with copies.hold(name):
+                    await self._prepare(request)
+            await asyncio.to_thread(copies.store_comparison, name, record)
+        except OSError as error:
+            raise disk_error(error, copies.directory(name)) from error
+        return copies.comparison(name)
+
+    async def _prepare(self, request: UpdateComparisonRequest) -> None:
+        name, trees, result = request.volume, self._trees(request.volume), request.record.result
+        if request.set_aside:
+            sizes = [await self.store.size(each) or 0 for each in result.set_aside]
+            room = MAX_SET_ASIDE_BYTES - sum(sizes) if len(sizes) < MAX_SET_ASIDE else -1
+            async with self.store.scratch() as directory:
+                content = directory / "content"
+                result.not_set_aside += await asyncio.to_thread(_link, trees[0], request.set_aside, content, room)
+                if exists(content):
+                    await durable.sync_file_system(content)
+                    result.set_aside.append(aside := superseded_name(self.store, name, self.clock.wall()))
+                    await self.store.change(self.store.keep, aside, content)
+                    log.warning(
+                        "the copy of the volume %s differed; its versions of those files are in %s", name, aside
+                    )
+        if request.drop_spares:
+            await self.store.copies.drop_spares(name)
+        if request.send_again:
+            self.store.copies.spares(name).moment = ""  # or rsync would leave the large files to patches
+            for tree in trees:
+                await asyncio.to_thread(_shift_times, tree, request.send_again)
+
+    def _trees(self, volume: str) -> list[Path]:
+        if trees := self.store.copies.trees(volume):
+            return trees
+        raise Unavailable(f"this node has no copy of the volume {volume} yet")
+
+
+def _check_paths(paths: Iterable[bytes]) -> None:
+    for path in paths:
+        if not is_inside(path):
+            raise InvalidArgument(f"{path[:80]!r} is not a path inside a volume")
+
+
+def _link(source: Path, paths: Sequence[bytes], target: Path, room: int) -> int:
+    """Links those files into `target` that fit into `room` bytes. Returns how many others there are."""
+    left_out = len(paths)
+    with Tree(str(source)) as tree:
+        for path in paths:
+            parent, name = split(path)
+            with suppress(OSError):  # the copy may lack the file, or its disk may be too damaged
+                directory = tree.directory(parent)
+                if directory is not None and _is_file(status := os.lstat(name, dir_fd=directory), room):
+                    link = target / os.fsdecode(path)
+                    link.parent.mkdir(parents=True, exist_ok=True)
+                    os.link(name, link, src_dir_fd=directory, follow_symlinks=False)
+                    room, left_out = room - status.st_size, left_out - 1
+    return left_out
+
+
+def _is_file(status: os.stat_result, max_bytes: int) -> bool:
+    return stat.S_ISREG(status.st_mode) and status.st_size <= max_bytes
+
+
+def _shift_times(root: Path, paths: Iterable[bytes]) -> None:
+    """rsync compares the contents of a file whose time differs by a nanosecond."""
+    with Tree(str(root)) as tree:
+        for path in paths:
+            parent, name = split(path)
+            if (directory := tree.directory(parent)) is not None:
+                with suppress(FileNotFoundError):
+                    status = os.lstat(name, dir_fd=directory)
+                    times = status.st_atime_ns, status.st_mtime_ns - 1
+                    os.utime(name, ns=times, dir_fd=directory, follow_symlinks=False)

@@ -1,0 +1,236 @@
+"""Runs this node's comparisons one at a time, and connects them with the rounds of its volumes.
+
+A comparison rests between its batches, so the containers have the disk nine tenths of the time. One that a move waits for comes
+first, and does not rest.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING, Protocol
+from weakref import WeakKeyDictionary
+
+from swarm.clock import Clock, seconds_of
+from swarm.errors import InUse, NotFound, SwarmError
+from swarm.pulse import Pulse
+from swarm.rpc.cancellation import raise_if_cancelled
+from swarm.v1.types_pb2 import HeldVolume, Volume
+from swarm.volume_versions import contains, is_left_behind
+
+from agent.volumes.copies import About, copied_to
+from agent.volumes.store import VolumeStore
+
+if TYPE_CHECKING:  # most hosts send no copies
+    from agent.volumes.comparison.sender import Comparison
+    from agent.volumes.replication.capture import Quiesce
+    from agent.volumes.replication.rounds import Round
+    from agent.volumes.replication.transfer import CopyTarget
+
+log = logging.getLogger(__name__)
+
+REST = 9  # times as long as a batch took
+RETRY_DELAY = 10.0  # seconds after a failure
+CHECK_INTERVAL = 60.0  # seconds until an idle node looks for a comparison that has become due
+NEVER = float("inf")
+
+
+class Job(Protocol):
+    """A comparison of a copy, or of a leftover."""
+
+    volume: str
+    is_urgent: bool
+
+    def has_work(self) -> bool: ...
+
+    def steps(self) -> AsyncGenerator[None, None]: ...
+
+
+@dataclass(frozen=True)
+class _Failure:
+    problem: str
+    retry_at: float  # monotonic
+
+
+@dataclass(eq=False)
+class Comparisons:
+    """`changed` is called when a comparison has ended, or waits for a round."""
+
+    store: VolumeStore
+    clock: Clock
+    changed: Callable[[], None]
+
+    def __post_init__(self) -> None:
+        self._copies: dict[str, dict[str, Comparison]] = {}  # by the ids of the volume and of the copy's node
+        self._volumes: Mapping[str, Volume] = {}  # by id
+        self._leftovers: dict[str, tuple[object, Job]] = {}  # by name, each with the state that it is about
+        self._failures: WeakKeyDictionary[Job, _Failure] = WeakKeyDictionary()
+        self._wake = Pulse()
+
+    # ---------------------------------------------------------------------------------------------------------- copies
+
+    def follow(self, volumes: Iterable[Volume]) -> None:
+        """Call this with the volumes whose primary node is this one, whenever they may have changed."""
+        self._volumes = {each.id: each for each in volumes if not each.home.conflict}
+        self._copies = {id_: each for id_, each in self._copies.items() if id_ in self._volumes}
+        for id_, comparisons in self._copies.items():
+            primary = self._volumes[id_].home
+            for node_id, each in list(comparisons.items()):
+                each.set_move(is_moving=node_id == primary.next_node_id)
+                if each.generation != primary.generation or node_id not in copied_to(self._volumes[id_]):
+                    del comparisons[node_id]
+        self._wake.beat()
+
+    def reading_in(self, volume: Volume, quiesce: Quiesce) -> Quiesce:
+        """The context for one round, in which the comparisons also read their busy pieces."""
+        comparisons = list(self._copies.get(volume.id, {}).values())
+        for each in comparisons:
+            each.before_round()
+
+        @asynccontextmanager
+        async def quiesced() -> AsyncIterator[None]:
+            async with quiesce(), AsyncExitStack() as stack:
+                for each in comparisons:
+                    await stack.enter_async_context(each.in_freeze())
+                yield
+
+        return quiesced
+
+    async def after_round(self, volume: Volume, targets: Mapping[str, CopyTarget], made: Round, began: float) -> None:
+        """Call this before the volume's next round. `began` is monotonic. It can be cancelled."""
+        from agent.volumes.comparison.sender import Comparison
+
+        name, primary = volume.spec.name, volume.home
+        for node_id, target in targets.items():
+            is_complete, record = node_id not in made.problems, made.comparisons.get(node_id)
+            if not (is_complete or (node_id == primary.next_node_id and node_id in made.ahead)):
+                continue
+            comparisons = self._copies.setdefault(volume.id, {})
+            if record is None:  # it runs an older version
+                comparisons.pop(node_id, None)
+                continue
+            known = comparisons.get(node_id)
+            if known is None or known.record.session != record.session:
+                known = Comparison(name, primary.generation, self.store.path(name), target, record, self.clock)
+            comparisons[node_id], known.target = known, target  # its address may have changed
+            async with self._noting_failure(known):
+                await known.after_round(began, is_complete=is_complete)
+        self.follow(self._volumes.values())
+
+    def round_due(self, volume: Volume) -> float:
+        """When the comparison for a move needs a round, as monotonic time."""
+        comparison = self._for_move(volume)
+        return self._retry_at(comparison) if comparison is not None and comparison.awaits_round else NEVER
+
+    def is_compared(self, volume: Volume) -> bool:
+        """Whether the copy on the volume's next primary node was compared for this move, and is right."""
+        return (comparison := self._for_move(volume)) is not None and comparison.is_done
+
+    def describe(self, held: HeldVolume) -> None:
+        """Adds the comparison for a move to the report of the primary node."""
+        volume = self._volumes.get(held.volume_id)
+        if volume is not None and (comparison := self._for_move(volume)) is not None:
+            held.compared_bytes = comparison.compared_bytes
+            held.compared_with = volume.home.next_node_id if comparison.is_done else ""
+            if (failure := self._failures.get(comparison)) and not volume.home.HasField("leaving_since"):
+                held.problem = held.problem or failure.problem
+
+    def _for_move(self, volume: Volume) -> Comparison | None:
+        comparison = self._copies.get(volume.id, {}).get(volume.home.next_node_id)
+        return comparison if comparison is not None and comparison.is_urgent else None
+
+    # ------------------------------------------------------------------------------------------------------- leftovers
+
+    async def find_leftovers(self) -> None:
+        """Call this now and then. A leftover is compared once, unless it or its successor's comparison changes."""
+        store = self.store
+        wanted = {aside: (name, store.path(name), self._remove_duplicate) for aside, name in store.duplicates.items()}
+        states: dict[str, object] = dict.fromkeys(wanted)
+        for about, state in await asyncio.to_thread(self._beside_verified_copies):
+            name = about.volume
+            wanted[name], states[name] = (name, store.copies.content(name), partial(self._note_compared, about)), state
+        known = {old: each for old, each in self._leftovers.items() if old in states and each[0] == states[old]}
+        for old in wanted.keys() - known.keys():
+            from agent.volumes.comparison.leftovers import Leftover
+
+            name, successor, if_same = wanted[old]
+            known[old] = states[old], Leftover(name, store.path(old), successor, partial(if_same, old))
+            self._wake.beat()
+        self._leftovers = known
+
+    def _beside_verified_copies(self) -> Iterable[tuple[About, object]]:
+        """The leftovers whose successor has a copy here that a comparison found right."""
+        found = []
+        for about in self.store.own():
+            if is_left_behind(about) and not about.compared:
+                copy, result = (
+                    self.store.copies.complete(about.volume),
+                    self.store.copies.comparison(about.volume).result,
+                )
+                is_verified = seconds_of(result.finished_at) > seconds_of(result.found_at) and not result.differing
+                if is_verified and copy is not None and contains(copy.version, about.version):
+                    found.append((about, (about.version, result.finished_at)))
+        return found
+
+    async def _note_compared(self, compared: About, name: str) -> None:
+        await asyncio.to_thread(self.store.history.note_compared, name, compared.version)
+        self.store.swarm.changed()
+
+    async def _remove_duplicate(self, aside: str) -> None:
+        self.store.duplicates.pop(aside, None)
+        if self.store.history.read(aside) is None:  # or a container may have written to it
+            with suppress(InUse, NotFound):
+                await self.store.remove(aside)
+
+    # --------------------------------------------------------------------------------------------------------- running
+
+    async def run(self) -> None:
+        """Runs until cancelled."""
+        while True:
+            if (job := self._next()) is None:
+                retries = (each.retry_at - self.clock.monotonic() for each in self._failures.values())
+                await self._wake.wait_until(self._next, min([CHECK_INTERVAL, *(each for each in retries if each > 0)]))
+                continue
+            async with self._noting_failure(job):
+                await self._work_on(job)
+            self.changed()
+
+    async def _work_on(self, job: Job) -> None:
+        async with aclosing(job.steps()) as steps:
+            began = self.clock.monotonic()
+            async for _ in steps:
+                self._failures.pop(job, None)
+                if not job.is_urgent:
+                    rest = REST * (self.clock.monotonic() - began)
+                    await self._wake.wait_until(lambda: (self._next() or job).is_urgent, rest)
+                if self._next() is not job:
+                    return
+                began = self.clock.monotonic()
+
+    def _next(self) -> Job | None:
+        staying = (id_ for id_, each in self._volumes.items() if not each.home.HasField("leaving_since"))
+        jobs: list[Job] = [job for _, job in self._leftovers.values()]
+        jobs += (each for id_ in staying for each in self._copies.get(id_, {}).values())
+        now = self.clock.monotonic()
+        ready = (each for each in jobs if self._retry_at(each) <= now and each.has_work())
+        return max(ready, key=lambda each: each.is_urgent, default=None)
+
+    def _retry_at(self, job: Job) -> float:
+        return self._failures[job].retry_at if job in self._failures else -NEVER
+
+    @asynccontextmanager
+    async def _noting_failure(self, job: Job) -> AsyncIterator[None]:
+        try:
+            yield
+        except (SwarmError, OSError, RuntimeError) as error:  # the last if the host has no thread left
+            raise_if_cancelled()
+            problem = f"it cannot be compared: {str(error) or 'the disk hangs'}"
+            if job not in self._failures or self._failures[job].problem != problem:
+                log.warning("the volume %s: %s", job.volume, problem)
+            self._failures[job] = _Failure(problem, self.clock.monotonic() + RETRY_DELAY)
+        else:
+            self._failures.pop(job, None)

@@ -1,0 +1,298 @@
+"""Compares one copy with its volume, on the primary node.
+
+A *scan* reads each piece of the volume while the containers run, and asks the receiver for the same piece of the copy. A piece
+that does not match may only have changed since the last round. So it becomes a *suspect*, and `judge` decides after the next
+round:
+
+* If the copy has caught up, the piece is right.
+* If the volume's file was the same before and after that round, the copy is wrong.
+* Otherwise the piece is busy. It is read during the next round's freeze, and the copy must then match that.
+
+The receiver sets the wrong files aside, and the next round sends them again. Their pieces stay suspects until they match.
+
+A move cannot wait until a busy file has been read in freezes. At the first piece that does not match, its scan leaves the rest
+of that file to rsync, which compares it whole in the next round.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import enum
+import logging
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from contextlib import asynccontextmanager, suppress
+from copy import deepcopy
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import grpc
+from swarm.clock import Clock, seconds_of, timestamp
+from swarm.errors import InternalError, from_rpc
+from swarm.host.threads import in_own_thread
+from swarm.rpc.cancellation import first_failure
+from swarm.v1.copies_pb2 import ChecksumRequest, ComparisonRecord, FilePiece, UpdateComparisonRequest
+from swarm.v1.copies_pb2_grpc import NodeCopiesStub
+
+from agent.volumes.comparison.pieces import READ_TIMEOUT, Piece, Reading, Walk, read
+
+if TYPE_CHECKING:
+    from agent.volumes.replication.transfer import CopyTarget
+
+log = logging.getLogger(__name__)
+
+PERIOD = 6 * 86400.0  # seconds from the start of one comparison to that of the next, so that each ends within a week
+MAX_SUSPECTS = 1000  # the scan then waits for a round
+SAVE_INTERVAL = 60.0  # seconds of a scan that a restart can lose
+FROZEN_READ = 0.02  # seconds after which a freeze reads no further busy pieces
+FROZEN_TIMEOUT = 0.5  # seconds for which a freeze waits for a slow disk
+
+
+class Verdict(enum.Enum):
+    RIGHT = enum.auto()  # or there is nothing to compare with
+    WRONG = enum.auto()
+    BUSY = enum.auto()
+
+
+@dataclass(frozen=True)
+class Suspect:
+    reading: Reading
+    read_at: float  # monotonic
+    is_busy: bool = False
+
+
+def judge(copy: bytes, before: Reading, after: Reading, frozen: tuple[bytes, bytes] | None = None) -> Verdict:
+    """Judges the checksum of a piece in the `copy` that a round has made. The volume's piece was read `before` and `after`
+    that round, and perhaps at both ends of its freeze."""
+    if frozen is not None:
+        # A writer that is not frozen leaves no instant to compare with. Those on the host are not, nor those with `--before`.
+        return Verdict.WRONG if frozen[0] and frozen[0] == frozen[1] != copy else Verdict.RIGHT
+    if not after.checksum or copy in (before.checksum, after.checksum):
+        return Verdict.RIGHT
+    return Verdict.WRONG if before == after else Verdict.BUSY
+
+
+@dataclass(eq=False)
+class Comparison:
+    """The comparisons of one copy, until either node restarts. The first begins at once, since a crash may have done harm.
+    If `record` shows that one is under way, that one ends first.
+
+    The methods raise SwarmError and OSError. All can be cancelled, and repeated."""
+
+    volume: str
+    generation: int
+    source: Path
+    target: CopyTarget
+    record: ComparisonRecord
+    clock: Clock
+
+    def __post_init__(self) -> None:
+        self.is_urgent = False  # a move waits for it
+        self.compared_bytes = 0
+        self._lock = asyncio.Lock()  # a step of the scan and the verdicts after a round both change the record
+        self._is_wanted = True  # another comparison should begin, whenever the last one did
+        self._position = _position_of(self.record)  # None while there is nothing left to scan
+        self._saved_at = self.clock.monotonic()
+        self._suspects: dict[Piece, Suspect] = {}
+        self._wrong: set[bytes] = set()  # the files that were sent again, and whose suspects do not match yet
+        self._skipped: set[bytes] = set()  # the files that a move leaves to rsync
+        self._awaits_rsync = False  # the next round sends files again
+        self._frozen: dict[Piece, tuple[bytes, bytes]] = {}  # what this round's freeze has read
+        self._freezes = 0  # in this round
+
+    def set_move(self, *, is_moving: bool) -> None:
+        """A move needs a comparison of its own, at full speed."""
+        self._is_wanted |= is_moving and not self.is_urgent
+        self.is_urgent = is_moving
+
+    @property
+    def is_done(self) -> bool:
+        """Whether a comparison has ended since the last reason for one."""
+        return not self._is_wanted and not self.record.HasField("position")
+
+    @property
+    def awaits_round(self) -> bool:
+        """Whether nothing can continue before a round."""
+        return not self.is_done and not self.has_work()
+
+    def has_work(self) -> bool:
+        if self._should_begin():
+            return True
+        if self._position is not None:
+            return len(self._suspects) < MAX_SUSPECTS
+        return self.record.HasField("position") and not (self._suspects or self._awaits_rsync)
+
+    def _should_begin(self) -> bool:
+        if self.record.HasField("position"):
+            return self._is_wanted and self.is_urgent
+        return self._is_wanted or abs(self.clock.wall() - seconds_of(self.record.result.began_at)) >= PERIOD
+
+    # -------------------------------------------------------------------------------------------------------- the scan
+
+    async def steps(self) -> AsyncGenerator[None, None]:
+        """Yields after each batch. Take the next step only if it `has_work`."""
+        async with self._connected() as stub:
+            walk = None
+            while True:
+                async with self._lock:
+                    if self._should_begin():
+                        await self._begin(stub)
+                        walk = None
+                    elif self._position is not None:
+                        walk = walk or Walk(self.source, self._position, self._skipped)
+                        await self._scan(stub, await in_own_thread(walk.take, READ_TIMEOUT))
+                    elif self.has_work():
+                        await self._finish(stub)
+                yield
+
+    async def _begin(self, stub: NodeCopiesStub) -> None:
+        record = deepcopy(self.record)
+        record.position.CopyFrom(FilePiece())
+        record.result.began_at.CopyFrom(timestamp(self.clock.wall()))
+        record.result.unreadable = ""
+        await self._save(stub, record, UpdateComparisonRequest(drop_spares=True))
+        self._is_wanted, self._position, self._skipped, self.compared_bytes = False, Piece(), set(), 0
+        self._suspects = {piece: each for piece, each in self._suspects.items() if piece.path in self._wrong}
+
+    async def _scan(self, stub: NodeCopiesStub, batch: Sequence[Piece]) -> None:
+        if not batch:
+            self._position = None
+            return
+        async with first_failure() as group:
+            ours, theirs = group.create_task(self._read(batch)), group.create_task(self._ask(stub, batch))
+        record = deepcopy(self.record)
+        for piece, reading, checksum in zip(batch, ours.result(), theirs.result(), strict=True):
+            self.compared_bytes += reading.size
+            if reading.has_failed:
+                record.result.unreadable = _shown(piece.path)
+            elif reading.checksum not in (b"", checksum) and piece.path not in self._skipped:
+                self._suspects[piece] = Suspect(reading, self.clock.monotonic())
+                if self.is_urgent:
+                    self._skipped.add(piece.path)
+        if record != self.record or self.clock.monotonic() >= self._saved_at + SAVE_INTERVAL:
+            path, offset = min([batch[-1], *self._suspects], key=lambda piece: (piece.path.split(b"/"), piece.offset))
+            record.position.CopyFrom(FilePiece(path=path, offset=offset))
+            await self._save(stub, record, UpdateComparisonRequest())
+        self._position = batch[-1]
+
+    async def _finish(self, stub: NodeCopiesStub) -> None:
+        record = deepcopy(self.record)
+        record.ClearField("position")
+        record.result.finished_at.CopyFrom(timestamp(self.clock.wall()))
+        record.result.differing = 0
+        await self._save(stub, record, UpdateComparisonRequest())
+
+    # ---------------------------------------------------------------------------------------------------------- rounds
+
+    def before_round(self) -> None:
+        self._frozen, self._freezes = {}, 0
+
+    @asynccontextmanager
+    async def in_freeze(self) -> AsyncIterator[None]:
+        """Reads some busy pieces at both ends of the context, in which a round takes the files. It never fails a round."""
+        self._frozen, self._freezes = {}, self._freezes + 1
+        is_only = self._freezes == 1  # or it is not known which freeze the copy shows
+        first = await self._read_briefly([piece for piece, each in self._suspects.items() if each.is_busy and is_only])
+        yield
+        last = await self._read_briefly(list(first))
+        self._frozen = {piece: (first[piece], checksum) for piece, checksum in last.items()}
+
+    async def _read_briefly(self, pieces: Sequence[Piece]) -> dict[Piece, bytes]:
+        def checksums() -> dict[Piece, bytes]:
+            found, deadline = {}, self.clock.monotonic() + FROZEN_READ
+            for piece in pieces:
+                found[piece] = read(self.source, [piece], cached=True)[0].checksum
+                if self.clock.monotonic() > deadline:
+                    break
+            return found
+
+        with suppress(OSError, RuntimeError):  # the latter if the host has no thread left
+            return await in_own_thread(checksums, FROZEN_TIMEOUT) if pieces else {}
+        return {}
+
+    async def after_round(self, began: float, *, is_complete: bool) -> None:
+        """Judges the suspects from before the round that `began` at this monotonic time. No other round may run meanwhile.
+
+        A move may never complete a copy before its tasks stop. Then rsync gets the suspects without a verdict."""
+        self._awaits_rsync = False
+        if not self._suspects:
+            return
+        async with self._lock, self._connected() as stub:
+            judged = {piece: each for piece, each in self._suspects.items() if each.read_at < began}
+            left = await self._judge(stub, judged) if is_complete else {}
+            wrong = {piece.path for piece, each in left.items() if not each.is_busy}
+            skipped = self._skipped.intersection(piece.path for piece in judged) - self._wrong
+            suspects = {piece: each for piece, each in left.items() if piece.path in wrong or piece.path not in skipped}
+            suspects |= {piece: each for piece, each in self._suspects.items() if piece not in judged}
+            new, known = sorted(wrong - self._wrong), wrong | self._wrong.intersection(each.path for each in suspects)
+            record = self._with_differences(new, len(known)) if is_complete else self.record
+            request = UpdateComparisonRequest(set_aside=new, send_again=sorted(wrong | skipped))
+            if request.send_again or record != self.record:
+                await self._save(stub, record, request)
+            self._suspects, self._wrong, self._awaits_rsync = suspects, known, bool(request.send_again)
+        if unrepaired := wrong.difference(new):
+            raise InternalError(
+                f"{_shown(min(unrepaired))!r} still differs on {self.target.name} after it was sent again"
+            )
+
+    async def _judge(self, stub: NodeCopiesStub, suspects: dict[Piece, Suspect]) -> dict[Piece, Suspect]:
+        """Returns the suspects that are wrong or busy."""
+        copy = dict(zip(suspects, await self._ask(stub, list(suspects)), strict=True))
+        unmatched = [piece for piece, each in suspects.items() if copy[piece] != each.reading.checksum]
+        left = {}
+        # As rsync reads: if only the page cache still has the right bytes, the copy has them too, and must keep them.
+        for piece, reading in zip(unmatched, await self._read(unmatched, cached=True), strict=True):
+            verdict = judge(copy[piece], suspects[piece].reading, reading, self._frozen.get(piece))
+            if verdict is not Verdict.RIGHT:
+                left[piece] = Suspect(reading, self.clock.monotonic(), is_busy=verdict is Verdict.BUSY)
+        return left
+
+    def _with_differences(self, new: Sequence[bytes], differing: int) -> ComparisonRecord:
+        record = deepcopy(self.record)
+        result = record.result
+        result.differing = differing
+        if new:
+            if seconds_of(result.found_at) < seconds_of(result.began_at):
+                result.found = result.not_set_aside = 0
+            result.found, result.example = result.found + len(new), _shown(new[0])
+            result.found_at.CopyFrom(timestamp(self.clock.wall()))
+            log.warning(
+                "the copy of the volume %s on %s differs in %d files, such as %r",
+                *(self.volume, self.target.name, len(new), result.example),
+            )
+        return record
+
+    # ----------------------------------------------------------------------------------------------------------- parts
+
+    @asynccontextmanager
+    async def _connected(self) -> AsyncIterator[NodeCopiesStub]:
+        try:
+            async with self.target.connect() as channel:
+                yield NodeCopiesStub(channel)
+        except grpc.aio.AioRpcError as error:
+            raise from_rpc(error, self.target.name) from error
+
+    async def _read(self, pieces: Sequence[Piece], *, cached: bool = False) -> list[Reading]:
+        return await in_own_thread(lambda: read(self.source, pieces, cached=cached), READ_TIMEOUT)
+
+    async def _ask(self, stub: NodeCopiesStub, pieces: Sequence[Piece]) -> Sequence[bytes]:
+        request = ChecksumRequest(volume=self.volume, generation=self.generation)
+        request.pieces.extend(FilePiece(path=path, offset=offset) for path, offset in pieces)
+        checksums: Sequence[bytes] = (await stub.Checksum(request, timeout=2 * READ_TIMEOUT)).checksums
+        if len(checksums) != len(pieces):
+            raise InternalError(f"{self.target.name} sent {len(checksums)} checksums instead of {len(pieces)}")
+        return checksums
+
+    async def _save(self, stub: NodeCopiesStub, record: ComparisonRecord, request: UpdateComparisonRequest) -> None:
+        request.volume, request.generation = self.volume, self.generation
+        request.record.CopyFrom(record)
+        self.record = await stub.UpdateComparison(request, timeout=2 * READ_TIMEOUT)
+        self._saved_at = self.clock.monotonic()
+
+
+def _position_of(record: ComparisonRecord) -> Piece | None:
+    return Piece(record.position.path, record.position.offset) if record.HasField("position") else None
+
+
+def _shown(path: bytes) -> str:
+    return path.decode(errors="replace")
