@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Iterator
 from dataclasses import KW_ONLY, dataclass
+from functools import partial
 
 from swarm.clock import Clock, seconds_of
 from swarm.errors import SwarmError
@@ -17,7 +19,7 @@ from swarm.v1.node_pb2_grpc import NodeVolumesStub
 from swarm.v1.types_pb2 import Cluster, ReadBack, Volume
 
 from orchestrator.api.nodes.agents import AgentChannel, call_agent
-from orchestrator.backups.scheduled import PERIOD
+from orchestrator.backups.jobs import PERIOD, Job, run_jobs
 from orchestrator.controllers.volumes import read_back
 from orchestrator.controllers.volumes.backups import RETRY, Subject, repository_of, subjects
 from orchestrator.controllers.volumes.read_back import PARTS, progress_of
@@ -37,16 +39,13 @@ class BackupReader:
 
     async def run(self) -> None:
         """Runs until cancelled. Each node reads one volume's repository at a time: the one that has waited longest."""
-        running: dict[str, asyncio.Task[None]] = {}  # by the ids of the busy nodes and subjects
-        async with asyncio.TaskGroup() as group:
-            while True:
-                running = {id_: task for id_, task in running.items() if not task.done()}
-                snapshot = self.store.snapshot()
-                for subject in _due(snapshot, self.clock.wall()):
-                    ids = [subject.id, subject.home.node_id] if isinstance(subject, Volume) else [subject.id]
-                    if running.keys().isdisjoint(ids):
-                        running |= dict.fromkeys(ids, group.create_task(self._attempt(snapshot, subject)))
-                await asyncio.sleep(self.period)
+        await run_jobs(self._due_jobs, self.period)
+
+    def _due_jobs(self) -> Iterator[Job]:
+        snapshot = self.store.snapshot()
+        for subject in _due(snapshot, self.clock.wall()):
+            ids = [subject.id, subject.home.node_id] if isinstance(subject, Volume) else [subject.id]
+            yield Job(ids, partial(self._attempt, snapshot, subject))
 
     async def _attempt(self, snapshot: Snapshot, subject: Subject) -> None:
         before = progress_of(subject)

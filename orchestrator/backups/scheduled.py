@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractAsyncContextManager
 from copy import deepcopy
 from dataclasses import KW_ONLY, dataclass
+from functools import partial
 from pathlib import Path
 
 from swarm.clock import Clock, timestamp
@@ -26,6 +27,7 @@ from swarm.v1.types_pb2 import NODE_STATE_READY, BackupPlan, BackupSet, BackupSt
 from swarm.volume_versions import of_latest
 
 from orchestrator.api.nodes.agents import AgentChannel, call_agent
+from orchestrator.backups.jobs import PERIOD, Job, run_jobs
 from orchestrator.backups.sets import Attempt, BackupSets
 from orchestrator.controllers.volumes.backup_sets import DueSet, due_sets
 from orchestrator.controllers.volumes.backups import (
@@ -42,7 +44,6 @@ from orchestrator.store import Change, Snapshot, Store, Transactions, Update, co
 
 log = logging.getLogger(__name__)
 
-PERIOD = 2.0  # seconds between two checks of the plans
 RESERVE_BYTES = 512 << 20  # that a copy of the images leaves free, because the Raft log is on the same disk
 CHECK_TIMEOUT = 20.0  # seconds to list a repository's backups; tasks may wait for it
 
@@ -61,27 +62,20 @@ class ScheduledBackups:
 
     async def run(self) -> None:
         """Runs until cancelled. Each node takes part in one set at a time, because each needs room for a copy."""
-        running: dict[str, asyncio.Task[None]] = {}  # by the ids of the busy nodes and subjects
-        async with asyncio.TaskGroup() as group:
-            while True:
-                running = {id_: task for id_, task in running.items() if not task.done()}
-                snapshot, now = self.store.snapshot(), self.clock.wall()
-                can_check = snapshot.nodes.ids_in(NODE_STATE_READY) and awaited_node(snapshot) is None
-                if can_check:
-                    for volume in snapshot.table(kinds.VOLUME):
-                        if volume.id not in running and has_unknown_backups(snapshot, volume):
-                            running[volume.id] = group.create_task(self._check(snapshot, volume))
-                for due in sorted(
-                    due_sets(snapshot, now), key=lambda each: each.volumes[0].backup.attempted_at.seconds
-                ):
-                    ids = [id_ for each in due.volumes for id_ in (each.id, each.home.node_id)]
-                    if running.keys().isdisjoint(ids):
-                        running |= dict.fromkeys(ids, group.create_task(self._back_up_volumes(snapshot, due)))
-                cluster = snapshot.cluster or Cluster()
-                is_due = cluster.spec.backups.target and due_at(snapshot, cluster) <= now
-                if is_due and cluster.id not in running and not obstacle(snapshot, cluster):
-                    running[cluster.id] = group.create_task(self._back_up_state(snapshot, cluster))
-                await asyncio.sleep(self.period)
+        await run_jobs(self._due_jobs, self.period)
+
+    def _due_jobs(self) -> Iterator[Job]:
+        snapshot, now = self.store.snapshot(), self.clock.wall()
+        if snapshot.nodes.ids_in(NODE_STATE_READY) and awaited_node(snapshot) is None:
+            for volume in snapshot.table(kinds.VOLUME):
+                if has_unknown_backups(snapshot, volume):
+                    yield Job([volume.id], partial(self._check, snapshot, volume))
+        for due in sorted(due_sets(snapshot, now), key=lambda each: each.volumes[0].backup.attempted_at.seconds):
+            ids = [id_ for each in due.volumes for id_ in (each.id, each.home.node_id)]
+            yield Job(ids, partial(self._back_up_volumes, snapshot, due))
+        cluster = snapshot.cluster or Cluster()
+        if cluster.spec.backups.target and due_at(snapshot, cluster) <= now and not obstacle(snapshot, cluster):
+            yield Job([cluster.id], partial(self._back_up_state, snapshot, cluster))
 
     async def _back_up_volumes(self, snapshot: Snapshot, due: DueSet) -> None:
         attempt = await BackupSets(self.store, self.agent_channel, self.clock).make(snapshot, due)

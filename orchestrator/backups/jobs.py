@@ -1,0 +1,26 @@
+"""The loop that starts backups and their checks, so that each node and subject is in one job at a time."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine, Iterable, Sequence
+from typing import Any, NamedTuple
+
+PERIOD = 2.0  # seconds between two searches for due jobs
+
+
+class Job(NamedTuple):
+    ids: Sequence[str]  # of the nodes and subjects that are busy while it runs
+    run: Callable[[], Coroutine[Any, Any, None]]
+
+
+async def run_jobs(due: Callable[[], Iterable[Job]], period: float) -> None:
+    """Starts the `due` jobs in their order, and skips those that need a busy node or subject. Runs until cancelled."""
+    running: dict[str, asyncio.Task[None]] = {}
+    async with asyncio.TaskGroup() as group:
+        while True:
+            running = {id_: task for id_, task in running.items() if not task.done()}
+            for job in due():
+                if running.keys().isdisjoint(job.ids):
+                    running |= dict.fromkeys(job.ids, group.create_task(job.run()))
+            await asyncio.sleep(period)
