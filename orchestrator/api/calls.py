@@ -21,7 +21,7 @@ from swarm.errors import Conflict, InvalidArgument, Unavailable
 from swarm.identity.authorization import is_member
 from swarm.ids import IdSource
 from swarm.names import ENROLMENT_PORT
-from swarm.rpc.large import is_large
+from swarm.rpc.large import cpu_threads, off_loop_if_large
 from swarm.rpc.retry import Backoff, retry
 from swarm.rpc.servers import current_peer
 from swarm.v1 import control_pb2
@@ -43,6 +43,8 @@ from orchestrator.teams.sight import seen_by
 
 READ_TIMEOUT = 5.0  # seconds to confirm leadership with a majority
 WRITE_TIMEOUT = 10.0  # seconds to commit
+# All writes wait for the current one, so it must not queue behind reads or the checks of other requests.
+_WRITERS = cpu_threads("writer")
 CONFLICTS = Backoff(first=0.005, attempts=5)
 
 ObjectT = TypeVar("ObjectT", bound=StoreObject)
@@ -141,8 +143,7 @@ class Calls(ControlServicer):
             return changes
 
         async def attempt() -> Sequence[StoreObject]:
-            # All writes wait for this one, so it must not queue behind the checks of other requests.
-            changes = await asyncio.to_thread(checked) if about is not None and is_large(about) else checked()
+            changes = await off_loop_if_large(about, checked, _WRITERS)
             if not changes:
                 return ()
             return (await self.transactions.commit(changes, request_id=request_id, timeout=WRITE_TIMEOUT)).objects

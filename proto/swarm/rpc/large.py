@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Executor, ThreadPoolExecutor
 from contextvars import copy_context
 from typing import TypeVar
 
@@ -13,19 +13,25 @@ from google.protobuf.message import Message
 T = TypeVar("T")
 
 LARGE_BYTES = 8 << 10  # a check of a smaller message takes some milliseconds
-# More threads would only compete for the GIL with the event loop.
-_CHECKERS = ThreadPoolExecutor(2, "checker")
 
 
-def is_large(message: Message) -> bool:
-    return message.ByteSize() >= LARGE_BYTES
+def cpu_threads(name: str) -> Executor:
+    """Threads for one kind of CPU work. It queues neither behind other kinds, nor behind disks in asyncio's own threads."""
+    return ThreadPoolExecutor(2, name)  # more would only compete for the GIL with the event loop
 
 
-async def off_loop(work: Callable[[], T]) -> T:
+_CHECKERS = cpu_threads("checker")
+
+
+def is_large(message: Message | None) -> bool:
+    return message is not None and message.ByteSize() >= LARGE_BYTES
+
+
+async def off_loop(work: Callable[[], T], threads: Executor = _CHECKERS) -> T:
     """Calls `work` on another thread, where it has the same current call and caller."""
-    return await asyncio.get_running_loop().run_in_executor(_CHECKERS, copy_context().run, work)
+    return await asyncio.get_running_loop().run_in_executor(threads, copy_context().run, work)
 
 
-async def off_loop_if_large(message: Message, work: Callable[[], T]) -> T:
+async def off_loop_if_large(message: Message | None, work: Callable[[], T], threads: Executor = _CHECKERS) -> T:
     """For `work` whose time grows with the message."""
-    return await off_loop(work) if is_large(message) else work()
+    return await off_loop(work, threads) if is_large(message) else work()
