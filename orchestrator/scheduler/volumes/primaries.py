@@ -219,7 +219,7 @@ def command_to_move(snapshot: Snapshot, service: ServiceSpec, source: Node) -> s
     """The command that lets the tasks of a service leave `source`. It replaces a constraint that names the node."""
     named = [text for text in service.task.placement.constraints if text.replace(" ", "").startswith(_NAMES_ONE)]
     if not named and most_replicas(service) > 1:  # naming one node would take all slots from their data
-        key, _, value = node_constraint(source, snapshot.nodes).partition("==")
+        key, value = node_constraint(source, snapshot.nodes)
         if key == "node.id" and value:
             return swarmctl("service update --constraint-add node.id!={} {}", value, service.name)
         return swarmctl("service update --constraint-add node.hostname!={} {}", value or "NODE", service.name)

@@ -115,7 +115,7 @@ def test_a_command_has_the_id_of_a_node_with_an_unusual_name(name: str) -> None:
 )
 def test_a_command_never_has_a_name_that_could_mean_another_node(name: str, word: str, constraint: str) -> None:
     nodes = [Node(id="n1", description={"hostname": name}), Node(id="n2", description={"hostname": "w2"})]
-    assert (node_word(nodes[0], nodes), node_constraint(nodes[0], nodes)) == (word, constraint)
+    assert (node_word(nodes[0], nodes), "==".join(node_constraint(nodes[0], nodes))) == (word, constraint)
 
 
 @pytest.mark.slow

@@ -247,7 +247,7 @@ def restore(
         output.note(f"Tasks that used {volume} on {' or '.join(elsewhere)} stay there, without these contents")
         service = get_service(managers, summary.services[0]).spec
         if most_replicas(service) == 1:  # the constraint would take other slots from their data
-            constraint = node_constraint(get_node(managers, node_id), list_nodes(managers))
+            constraint = "==".join(node_constraint(get_node(managers, node_id), list_nodes(managers)))
             output.note(f"To use them: {swarmctl('service update --constraint-add {} {}', constraint, service.name)}")
     output.line(volume)
 
