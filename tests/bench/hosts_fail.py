@@ -22,12 +22,11 @@ from orchestrator.queries.tunnels import SETTLED
 from tests.bench.ours import usable
 from tests.bench.reporting import say
 from tests.bench.scale.swarm import large_swarm, until
-from tests.cluster.test_own_images import isolate
 from tests.soak import faults, maintenance, observing, rules, shop
 from tests.soak.clients import OF_SHOP, ORDERS, PAGES, Clients, floating_address, stored
 from tests.soak.limits import CONVERGENCE, RELEASE, Limits, lasting
 from tests.soak.plan import SHOP, Fault, Kind
-from tests.support.lab import temporary_lab
+from tests.support.lab import isolate, temporary_lab
 from tests.support.waiting import eventually
 
 # The clients that each fault's aim is about, and the seconds in which they must be served again.

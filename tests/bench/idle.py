@@ -21,8 +21,7 @@ from tests.bench.ours import daemons_of
 from tests.bench.reporting import report, say
 from tests.bench.scenarios import Figures
 from tests.bench.subject import resident
-from tests.cluster.test_own_images import isolate
-from tests.support.lab import TestLab, lab_name
+from tests.support.lab import TestLab, isolate, lab_name
 
 PERIOD = 20.0  # seconds
 WRITING_PERIOD = 300.0  # seconds; the disk probe writes once in this time

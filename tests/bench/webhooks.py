@@ -12,11 +12,10 @@ from collections import defaultdict
 from datetime import datetime
 
 from tests.cluster.test_following import CONSOLE, application, follow, wait_for
-from tests.cluster.test_own_images import isolate
 from tests.support.gitea import gitea
 from tests.support.https.site import Site
 from tests.support.https.visitor import enable_console
-from tests.support.lab import TestLab, temporary_lab
+from tests.support.lab import TestLab, isolate, temporary_lab
 
 AIM = 2.0  # seconds
 REST = 2.0  # seconds before each measurement

@@ -9,8 +9,7 @@ from pathlib import Path
 
 import docker
 
-from tests.cluster.test_own_images import isolate
-from tests.support.lab import SWARMCTL, TestLab, temporary_lab
+from tests.support.lab import SWARMCTL, TestLab, isolate, temporary_lab
 from tests.support.openssh import openssh
 from tests.support.waiting import eventually
 

@@ -8,8 +8,7 @@ from pathlib import Path
 
 from agent.runtime import cgroups
 from agent.runtime.parent_memory import ParentMemory
-from tests.cluster.test_own_images import isolate
-from tests.support.lab import BUSYBOX, SWARMCTL, TestLab, temporary_lab
+from tests.support.lab import BUSYBOX, SWARMCTL, TestLab, isolate, temporary_lab
 from tests.support.waiting import eventually
 
 DATABASE = "dd if=/dev/zero bs=150M count=1 | sleep 1d"  # dd keeps its buffer, because nothing reads it

@@ -15,10 +15,9 @@ import pytest
 
 from orchestrator.cli.commands.system.acceptance.results import Check
 from tests.cluster.encryption.test_nat import run_in
-from tests.cluster.test_own_images import isolate
 from tests.support import faulty_runtime
 from tests.support.https.pebble import running_pebble
-from tests.support.lab import SWARMCTL, TestLab, temporary_lab
+from tests.support.lab import SWARMCTL, TestLab, isolate, temporary_lab
 from tests.support.waiting import eventually
 from tests.unit.orchestrator.cli.report.test_report import files_of
 

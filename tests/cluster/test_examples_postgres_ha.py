@@ -15,9 +15,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import yaml
 
-from tests.cluster.test_own_images import isolate
 from tests.support import production
-from tests.support.lab import SWARMCTL, CommandFailed, Task
+from tests.support.lab import SWARMCTL, CommandFailed, Task, isolate
 from tests.support.postgres_ha import (
     APPLICATION,
     ARCHIVE,

@@ -15,7 +15,6 @@ import pytest
 from playwright.sync_api import expect, sync_playwright
 
 from orchestrator.lab.quickstart import BUSYBOX
-from tests.cluster.test_own_images import isolate
 from tests.cluster.test_teams import member_of
 from tests.support.chromium import CHROMIUM
 from tests.support.gitea import PASSWORD, Gitea, Repository, gitea
@@ -23,7 +22,7 @@ from tests.support.https.lab import ARGUMENTS, HttpsLab
 from tests.support.https.load import keep_alive, load, new_connections, slow
 from tests.support.https.site import Site
 from tests.support.https.visitor import Visitor, enable_console, invitation_link
-from tests.support.lab import TestLab, temporary_lab
+from tests.support.lab import TestLab, isolate, temporary_lab
 from tests.support.sops import encrypt
 from tests.support.waiting import eventually
 

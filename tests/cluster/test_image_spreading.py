@@ -14,9 +14,8 @@ import pytest
 from agent.images.storage.layers import Layers
 from orchestrator.lab import hosts
 from orchestrator.lab.quickstart import BUSYBOX
-from tests.cluster.test_own_images import isolate
 from tests.support import commands
-from tests.support.lab import TestLab, temporary_lab
+from tests.support.lab import TestLab, isolate, temporary_lab
 from tests.support.waiting import eventually
 
 REGISTRY = "127.0.0.1:5000"  # only inside the manager's namespace

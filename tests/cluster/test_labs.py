@@ -12,8 +12,7 @@ import pytest
 from swarm.errors import DeadlineExceeded, FailedPrecondition
 
 from orchestrator.lab import lab as labs
-from tests.cluster.test_own_images import isolate
-from tests.support.lab import TestLab, temporary_lab
+from tests.support.lab import TestLab, isolate, temporary_lab
 from tests.support.waiting import eventually
 
 

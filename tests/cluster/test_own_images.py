@@ -5,7 +5,6 @@ from __future__ import annotations
 import io
 import json
 import shutil
-import subprocess
 import tarfile
 from collections.abc import Iterator
 from hashlib import sha256
@@ -22,7 +21,7 @@ from orchestrator.lab.quickstart import BUSYBOX
 from tests.cluster.registry import Authority
 from tests.cluster.test_images import authority, store
 from tests.support import docker26
-from tests.support.lab import TestLab, temporary_lab
+from tests.support.lab import TestLab, isolate, temporary_lab
 from tests.support.waiting import eventually
 
 __all__ = ["authority"]  # fixtures
@@ -43,13 +42,6 @@ services:
       update_config: {parallelism: 0, monitor: 100ms}
       rollback_config: {parallelism: 0, monitor: 100ms}
 """
-
-
-def isolate(lab: TestLab, *names: str) -> None:
-    """Removes the default route, so that no host can ask Docker Hub."""
-    for name in names:
-        command = ["nsenter", f"--net={lab.host(name).namespace_path}", "ip", "route", "flush", "exact", "0.0.0.0/0"]
-        subprocess.run(command, check=True, timeout=30)
 
 
 @pytest.fixture(scope="module")

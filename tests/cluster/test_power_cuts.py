@@ -22,10 +22,9 @@ from agent.volumes.history import History
 from orchestrator.lab import hosts
 from orchestrator.lab.disks import Disk
 from orchestrator.servers.installation import installing, layout
-from tests.cluster.test_own_images import isolate
 from tests.support import daemon_logs
 from tests.support.disks import expose_missing_syncs
-from tests.support.lab import LOGS, TestLab, temporary_lab
+from tests.support.lab import LOGS, TestLab, isolate, temporary_lab
 from tests.support.programs import DOCKER
 from tests.support.waiting import eventually
 

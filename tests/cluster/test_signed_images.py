@@ -11,9 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.test_own_images import isolate
 from tests.support.examples import EXAMPLES
-from tests.support.lab import SWARMCTL, TestLab, temporary_lab
+from tests.support.lab import SWARMCTL, TestLab, isolate, temporary_lab
 from tests.support.programs import program
 from tests.support.waiting import eventually
 

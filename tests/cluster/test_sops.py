@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.cluster.test_own_images import isolate
 from tests.cluster.test_teams import member_of
 from tests.support.gitea import PASSWORD, gitea
-from tests.support.lab import temporary_lab
+from tests.support.lab import isolate, temporary_lab
 from tests.support.sops import encrypt
 from tests.support.waiting import eventually
 

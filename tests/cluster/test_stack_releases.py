@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.cluster.test_own_images import isolate, project
-from tests.support.lab import temporary_lab
+from tests.cluster.test_own_images import project
+from tests.support.lab import isolate, temporary_lab
 from tests.support.waiting import eventually
 
 COMPOSE = """

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.test_own_images import isolate, project
+from tests.cluster.test_own_images import project
 from tests.support import commands
 from tests.support.https.site import Site
-from tests.support.lab import TestLab, temporary_lab
+from tests.support.lab import TestLab, isolate, temporary_lab
 from tests.support.waiting import eventually
 
 COMPOSE = """

@@ -9,12 +9,11 @@ from pathlib import Path
 import pytest
 from swarm.specs.https.proxies import HEALTH_PATH
 
-from tests.cluster.test_own_images import isolate
 from tests.soak import observing, projects
 from tests.soak.clients import floating_address, numbers_in
 from tests.soak.operations import Operations
 from tests.support.https.site import Site
-from tests.support.lab import TestLab, temporary_lab
+from tests.support.lab import TestLab, isolate, temporary_lab
 from tests.support.waiting import eventually
 
 CAUSES = {

@@ -20,7 +20,7 @@ from orchestrator.lab.quickstart import BUSYBOX
 from orchestrator.store import features
 from tests.cluster.encryption.wire import capture
 from tests.support.lab import TestLab
-from tests.support.older_labs import lab_of, restart
+from tests.support.older_labs import feature_level, lab_of, restart
 from tests.support.releases import KNOWN_ERRORS, RELEASES, Program
 from tests.support.waiting import eventually
 
@@ -203,13 +203,6 @@ def contents(level: int, lab: TestLab, node: str = "") -> dict[str, Any]:
             spec = each["service"]["spec"] if kind == "service" else each["spec"]
             found[f"{kind} {spec.get('name') or each['description']['hostname']}"] = spec
     return found
-
-
-def feature_level(lab: TestLab, directory: Path) -> int:
-    file = directory / "state"
-    file.unlink(missing_ok=True)
-    lab.swarmctl("swarm", "snapshot", "save", str(file))
-    return int(lab.json("swarm", "snapshot", "inspect", str(file))["feature_level"])
 
 
 @pytest.mark.logs_error(*KNOWN_ERRORS)

@@ -10,9 +10,8 @@ from swarm.host import process
 
 from orchestrator.lab import hosts, layout
 from orchestrator.lab import lab as labs
-from tests.cluster.test_own_images import isolate
 from tests.soak.plan import Fault, Kind
-from tests.support.lab import TestLab
+from tests.support.lab import TestLab, isolate
 
 
 def inject(lab: TestLab, faults: Sequence[Fault]) -> None:

@@ -7,11 +7,10 @@ from pathlib import Path
 
 from orchestrator.lab.layout import CGROUP_ROOT
 from orchestrator.lab.monitoring import IMPORT_FLAGS, image_archive
-from tests.cluster.test_own_images import isolate
 from tests.soak import faults
 from tests.soak.limits import CONVERGENCE
 from tests.soak.plan import HOSTS, STEADY, Fault, Kind
-from tests.support.lab import TestLab
+from tests.support.lab import TestLab, isolate
 from tests.support.waiting import eventually
 
 BUSY_DAEMONS = 3  # of a host: the agent, the manager and wireguard-go

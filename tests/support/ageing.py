@@ -14,9 +14,9 @@ from tempfile import TemporaryDirectory
 
 from orchestrator.lab import hosts
 from orchestrator.lab.layout import LabHost
-from tests.cluster.test_own_images import isolate, project
+from tests.cluster.test_own_images import project
 from tests.support import inventory
-from tests.support.lab import TestLab, temporary_lab
+from tests.support.lab import TestLab, isolate, temporary_lab
 from tests.support.metrics import samples, scrape
 
 STACKS = ("shop", "wiki", "blog", "chat", "mail")

@@ -5,11 +5,14 @@ from __future__ import annotations
 import gzip
 import io
 import json
+import subprocess
 import tarfile
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from hashlib import sha256
 from typing import Any
+
+from orchestrator.lab.quickstart import BUSYBOX
 
 
 def digest(data: bytes) -> str:
@@ -93,3 +96,15 @@ def containerd_archive(
     first = {"Config": path(manifests[0]["config"]), "RepoTags": [name], "Layers": [*map(path, manifests[0]["layers"])]}
     lists = {"index.json": {"manifests": [top]}, "manifest.json": [first]}
     return tar_of({**files, **{key: json.dumps(value).encode() for key, value in lists.items()}})
+
+
+def busybox() -> bytes:
+    """A root file system to import: BusyBox, and a link for each of its programs."""
+    content = io.BytesIO()
+    with tarfile.open(fileobj=content, mode="w") as archive:
+        archive.add(BUSYBOX, "bin/busybox")
+        for program in set(subprocess.check_output([BUSYBOX, "--list"], text=True).split()) - {"busybox"}:
+            link = tarfile.TarInfo(f"bin/{program}")
+            link.type, link.linkname = tarfile.SYMTYPE, "busybox"
+            archive.addfile(link)
+    return content.getvalue()

@@ -456,6 +456,13 @@ def temporary_lab(
         yield new
 
 
+def isolate(lab: TestLab, *names: str) -> None:
+    """Removes the default route, so that no host can ask Docker Hub."""
+    for name in names:
+        command = ["nsenter", f"--net={lab.host(name).namespace_path}", "ip", "route", "flush", "exact", "0.0.0.0/0"]
+        subprocess.run(command, check=True, timeout=30)
+
+
 def _comm(pid: int) -> str:
     return Path(f"/proc/{pid}/comm").read_text()
 

@@ -6,6 +6,7 @@ import contextlib
 import signal
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 from orchestrator.lab import hosts
 from orchestrator.lab.layout import load
@@ -34,3 +35,10 @@ def restart(lab: TestLab, program: Program, *names: str) -> None:
     with ThreadPoolExecutor() as pool:
         for name in names:
             pool.submit(program.swarmctl, lab.name, "lab", "start", "--name", lab.name, name, timeout=300)
+
+
+def feature_level(lab: TestLab, directory: Path) -> int:
+    file = directory / "state"
+    file.unlink(missing_ok=True)
+    lab.swarmctl("swarm", "snapshot", "save", str(file))
+    return int(lab.json("swarm", "snapshot", "inspect", str(file))["feature_level"])

@@ -25,11 +25,10 @@ import yaml
 
 from orchestrator.lab import hosts, wiring
 from tests.cluster.test_backups import beside_registry
-from tests.cluster.test_own_images import isolate
 from tests.support import s3
 from tests.support.examples import EXAMPLES
 from tests.support.https.site import Site
-from tests.support.lab import Task, TestLab, temporary_lab
+from tests.support.lab import Task, TestLab, isolate, temporary_lab
 from tests.support.production import add_base_images
 from tests.support.waiting import eventually
 

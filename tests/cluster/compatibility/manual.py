@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.unit.orchestrator.cli.test_documents import BLOCK, COMMENT, PRINTED_ADVICE
+from tests.support.manual import BLOCK, COMMENT, PRINTED_ADVICE
 
 # One image of busybox stands in for all of these.
 IMAGES = ("web", "web:2", "api", "app", "shop:2", "nginx", "nginx:1.27", "redis", "postgres:17", "alpine", "busybox")

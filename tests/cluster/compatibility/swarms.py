@@ -18,10 +18,8 @@ from typing import Any, TypeVar
 
 from orchestrator.store import features
 from tests.cluster.compatibility.outcomes import Outcome, breaks
-from tests.cluster.test_own_images import isolate
-from tests.cluster.test_upgrades import feature_level
-from tests.support.lab import TestLab
-from tests.support.older_labs import lab_of, restart
+from tests.support.lab import TestLab, isolate
+from tests.support.older_labs import feature_level, lab_of, restart
 from tests.support.programs import DOCKER
 from tests.support.releases import Program
 from tests.support.waiting import eventually

@@ -20,10 +20,10 @@ from tests.cluster.compatibility.compose_files import Project, distinct, project
 from tests.cluster.compatibility.corrected import is_corrected
 from tests.cluster.compatibility.outcomes import Outcome, breaks
 from tests.cluster.compatibility.swarms import SCRIPTS, Pair, Swarm, pair_of
-from tests.cluster.differential.engine.test_responses import busybox
 from tests.support.examples import base_image
+from tests.support.image_archives import busybox
+from tests.support.manual import command_at
 from tests.support.releases import KNOWN_ERRORS, RELEASES, Program
-from tests.unit.orchestrator.cli.test_documents import command_at
 
 LEVELS = [int(level) for level in os.environ.get("SWARM_TEST_RELEASES", "").split()] or sorted(RELEASES)[-2:]
 PAGE_TIMEOUT, EXAMPLE_TIMEOUT = 20, 90  # seconds for a command of the release; some wait for what a lab does not have

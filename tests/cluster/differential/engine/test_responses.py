@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import io
-import subprocess
-import tarfile
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -14,23 +11,12 @@ import pytest
 from tests.cluster.differential.engine import containers, inside, resources
 from tests.cluster.differential.engine.known import KNOWN, is_known
 from tests.cluster.differential.engine.recording import IMAGE, Engine, differences
-from tests.cluster.test_own_images import isolate
 from tests.support import docker26
-from tests.support.lab import BUSYBOX, temporary_lab
+from tests.support.image_archives import busybox
+from tests.support.lab import isolate, temporary_lab
 
 MANUAL = Path(__file__).parents[4] / "docs/reference/docker.md"
 SCENES = (*containers.SCENES, *inside.SCENES, *resources.SCENES)
-
-
-def busybox() -> bytes:
-    content = io.BytesIO()
-    with tarfile.open(fileobj=content, mode="w") as archive:
-        archive.add(BUSYBOX, "bin/busybox")
-        for program in set(subprocess.check_output([BUSYBOX, "--list"], text=True).split()) - {"busybox"}:
-            link = tarfile.TarInfo(f"bin/{program}")
-            link.type, link.linkname = tarfile.SYMTYPE, "busybox"
-            archive.addfile(link)
-    return content.getvalue()
 
 
 @pytest.fixture(scope="module")

@@ -17,13 +17,11 @@ import typer
 from orchestrator.cli.main import root_command
 from tests import ROOT, command_reference
 from tests.support import postgres
+from tests.support.manual import BLOCK, COMMENT, PRINTED_ADVICE, command_at
 
 DOCUMENTS = [
     path for pattern in ("*.md", "docs/**/*.md", "compose-examples/*/README.md") for path in sorted(ROOT.glob(pattern))
 ]
-BLOCK = re.compile(r"^ *```.*?\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
-COMMENT = re.compile(r"(^|\s)#.*")
-PRINTED_ADVICE = re.compile(r"^( *)→.*(\n\1  .*)*", re.MULTILINE)  # output of `status`, whose commands other tests run
 COMMAND = re.compile(r"(?<!\S)swarmctl\s[^`]+")
 INLINE_COMMAND = re.compile(r"`(swarmctl [^`\n]+)")
 LINK = re.compile(r"\]\(([^)#\s]*)(?:#([^)\s]+))?\)")
@@ -92,14 +90,6 @@ def test_a_wrong_command_is_noticed(block: str, error: str) -> None:
     (line,) = commands_in(f"Text\n\n```\n{block}\n```\n")
     with pytest.raises(Exception, match=error):
         parse(line)
-
-
-@cache
-def command_at(*path: str) -> Any:
-    if not path:
-        return root_command()
-    group = command_at(*path[:-1])
-    return group.resolve_command(typer.Context(group), [path[-1]])[1]
 
 
 def unknown_flags(line: str) -> list[str]:
