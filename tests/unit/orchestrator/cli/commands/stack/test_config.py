@@ -76,6 +76,12 @@ def test_the_name_of_the_directory_is_no_error(config: Config, directory: str) -
     assert model["name"] == "stack" and "the directory's name" in errors
 
 
+@pytest.mark.parametrize(("service", "name"), [("web", "d" * 50), ("notification-worker", "stack")])
+def test_the_files_decide_whether_the_directory_fits(config: Config, service: str, name: str) -> None:
+    code, model, errors = config(f"services: {{{service}: {{image: x}}}}", directory="d" * 50)
+    assert (code, model["name"]) == (0, name), errors
+
+
 @pytest.mark.parametrize(("text", "words"), [("name: " + "x" * 70, ()), ("", ("x" * 70,))])
 def test_a_name_that_the_user_gave_must_fit(config: Config, text: str, words: tuple[str, ...]) -> None:
     code, _, errors = config(f"{text}\nservices: {{web: {{image: x}}}}", *words)
