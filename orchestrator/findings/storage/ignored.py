@@ -27,14 +27,14 @@ def ignored_contents(snapshot: Snapshot) -> Iterator[Finding]:
         nodes = [node for node in ignored if not all(each.is_empty for each in reported_by(node, name))]
         if nodes and (service := next(users_of(snapshot, volume := volume_named(snapshot, name)), None)):
             shown, first = some_of(sorted(map(node_name, nodes))), min(nodes, key=node_name)
+            use = _to_use(snapshot, volume, service, first)
             yield finding(
                 "volume",
                 name,
                 "contents-ignored",
                 f"has contents on {shown} that do not count, because the managers did not put them there",
-                "if you know where they come from, and want them in place of the contents in use: "
-                f"{_to_use(snapshot, volume, service, first)}. "
-                f"To discard them: {swarmctl('volume rm --node {} {}', reference(snapshot, first), name)}",
+                f"use them only if you trust their source. To replace the current contents with them: {use}; "
+                f"to discard them: {swarmctl('volume rm --node {} {}', reference(snapshot, first), name)}",
                 severity=NOTE,
             )
 

@@ -28,7 +28,7 @@ def is_large(message: Message | None) -> bool:
 
 
 async def off_loop(work: Callable[[], T], threads: Executor = _CHECKERS) -> T:
-    """Calls `work` on another thread, where it has the same current call and caller."""
+    """Runs `work` on one of the `threads`. It keeps this task's context variables, so it acts for the same caller."""
     return await asyncio.get_running_loop().run_in_executor(threads, copy_context().run, work)
 
 
