@@ -2,6 +2,7 @@
 
 Advice is a sentence with commands, and `swarmctl` makes each of them. Its template is a literal, so that a test can parse
 all templates with the real command line. Capitals in a template, such as NODE, are for the reader to fill in.
+No full stop touches a command, because users would paste it too.
 
 Nodes write no commands of ours. Advice names a node with `node_word`, and has a node's own sentences only as a `quotation`.
 

@@ -57,7 +57,7 @@ def _set_aside(snapshot: Snapshot, fault: Fault) -> Finding:
         problem += ": its tasks keep running, but it may get no new ones"
         advice = f"an update of the service may end it. {REPORT}"
         if (service := snapshot.services.by_name(name)) and service.previous_revision_id:
-            advice = f"an update may end it; to undo the last one: {swarmctl('service rollback {}', name)}. {REPORT}"
+            advice = f"an update may end it; to undo the last one: `{swarmctl('service rollback {}', name)}`. {REPORT}"
     elif type_ == "volume":
         problem += ": it may not move or fail over"
     elif fault.kind is None:
@@ -86,7 +86,7 @@ def state_findings(snapshot: Snapshot, observed: Observed) -> Iterator[Finding]:
             others = "most managers" if has_majority else "the leader, and no majority shows which is right"
             name = reference(snapshot, node)
             rejoin = f"{swarmctl('node demote {}', name)} && {swarmctl('node promote {}', name)}"
-            advice = f"give it a fresh copy; on another manager, run: {rejoin}"
+            advice = f"give it a fresh copy; on another manager, run `{rejoin}`"
             if not has_majority and len(differences) < len(voters):  # this one may have the last good copy
                 advice = "demote no manager until the leader has compared all; they must be up and run the same version"
             problem = f"has another state ({what}) than {others}"

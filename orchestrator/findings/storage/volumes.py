@@ -326,7 +326,7 @@ def _set_aside(snapshot: Snapshot) -> Iterator[Finding]:
             if superseded_volume(name, release.snapshots.at.seconds) in names:
                 what = f"contents from before the one-way release {release.number}"
                 if commands := return_to_snapshots(snapshot, release):
-                    way_back = f". To return to them, without all later writes: {commands}"
+                    way_back = f"; to return to them, without all later writes: {commands}"
         problem = f"keeps {what}: {some_of(shown, MAX_NAMED)}{in_all}"
         yield finding("volume", name, "contents-set-aside", problem, advice + way_back, severity=NOTE)
 

@@ -302,7 +302,7 @@ def _advice(snapshot: Snapshot, service: types.Service, failed: types.Task | Non
     update = swarmctl("service update --image IMAGE {}", name)
     correct = origin_of(snapshot, service.spec.labels).correct("its name", update)
     if task_causes.cause_of(failed.status) == types.TASK_CAUSE_IMAGE_DENIED:
-        return f"{swarmctl('login {}', _registry(snapshot, service))}. If the image does not exist, {correct}"
+        return f"{swarmctl('login {}', _registry(snapshot, service))}; if the image does not exist, {correct}"
     if task_causes.cause_of(failed.status) == types.TASK_CAUSE_IMAGE_NOT_FOUND:
         return f"push the image, or {correct}"
     return swarmctl("service ps --no-trunc {}", name)

@@ -139,6 +139,7 @@ def advised(terminal: CommandLine, finding: str, says: str = "", *, leaves_note:
     world.run(40)  # it does not end by itself
     (shown,), before = found(terminal, finding), problems(terminal)
     assert says in shown.advice
+    assert not any(f"{each}." in shown.advice for each in COMMANDS.findall(shown.advice)), "users paste the full stop"
     yield Advice(terminal, shown.advice)
     for _ in range(12):  # some end only after two copies of a volume
         world.run(15)

@@ -6,6 +6,7 @@ import ast
 import re
 import shlex
 from collections.abc import Iterator
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
@@ -138,6 +139,36 @@ def test_no_message_puts_the_name_of_a_node_into_a_command() -> None:
                         found.add(f"{path}:{joined.lineno}")
                     before += "X" if value else part.value
     assert not found, "use swarm.advice.node_word for the name, or make the command with swarm.advice.swarmctl"
+
+
+@pytest.mark.slow
+def test_no_full_stop_touches_a_command() -> None:
+    """Users would paste it as a part of the last word. It also finds a command in a variable of the same function."""
+    found = set()
+    for path in sources("agent", "orchestrator", "proto/swarm"):
+        functions = ast.walk(ast.parse(text)) if "swarmctl(" in (text := path.read_text()) else ()
+        for nodes in (
+            list(ast.walk(each)) for each in functions if isinstance(each, ast.FunctionDef | ast.AsyncFunctionDef)
+        ):
+            pairs = (pair for each in nodes if isinstance(each, ast.Assign) for pair in assigned(each))
+            values = [(target, value) for target, value in pairs if target.isidentifier()]
+            for joined in (each for each in nodes if isinstance(each, ast.JoinedStr)):
+                for part, after in pairwise(joined.values):
+                    is_at_stop = isinstance(after, ast.Constant) and re.match(r"\.(\s|$)", after.value)
+                    if is_at_stop and ends_in_command(part, values):
+                        found.add(f"{path}:{joined.lineno}")
+    assert not found, "continue after a semicolon, or put the command between backticks"
+
+
+def ends_in_command(node: ast.expr, values: list[tuple[str, str]]) -> bool:
+    match node:
+        case ast.FormattedValue(value=last) | ast.JoinedStr(values=[*_, last]) | ast.BinOp(right=last):
+            return ends_in_command(last, values)
+        case ast.Name(id=name):
+            others = [pair for pair in values if pair[0] != name]
+            own = (ast.parse(value, mode="eval").body for target, value in values if target == name)
+            return any(ends_in_command(each, others) for each in own)
+    return "swarmctl(" in ast.unparse(node)
 
 
 def assigned(statement: ast.Assign) -> Iterator[tuple[str, str]]:

@@ -119,6 +119,6 @@ def left_behind(volume: Volume, node: str) -> LeftBehind | None:
     return LeftBehind(
         f"its backups stayed behind on {there}, unless the nodes share {target}",
         f"copy {target.rstrip('/')}/volumes/{name} from {there} to the same place on the volume's node, or mount {target} "
-        f"on both; then: {swarmctl('volume backups --now {}', name)}. "
-        f"To list them where they are: {swarmctl('volume backups --node {} {}', status.node_id, name)}",
+        f"on both; then: {swarmctl('volume backups --now {}', name)}; "
+        f"to list them where they are: {swarmctl('volume backups --node {} {}', status.node_id, name)}",
     )

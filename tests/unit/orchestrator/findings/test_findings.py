@@ -212,8 +212,8 @@ def of_service(made: types.Service, *tasks: types.Task) -> list[Finding]:
 @pytest.mark.parametrize(
     ("image", "error", "advice"),
     [
-        ("registry:5000/db", "image x: the registry refused access; it needs", "swarmctl login registry:5000. If"),
-        ("db", "image x: the registry refused access; it needs", "swarmctl login docker.io. If"),
+        ("registry:5000/db", "image x: the registry refused access; it needs", "swarmctl login registry:5000; if"),
+        ("db", "image x: the registry refused access; it needs", "swarmctl login docker.io; if"),
         ("db:nwe", "image x was not found; push it", "push the image, or correct its name: swarmctl service update"),
         ("db", "the volume cannot be mounted", "swarmctl service ps --no-trunc db"),
     ],
