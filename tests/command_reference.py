@@ -191,7 +191,8 @@ def _section(context: Any) -> Iterator[str]:
     level = "##" if parent is None or parent.parent is None else "###"
     below = getattr(command, "commands", {})
     yield f"{level} {context.command_path}\n"
-    yield f"{command.help.strip().removesuffix('.')}.\n"
+    text = command.help.strip().removesuffix(".")
+    yield f"{text}\n" if "Example: " in text.splitlines()[-1] else f"{text}.\n"  # users would paste the full stop
     if not below:
         yield f"`{' '.join([context.command_path, *command.collect_usage_pieces(context)])}`\n"
     records = [record for parameter in command.params if (record := parameter.get_help_record(context))]
