@@ -17,9 +17,10 @@ apt-get -qq install --no-install-recommends linux-image-cloud-amd64 udev apparmo
 echo update_initramfs=no >/etc/initramfs-tools/update-initramfs.conf  # machines boot from a copy
 """
 
-# For measurements beside Docker, for a second view of WireGuard's devices, and for project quotas.
+# For measurements beside Docker, for a second view of WireGuard's devices, for project quotas, and for stacked disks.
 TOOLS = """
-apt-get -qq install --no-install-recommends docker.io iperf3 wireguard-tools xfsprogs e2fsprogs
+apt-get -qq install --no-install-recommends docker.io iperf3 wireguard-tools xfsprogs e2fsprogs \
+    lvm2 thin-provisioning-tools mdadm cryptsetup-bin
 systemctl disable docker docker.socket containerd
 """
 

@@ -90,7 +90,8 @@ class ChangedBlocks:
             if self._written is None or self._disk.is_closed or len(sectors) > MAX_RANGES:
                 return None
             before, untouched = self._places, gaps(self._written)
-            self._places, self._sectors, self._written = places, sectors, []
+            self._places, self._sectors = places, sectors
+            self._written = common(union(self._disk.running()), sectors)  # they may arrive after the caller has read
             self.size, self.inode = size, status.st_ino
         same = union(
             (start - shift, end - shift)
@@ -147,6 +148,7 @@ class _Disk:
         self.files: WeakSet[ChangedBlocks] = WeakSet()
         self.recent: Ranges = []  # writes that some files have not noted yet
         self._trace = Trace(self.device)
+        self.running = self._trace.running
         try:
             self._probe(directory)
         except OSError:
@@ -156,7 +158,9 @@ class _Disk:
         threading.Thread(target=self._run, daemon=True).start()
 
     def _probe(self, directory: Path) -> None:
-        """Raises OSError unless a write shows up where it should, and a reflink too."""
+        """Tests the trace with a temporary file. Raises OSError if the trace misses a change.
+
+        The test overwrites one block of the file. If the file system has reflinks, it also makes one into the file."""
         blocks, size = ChangedBlocks(self), 3 * (block := max(BLOCK, os.statvfs(directory).f_bsize))
         with tempfile.TemporaryFile(dir=directory, buffering=0) as file, tempfile.TemporaryFile(dir=directory) as twin:
             file.write(bytes(size))

@@ -1,6 +1,7 @@
 """Learns from the kernel which sectors of a disk are written.
 
 It reads the trace event `block_rq_complete`, in a trace instance of its own. Every write ends there, however a program made it.
+LVM, LUKS and software RAID lack that event, so it reads two others for them (`bios`).
 It also reads the file system's events for a remap: a call that gives a file other blocks without a write, such as a reflink.
 
 A trace that has lost an event fails for good. Two things show a loss: the kernel's note in the trace, and the disk's own count
@@ -15,12 +16,14 @@ import re
 import secrets
 import select
 import time
+from collections.abc import Iterable
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from swarm.host.paths import exists
 
 from agent.host.mount_calls import detached_mount
+from agent.volumes.blocks.bios import Bios
 from agent.volumes.blocks.ranges import Ranges
 
 SECTOR = 512
@@ -28,7 +31,12 @@ BUFFER_KIB = 1024  # for each CPU; about 18,000 events
 MAX_READS = 20_000  # of some kilobytes each; a disk that writes faster than we read cannot be followed
 COMMIT_WAITS = 0, 0.001, 0.01, 0.1  # seconds; an event that is half written hides the later ones of its CPU
 _PREFIX = "swarmd-"
-_EVENT = re.compile(rb"block_rq_complete: \S+ (\w+) \(\) (\d+) \+ (\d+)")
+_RAID_LEVELS = "raid0", "raid1", "raid4", "raid5", "raid6", "raid10"  # `linear` reports no completions in Linux 6.1
+# `block_bio_queue` ends with the name that a process has given itself. Its 15 bytes are too few to match a pattern.
+_REQUEST = re.compile(rb"block_rq_complete: \S+ (\w+) \(\) (\d+) \+ (\d+)")
+_QUEUED = re.compile(rb"block_bio_queue: \S+ \w+ (\d+) \+ (\d+)")
+_COMPLETED = re.compile(rb"block_bio_complete: \S+ \w+ (\d+) \+ (\d+)")
+_LOST = re.compile(rb"CPU:\d+ \[LOST (?:\d+ )?EVENTS")
 _REMAP_EVENTS = (
     "ext4/ext4_collapse_range",
     "ext4/ext4_insert_range",
@@ -39,22 +47,24 @@ _REMAP_EVENTS = (
     "xfs/xfs_exchrange_before",
 )
 # The last inode of a line, because a reflink's source comes first.
-_REMAP = re.compile(rb"^(?:ext4|xfs)_.* ino (\w+)", re.MULTILINE)
+_REMAP = re.compile(rb"^(?:ext4|xfs)_\w+: dev \d.* ino (\w+)", re.MULTILINE)
 
 
 class Trace:
-    """The writes to a disk or partition. Its methods block, and raise OSError."""
+    """The writes to a block device or partition. Its methods block, and raise OSError."""
 
     def __init__(self, device: int) -> None:
         place = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}").resolve()
         self._disk = place.parent if exists(place / "partition") else place
         self._first_sector = 0 if self._disk == place else int((place / "start").read_text())
-        _check(place.name, self._disk)
+        _check_file_system(place.name)
+        self._bios = None if exists(self._disk / "mq") else _bios_of(self._disk)
         self.remapped: set[int] = set()  # inodes; `read` adds to them, and the caller clears them
         self._device, self._arrivals = device, select.epoll()
+        self._seen = 0  # sectors
         with ExitStack() as stack:
             self._open(stack)
-            self._seen = self._last_count = self._counted()  # sectors
+            self._first_count = self._last_count = self._counted()
             self.close = stack.pop_all().close
 
     def _open(self, stack: ExitStack) -> None:
@@ -73,26 +83,37 @@ class Trace:
         fcntl.flock(lock, fcntl.LOCK_UN)
         self._arrivals.register(self._pipe, select.EPOLLIN)  # unlike `poll`, it does not keep a closed trace alive
         held(os.open(instance / "free_buffer", os.O_WRONLY))  # the trace stops if this process is killed
-        major, minor = map(int, (self._disk / "dev").read_text().split(":"))
         for name, value in {
             "options/disable_on_free": 1,
             "options/context-info": 0,
             "buffer_size_kb": BUFFER_KIB,
             "buffer_percent": 0,  # any event ends `wait`
-            "events/block/block_rq_complete/filter": f'dev == {major << 20 | minor} && nr_sector > 0 && !(rwbs ~ "R*")',
-            "events/block/block_rq_complete/enable": 1,
         }.items():
             (instance / name).write_text(str(value))
-        for event in filter(exists, (instance / "events" / name for name in _REMAP_EVENTS)):
-            (event / "filter").write_text(f"dev == {os.major(self._device) << 20 | os.minor(self._device)}")
-            (event / "enable").write_text("1")
+        self._enable(instance / "events")
+
+    def _enable(self, events: Path) -> None:
+        major, minor = map(int, (self._disk / "dev").read_text().split(":"))
+        writes = f'dev == {major << 20 | minor} && nr_sector > 0 && !(rwbs ~ "R*")'
+        if self._bios is None:
+            filters = {"block/block_rq_complete": writes}
+        else:  # A discard hits no block of a file. Completions come first, or a write could count as running forever.
+            filters = dict.fromkeys(
+                ("block/block_bio_complete", "block/block_bio_queue"), f'{writes} && !(rwbs ~ "D*")'
+            )
+        remaps = f"dev == {os.major(self._device) << 20 | os.minor(self._device)}"
+        filters |= {name: remaps for name in _REMAP_EVENTS if exists(events / name)}
+        for name, condition in filters.items():
+            (events / name / "filter").write_text(condition)
+            (events / name / "enable").write_text("1")
 
     def wait(self, timeout: float) -> None:
         """Returns when there is an event to read, or after `timeout` seconds. Another thread may meanwhile read or close."""
         self._arrivals.poll(timeout)
 
     def read(self) -> Ranges:
-        """The bytes of all writes that have completed since the last call, unsorted."""
+        """The bytes of all writes that have completed since the last call, unsorted. They may lack those that were
+        `running` then, and may include those that are now."""
         counted, written = self._counted(), []
         if counted < self._last_count:
             raise OSError(f"{self._disk.name} was attached again")
@@ -101,20 +122,34 @@ class Trace:
             time.sleep(wait)
             text = self._text()
             self.remapped.update(int(inode, 0) for inode in _REMAP.findall(text))
-            for kind, sector, count in _EVENT.findall(text):
-                start = (int(sector) - self._first_sector) * SECTOR
-                written.append((start, start + int(count) * SECTOR))
-                self._seen += 0 if b"D" in kind else int(count)  # the disk counts discards apart
-            if self._seen >= counted:
+            written += self._bytes(self._written(text))
+            if self._first_count + self._seen >= counted:
                 return written
         raise OSError(f"the trace of {self._disk.name} lacks writes")
+
+    def running(self) -> Ranges:
+        """The bytes of the writes that `read` has returned before their completion, unsorted."""
+        return [] if self._bios is None else self._bytes(self._bios.running())
+
+    def _written(self, text: bytes) -> Ranges:
+        """In sectors."""
+        if self._bios is None:
+            requests = _REQUEST.findall(text)
+            self._seen += sum(int(count) for kind, _, count in requests if b"D" not in kind)  # discards count apart
+            return _sectors(each[1:] for each in requests)
+        written = self._bios.note(_sectors(_QUEUED.findall(text)), _sectors(_COMPLETED.findall(text)))
+        self._seen = self._bios.seen
+        return written
+
+    def _bytes(self, sectors: Ranges) -> Ranges:
+        return [((start - self._first_sector) * SECTOR, (end - self._first_sector) * SECTOR) for start, end in sectors]
 
     def _text(self) -> bytes:
         parts: list[bytes] = []
         with suppress(BlockingIOError):
             while len(parts) < MAX_READS and (part := os.read(self._pipe, 1 << 16)):
                 parts.append(part)
-        if b"[LOST " in (text := b"".join(parts)) or len(parts) == MAX_READS:
+        if _LOST.search(text := b"".join(parts)) or len(parts) == MAX_READS:
             raise OSError(f"{self._disk.name} writes faster than its trace is read")
         return text
 
@@ -122,7 +157,11 @@ class Trace:
         return int((self._disk / "stat").read_text().split()[6])
 
 
-def _check(name: str, disk: Path) -> None:
+def _sectors(events: Iterable[tuple[bytes, bytes]]) -> Ranges:
+    return [(int(sector), int(sector) + int(count)) for sector, count in events]
+
+
+def _check_file_system(name: str) -> None:
     """Raises OSError unless a file's extents are sectors of the disk, and a flush of the file writes them."""
     ext4 = Path(f"/proc/fs/ext4/{name}/options")
     if not exists(ext4) and not exists(Path(f"/sys/fs/xfs/{name}")):
@@ -131,8 +170,17 @@ def _check(name: str, disk: Path) -> None:
         raise OSError("the file system is mounted with data=journal")
     if not exists(ext4) and b",rtdev=" in Path("/proc/self/mounts").read_bytes():
         raise OSError("XFS has a realtime device")
-    if not exists(disk / "mq"):
-        raise OSError(f"{name} is not a plain disk or partition")
+
+
+def _bios_of(disk: Path) -> Bios:
+    """For a device without requests. Raises OSError unless its events are known to show all writes."""
+    if not exists(disk / "dm") and not exists(disk / "md"):
+        raise OSError(f"{disk.name} is not a plain disk, LVM, LUKS or software RAID")
+    if (disk / "queue/dax").read_text().strip() != "0":  # programs can write to it without a bio
+        raise OSError(f"{disk.name} is persistent memory")
+    if exists(disk / "md") and (level := (disk / "md/level").read_text().strip()) not in _RAID_LEVELS:
+        raise OSError(f"{disk.name} has the RAID level {level}")
+    return Bios(reports_parts=exists(disk / "md"))
 
 
 def _remove(instance: Path) -> None:

@@ -74,7 +74,7 @@ async def too_slow(source: Path, limits: Limits, expected: float, cause: str = "
     if not cause and (reason := why_not_followed(source)) and not has_reflinks(source, source.parent):
         cause = (
             f"its large files are compared whole, because {reason}; put {source.parent} on XFS or btrfs, or on ext4 "
-            "on a plain disk or partition"
+            "on a plain disk, LVM, LUKS or software RAID"
         )
     return DeadlineExceeded(
         f"the volume {source.name} (on {''.join(kind[-1:])}) would be frozen for about {expected:.0f} s, and the limit is "

@@ -325,6 +325,16 @@ async def test_the_trace_is_read_before_a_neighbour_fills_it(table: Path, monkey
         assert sum(end - start for start, end in blocks.take(file, SIZE).changed) < SIZE // 4
 
 
+async def test_a_write_that_is_running_counts_again(table: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Only LVM, LUKS and software RAID report a write before its data arrives."""
+    blocks = changes.follow(table.parent)
+    with files.opened(str(table), os.O_RDONLY) as file:
+        with monkeypatch.context() as stacked:
+            stacked.setattr(blocks._disk, "running", lambda: [(0, 1 << 40)])
+            blocks.take(file, SIZE)
+        assert [blocks.take(file, SIZE).changed for _ in range(2)] == [[(0, SIZE)], []]
+
+
 async def test_the_blocks_of_a_failed_round_go_with_the_next(
     copying: Copying, patched: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -1,0 +1,60 @@
+"""Works out the writes to a device of the device mapper (LVM, LUKS) or of md (software RAID), from its trace events. Pure.
+
+These devices have no requests. They pass each write, a bio, on to other devices. Two events tell of it:
+
+* `block_bio_queue` has all its sectors, but the data arrives later. So a write is `running` until it has completed.
+* `block_bio_complete` comes when all data has arrived. If the device has split the bio, the event has only the last part.
+  So the two events are matched by their end. md has further events for the other parts, and the device mapper has none.
+
+This holds for every target of the device mapper, because a target sees only clones of the bio.
+"""
+
+from __future__ import annotations
+
+from bisect import insort
+
+from agent.volumes.blocks.ranges import Ranges
+
+MAX_RUNNING = 200_000  # writes; more would take too much memory
+
+
+class Bios:
+    """`reports_parts`: each part of a split bio has its own completion."""
+
+    def __init__(self, *, reports_parts: bool) -> None:
+        self._reports_parts = reports_parts
+        self._starts: dict[int, list[int]] = {}  # the end of running writes → their starts, sorted
+        self._queued = self._completed = 0  # sectors
+
+    @property
+    def seen(self) -> int:
+        """Sectors to compare with the device's own count. Linux 6.1 counts a write at its start, and 6.12 at its end."""
+        return max(self._queued, self._completed)
+
+    def running(self) -> Ranges:
+        """Unsorted."""
+        return [(starts[0], end) for end, starts in self._starts.items()]
+
+    def note(self, queued: Ranges, completed: Ranges) -> Ranges:
+        """Takes the events of one read. Returns the sectors that they may have changed, unsorted. Raises OSError."""
+        written = list(queued)
+        for start, end in queued:
+            insort(self._starts.setdefault(end, []), start)
+            self._queued += end - start
+        for start, end in completed:
+            whole = self._complete(end)
+            if self._reports_parts:
+                written.append((start, end))
+            elif whole is None:  # it is older than the trace, and may have begun anywhere
+                written.append((0, end))
+            self._completed += end - (start if self._reports_parts or whole is None else whole)
+        if len(self._starts) > MAX_RUNNING:
+            raise OSError("too many writes have not completed")
+        return written
+
+    def _complete(self, end: int) -> int | None:
+        """Returns the start of the write. If several have this end, the longest one counts as running until the last."""
+        starts = self._starts.pop(end, [])
+        if len(starts) > 1:
+            self._starts[end] = starts
+        return starts.pop() if starts else None
