@@ -57,6 +57,10 @@ def contents(root: Path) -> dict[str, str]:
     }
 
 
+def ctimes(root: Path) -> dict[str, int]:
+    return {str(path.relative_to(root)): path.stat().st_ctime_ns for path in root.rglob("*") if path.is_file()}
+
+
 class Disk:
     """A file system on a loop device in memory."""
 
@@ -152,6 +156,7 @@ class Nodes:
         self.on_step: Callable[[], object] = lambda: None
         self._kind, self._draw = kind, random.Random(f"{SEED} {kind}")
         self._copying = Copying(self.primary.place)
+        self.source = self._copying.source
         self._copying.limit(clock_tick=TICK, large_bytes=LARGE, max_frozen=TIMEOUT)
         self._moments: list[tuple[float, dict[str, str]]] = []  # the time and the contents of each freeze
         self._promised = 0.0  # the newest moment that the receiver has acknowledged
@@ -167,7 +172,7 @@ class Nodes:
 
     def _start_primary(self) -> None:
         self._copying.baseline = Baseline()
-        self._programs = Programs(self._copying.source, random.Random(self._draw.random()), self._kind)
+        self._programs = Programs(self.source, random.Random(self._draw.random()), self._kind)
 
     def _stop_primary(self) -> None:
         self._programs.close()
@@ -202,7 +207,7 @@ class Nodes:
         async def freeze() -> AsyncIterator[None]:
             async with frozen:
                 self._programs.wait()
-                self._moments.append((time.time(), contents(copying.source)))
+                self._moments.append((time.time(), contents(self.source)))
                 yield
 
         for _ in range(draw.randrange(10)):
@@ -212,7 +217,7 @@ class Nodes:
         options = {"scratch": copying.scratch, "baseline": copying.baseline, "limits": copying.limits}
         writing = asyncio.create_task(write())
         try:
-            made = await copy_round(start, copying.source, targets, freeze, SystemClock(), **options)
+            made = await copy_round(start, self.source, targets, freeze, SystemClock(), **options)
         finally:
             if writing.done():
                 writing.result()
@@ -227,7 +232,7 @@ class Nodes:
         made = await self._round(random.Random(self._draw.random()))
         self._seconds, self._steps = time.monotonic() - began, next(steps)
         assert not made.problems
-        assert not changes.why_not_followed(self._copying.source)
+        assert not changes.why_not_followed(self.source)
         self.counts["whole rounds"] += 1
         self.counts["whole rounds with patches"] += bool(self._copying.baseline.busy())
         await self._check()
@@ -260,22 +265,31 @@ class Nodes:
         self.counts[f"cuts of the {disk.place.name} {'after' if running.done() else 'in'} a round"] += 1
         if running.done():
             running.result()
+        before = ctimes(self.source)
         cut()
         await until(lambda: not disk.is_on)
-        await (self._boot_primary if disk is self.primary else self._boot_receiver)(running)
+        if disk is self.primary:
+            await cancelled(running)
+            await self.boot_primary(before)
+        else:
+            await self._server.stop(0)
+            await running
+            await self.receiver.boot()
+            await self._start_receiver()
         await self._check()
 
-    async def _boot_primary(self, running: asyncio.Task[Round]) -> None:
-        await cancelled(running)
+    async def boot_primary(self, ctimes_before: dict[str, int]) -> None:
+        """Touches the files that have lost their ctime and differ from the copy, because no round finds those (see the
+        last test). `ctimes_before`: those just before the cut."""
         self._stop_primary()
         await self.primary.boot()
+        async with self._copies.hold("data"):
+            found, copied = contents(self.source), contents(self._copies.content("data"))
+        for name, ctime in ctimes(self.source).items():
+            if ctime != ctimes_before.get(name, ctime) and found[name] != copied.get(name):
+                (self.source / name).touch()
+                self.counts["touched files"] += 1
         self._start_primary()
-
-    async def _boot_receiver(self, running: asyncio.Task[Round]) -> None:
-        await self._server.stop(0)
-        await running
-        await self.receiver.boot()
-        await self._start_receiver()
 
     async def remove_copies(self) -> None:
         """The next round is a first one."""
@@ -325,3 +339,20 @@ async def test_no_power_cut_leaves_a_copy_that_differs(nodes: Nodes, request: py
     await nodes.whole_round()
     print(dict(nodes.counts))
     assert nodes.primary.lossy_cuts + nodes.receiver.lossy_cuts > CUTS // 2
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="only a comparison of the contents can find this write")
+async def test_a_write_whose_ctime_is_lost_in_a_power_cut_is_copied(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A database commits with `fdatasync`, which stores the data but not the times."""
+    monkeypatch.setattr(Programs, "change", lambda _: None)
+    (nodes.source / "database").write_bytes(os.urandom(LARGE))
+    await asyncio.sleep(2 * TICK)
+    await nodes.whole_round()
+    with (nodes.source / "database").open("r+b", buffering=0) as file:
+        file.write(b"committed")
+        os.fdatasync(file.fileno())
+    nodes.primary.cut(after_commit=False)
+    await nodes.boot_primary({})
+    await nodes.whole_round()
