@@ -479,6 +479,7 @@ def _traits(obj: object) -> Sequence[object] | None:
     description = obj.description
     return (
         obj.status.state,
+        obj.status.HasField("unfit"),
         obj.status.cause,
         obj.status.epoch,
         obj.spec.availability,

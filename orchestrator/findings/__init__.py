@@ -33,6 +33,7 @@ from orchestrator.findings.stacks.releases import release_findings
 from orchestrator.findings.stacks.sources import source_findings
 from orchestrator.findings.stacks.unfinished import unfinished_findings
 from orchestrator.findings.storage.backups import backup_findings, restore_findings, set_findings
+from orchestrator.findings.storage.comparisons import comparison_findings
 from orchestrator.findings.storage.data import anonymous_data_findings
 from orchestrator.findings.storage.plugins import plugin_findings
 from orchestrator.findings.storage.read_back import read_back_findings
@@ -90,6 +91,7 @@ def _checks(snapshot: Snapshot, observed: Observed, now: float) -> dict[str, Cal
         "images": lambda: image_findings(snapshot, now),
         "trust rules": lambda: trust_findings(snapshot),
         "volumes": lambda: volume_findings(snapshot, now, observed.own_faults),
+        "comparisons of copies": lambda: comparison_findings(snapshot, now, observed.own_faults),
         "anonymous volumes": lambda: anonymous_data_findings(snapshot),
         "backups": lambda: backup_findings(snapshot, now),
         "backup sets": lambda: set_findings(snapshot),

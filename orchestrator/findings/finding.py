@@ -30,7 +30,7 @@ Kind = Literal[
     "backup-partial", "backups-damaged", "backups-unread", "restoring",
     "backups-elsewhere", "ca-expiring", "ca-rotation", "canary", "canary-failed", "cannot-encrypt", "certificate-expired",
     "cloned", "contents-conflict", "contents-ignored", "contents-set-aside", "copies-late", "copies-slow", "copies-unusable",
-    "copy-failed", "copy-in-use",
+    "comparison-overdue", "copy-differs", "copy-failed", "copy-in-use", "file-unreadable",
     "crashing", "crowded", "data-elsewhere", "deploy-unfinished", "deployment-failed", "down", "drained",
     "egress-refused",
     "few-managers", "firewall", "held", "hides-host-network", "holds-release", "home-lost", "image-failed", "image-lost",

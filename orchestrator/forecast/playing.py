@@ -1,6 +1,7 @@
 """Runs the control loop on a changed snapshot, under a virtual clock, until it has nothing left to do.
 
-The agents are ideal: they start and stop tasks and move volumes at once. Only a missing image keeps a task from starting.
+The agents are ideal: they start and stop tasks, and compare and move volumes, at once. Only a missing image keeps a task
+from starting.
 """
 
 from __future__ import annotations
@@ -146,7 +147,7 @@ class Play:
         return SetTaskStatus(task.id, status)
 
     def _move_report(self) -> list[Change]:
-        """The target of one moving volume reports a complete copy. Its source no longer reports a failed one."""
+        """The target of one moving volume reports a complete copy. Its source has compared it, and reports no failure."""
         for volume in self.after.table(kinds.VOLUME):
             name, home = volume.spec.name, volume.home
             if not _is_up(self.after, home.next_node_id) or not _is_up(self.after, home.node_id):
@@ -156,7 +157,8 @@ class Play:
             if home.HasField("leaving_since"):
                 held.settled.CopyFrom(home.leaving_since)
             target = copy_of(self.after.nodes[home.next_node_id])
-            if report_of(target, volume) == held:
+            sender = copy_of(self.after.nodes[home.node_id])
+            if report_of(target, volume) == held and report_of(sender, volume).compared_with == target.id:
                 continue
             others = [each for each in target.description.volumes if each.name != name]
             target.description.ClearField("volumes")
@@ -167,8 +169,10 @@ class Play:
                     copied = target.description.contents[-1]
                     copied.volume_id, copied.generation = volume.id, home.generation
                     copied.contents_at.CopyFrom(held.contents_at)
-            sender = copy_of(self.after.nodes[home.node_id])
-            report_of(sender, volume).ClearField("problem")
+            if not report_of(sender, volume).name:  # the volume had no primary node before this move
+                sender.description.volumes.add(name=name, volume_id=volume.id, generation=home.generation)
+            sent = report_of(sender, volume)
+            sent.problem, sent.compared_with = "", target.id
             return [Update(target), Update(sender)]
         return []
 

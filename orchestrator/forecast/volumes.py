@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from swarm.advice import swarmctl
+from swarm.copy_comparisons import is_overdue, last_compared
 from swarm.forecast_outcomes import LOSES_DATA, NEEDS_PERSON, UNKNOWN
 from swarm.names import some_of
 from swarm.specs.storage.backups import left_behind
@@ -55,6 +56,7 @@ def _effect(play: Play, name: str, node_id: str) -> Effect:
             effect.advice = _to_go_back_together(
                 play, volume_named(play.before, name), volume_named(play.before, ahead[0])
             )
+        effect.reason += _doubts(play, volume.home.comparison)
     elif volume.home.node_id != node_id and node_id not in after.nodes:
         effect.outcome, effect.reason = LOSES_DATA, "it starts empty"
     elif (copy := newest_copy(after, volume)) is not None:
@@ -66,12 +68,20 @@ def _effect(play: Play, name: str, node_id: str) -> Effect:
                 f"its copy on {node_name(copy.node)} takes over only if it is newer than the latest backup, "
                 "which the managers do not know yet"
             )
+        effect.reason += _doubts(play, copy.held.comparison)
     elif volume.backup.HasField("contents_at") and not is_backup_lost:
         effect.reason = "only its backup is left"
         effect.data_since.CopyFrom(volume.backup.contents_at)
     else:
         effect.reason = "no copy or backup of it is known to be left"
     return effect
+
+
+def _doubts(play: Play, comparison: types.CopyComparison) -> str:
+    """Continues a sentence about a copy, if it has a known difference or its comparison is overdue."""
+    return (
+        f"; that copy {last_compared(comparison)}" if comparison.differing or is_overdue(comparison, play.now) else ""
+    )
 
 
 def _to_go_back_together(play: Play, volume: types.Volume, ahead: types.Volume) -> str:

@@ -63,7 +63,10 @@ def manager_page(
             if not volume.home.node_id:
                 continue
             for copy in copies_of(snapshot, volume):
-                page.add(table.VOLUME_COPY, seconds_of(copy.held.contents_at), volume.spec.name, node_name(copy.node))
+                labels = volume.spec.name, node_name(copy.node)
+                page.add(table.VOLUME_COPY, seconds_of(copy.held.contents_at), *labels)
+                page.add(table.VOLUME_COPY_COMPARED, seconds_of(copy.held.comparison.finished_at), *labels)
+                page.add(table.VOLUME_COPY_DIFFERING, copy.held.comparison.differing, *labels)
         _add_findings(page, findings)
         if with_reasons:
             _add_reasons(page, findings)

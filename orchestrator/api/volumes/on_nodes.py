@@ -305,7 +305,14 @@ def _summary(snapshot: Snapshot, volume: types_pb2.Volume) -> control_pb2.Volume
         summary.backup.CopyFrom(volume.backup)
         summary.froze.CopyFrom(report_of(snapshot.nodes.get(volume.home.node_id), volume).froze)
         for copy in copies_of(snapshot, volume):
-            summary.copies.add(node_id=copy.node.id, node_name=node_name(copy.node), contents_at=copy.held.contents_at)
+            comparison = copy.held.comparison
+            summary.copies.add(
+                node_id=copy.node.id,
+                node_name=node_name(copy.node),
+                contents_at=copy.held.contents_at,
+                compared_at=comparison.finished_at if comparison.HasField("finished_at") else None,
+                differing_files=comparison.differing,
+            )
     return summary
 
 

@@ -18,8 +18,7 @@ from swarm.names import DISK_FULL
 from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, NODE_STATE_READY, Node, Volume
 
 from orchestrator.scheduler.filters import Demand, Refusals, whole_demand
-from orchestrator.scheduler.volumes.placement import NEEDS, copies_of, users_of, volume_sets
-from orchestrator.scheduler.volumes.sets import others_in_set
+from orchestrator.scheduler.volumes.placement import NEEDS, copies_of, others_in_set, users_of, volume_sets
 from orchestrator.store import Snapshot, kinds
 from orchestrator.store.tables import zone_of
 

@@ -4,18 +4,20 @@ The first primary is the node with the current contents, or if there are none, t
 primary changes in one of these ways:
 
 * **A move.** `next_node_id` names the new primary, which gets a copy while the tasks run. When it has a recent copy,
-  `leaving_since` stops the tasks. The old primary sends the rest, and the new one reports a complete copy (`settled`). Then
-  it becomes the primary. If anything fails before that, the old primary stays, and the tasks start there again.
+  and the old primary has compared that with the volume, `leaving_since` stops the tasks. The old primary sends the rest, and
+  the new one reports a complete copy (`settled`). Then it becomes the primary. If anything fails before that, the old primary
+  stays, and the tasks start there again. A move does not wait for the comparison while the old primary is unfit or shuts down.
 * **A lost primary.** The newest copy is promoted if the operator requests it (`promoted_node_id`), if the node was removed
   from the swarm, or after the volume's failover time. If the volume has a failover time, the old primary may still run tasks
   with it, and its lease must expire first. So `leaving_since` is committed as soon as the node is down: from then on no
   manager renews the lease. `TAKEOVER_DELAY` seconds later the lease has certainly expired.
+  A copy with a known difference gives way to another one that is almost as new.
   An unfit primary may still stop its tasks and send the rest. Then the copy takes over at once, as in a move.
   A primary that is up is lost too if it once reported the contents (`filled`) and no longer does. Then the operator decides.
 * **A conflict.** Newer or diverged contents are known (`scheduler.volumes.contents`). Nothing happens until the
   operator promotes one set of contents.
 
-No automatic decision discards newer or diverged contents, except those of the lost primary.
+No automatic decision discards newer or diverged contents, except those of the lost primary and of a copy that gave way.
 
 The leader times the lease with its monotonic clock, from the moment when it first sees `leaving_since` in the store. A new
 leader starts counting again. Clocks of different hosts are never compared.
@@ -29,7 +31,7 @@ from dataclasses import dataclass, field
 from google.protobuf.timestamp_pb2 import Timestamp
 from swarm import volume_versions as versions
 from swarm.clock import seconds_of, timestamp
-from swarm.feature_levels import STOP_RULE, has_defaults
+from swarm.feature_levels import COMPARISONS, STOP_RULE, has_defaults, level_of_node
 from swarm.leases import TAKEOVER_DELAY
 from swarm.specs.storage.volumes import has_contents, has_lost, has_primary
 from swarm.task_causes import is_out_of_service
@@ -48,9 +50,13 @@ from orchestrator.scheduler.volumes.contents import (
 )
 from orchestrator.scheduler.volumes.placement import (
     Copy,
+    avoided_for,
     copies_of,
+    has_difference,
     is_lost,
     note_rewind,
+    others_in_set,
+    recent_for,
     report_of,
     set_primary,
     users_of,
@@ -58,12 +64,11 @@ from orchestrator.scheduler.volumes.placement import (
     volume_sets,
     volumes_with_primary,
 )
-from orchestrator.scheduler.volumes.sets import copy_sets, failover_time, others_in_set
+from orchestrator.scheduler.volumes.sets import copy_sets, failover_time
 from orchestrator.store import Change, Decision, Snapshot, Update, copy_of, earliest, features, kinds
 from orchestrator.store.faults import Faults
 from orchestrator.store.states import has_run, is_live, is_wanted
 
-RECENT = 300.0  # seconds, or two copy periods; with an older copy, the tasks do not stop for a move yet
 # Seconds for a stopped volume to reach its new primary. Then the tasks restart on the old one.
 FINAL_SYNC_TIMEOUT = 600.0
 FAILING_SYNC_TIMEOUT = 30.0  # the same if the old primary reports a problem
@@ -233,14 +238,18 @@ def successor_copy(snapshot: Snapshot, volume: Volume) -> Copy | None:
         assert reported is not None
         was_passed_over = versions.supersedes(last.version, reported.contents.version.term)
         is_behind = versions.contains(last.version, reported.contents.version)
-        return copy.is_reachable and is_current(reported, others) and (is_behind or not was_passed_over)
+        avoided = (on_node(others, each.node.id, own=False) for each in avoided_for(snapshot, volume, copy))
+        ignored = [each for each in avoided if each and each.contents.version.term == reported.contents.version.term]
+        counted = [each for each in others if each not in ignored]
+        return copy.is_reachable and is_current(reported, counted) and (is_behind or not was_passed_over)
 
     beside, demands = _nodes_of_siblings(snapshot, volume), demands_on(snapshot, volume)
     fit = [] if primary.conflict else filter(may_take_over, copies_of(snapshot, volume))
 
-    def distance(copy: Copy) -> tuple[bool, bool, int]:
+    def distance(copy: Copy) -> tuple[bool, bool, int, bool]:
         left_out = sum(not _can_join(snapshot, each, volume, copy.node) for each in others_in_set(snapshot, volume))
-        return not can_run(copy.node, demands), copy.node.id not in beside, left_out
+        differs = has_difference(snapshot, volume, copy.node)
+        return not can_run(copy.node, demands), copy.node.id not in beside, left_out, differs
 
     return min(fit, key=distance, default=None)
 
@@ -310,7 +319,10 @@ def _move(snapshot: Snapshot, volume: Volume, node: Node, now: float, waited: fl
         return None
     if not primary.HasField("leaving_since"):
         together = [other for other in siblings(snapshot, volume) if other.home.next_node_id == target.id]
-        if not all(_has_arrived(node, target, each, now) for each in (volume, *together)):
+        if not all(
+            _has_arrived(node, target, each, now) and not _awaits_comparison(snapshot, node, target, each)
+            for each in (volume, *together)
+        ):
             return None
         if _is_drain_held(snapshot, node, [volume, *together], now):
             return now + HOLD_CHECK_INTERVAL
@@ -345,10 +357,17 @@ def _settle(snapshot: Snapshot, volume: Volume, node: Node, target: Node, *, now
 
 def _has_arrived(node: Node, target: Node, volume: Volume, now: float) -> bool:
     """Whether the target has a recent copy, so that little is left to send."""
-    held, recent = report_of(target, volume), max(RECENT, 2 * seconds_of(volume.spec.copies.every))
+    held, recent = report_of(target, volume), recent_for(volume)
     is_recent = held.generation == volume.home.generation and seconds_of(held.contents_at) > now - recent
     own = report_of(node, volume)
     return (is_recent or own.sent_ahead_to == target.id) and not own.problem
+
+
+def _awaits_comparison(snapshot: Snapshot, node: Node, target: Node, volume: Volume) -> bool:
+    """Whether the tasks must keep running on `node`, until it has compared the target's copy with the volume."""
+    levels = features.level_of(snapshot.cluster), level_of_node(node.description), level_of_node(target.description)
+    is_emergency = node.status.HasField("unfit") or node.description.shutting_down
+    return min(levels) >= COMPARISONS and not is_emergency and report_of(node, volume).compared_with != target.id
 
 
 def _nodes_of_siblings(snapshot: Snapshot, volume: Volume) -> set[str]:

@@ -9,6 +9,8 @@ from collections.abc import Iterable, Iterator
 
 from swarm.advice import swarmctl
 from swarm.clock import seconds_of
+from swarm.copy_comparisons import last_compared
+from swarm.feature_levels import COMPARISONS, level_of_node
 from swarm.leases import TAKEOVER_DELAY
 from swarm.names import is_superseded_volume, some_of, superseded_volume
 from swarm.specs.scheduling.schedules import show_time
@@ -21,6 +23,7 @@ from swarm.volume_versions import Relation, compare
 from orchestrator.controllers.volumes.copies import awaited_until, can_receive
 from orchestrator.controllers.volumes.primaries import successor_copy
 from orchestrator.findings.finding import CRITICAL, NOTE, STEP, WARNING, Kind, finding
+from orchestrator.findings.storage.comparisons import has_only_differing_files
 from orchestrator.findings.storage.data import return_to_snapshots
 from orchestrator.findings.storage.ignored import ignored_contents
 from orchestrator.findings.storage.room import lack_of_room
@@ -29,6 +32,7 @@ from orchestrator.scheduler.volumes.contents import candidates, conflict_on, nod
 from orchestrator.scheduler.volumes.placement import (
     Copy,
     copies_of,
+    default_copy,
     is_gone,
     is_lost,
     left_behind,
@@ -47,7 +51,7 @@ from orchestrator.scheduler.volumes.remedies import (
     volume_named,
 )
 from orchestrator.scheduler.volumes.sets import ahead_of, failover_time
-from orchestrator.store import Snapshot, kinds
+from orchestrator.store import Snapshot, features, kinds
 from orchestrator.store.faults import STRICT, Faults
 from orchestrator.store.tables import node_name
 
@@ -131,6 +135,9 @@ def _lost(snapshot: Snapshot, volume: types.Volume) -> Finding:
         advice = f"wait for that, or {advice}"
         if since:
             where += f" at {show_time(since + max(TAKEOVER_DELAY, failover_time(snapshot, volume)), '', seconds=True)}"
+    if features.level_of(snapshot.cluster) >= COMPARISONS and (best := copy or default_copy(snapshot, volume)):
+        which = "that copy" if copy else f"its copy on {node_name(best.node)}"
+        where += f"; {which} {last_compared(best.held.comparison)}"
     severity = CRITICAL if copy is None else WARNING
     return finding("volume", volume.spec.name, "home-lost", where, advice, severity=severity, since=since)
 
@@ -139,14 +146,17 @@ def _moving(snapshot: Snapshot, volume: types.Volume) -> Finding:
     source, target = map(snapshot.nodes.name_of, (volume.home.node_id, volume.home.next_node_id))
     problem, node = _problem(snapshot, volume), snapshot.nodes.get(volume.home.node_id)
     here = references(snapshot, [volume.home.node_id])
-    back = swarmctl("service move SERVICE {}", here)
+    back, held = swarmctl("service move SERVICE {}", here), report_of(node, volume)
+    moves = f"moves from {source} to {target}"
+    if held.compared_bytes and not held.compared_with and not volume.home.HasField("leaving_since"):
+        moves += f"; {min(100, 100 * held.compared_bytes // max(1, held.size_bytes))}% of the copy there is compared"
     if node is not None and node.spec.availability == types.AVAILABILITY_DRAIN:
         back = swarmctl("node update --availability active {}", reference(snapshot, node))
     return finding(
         "volume",
         volume.spec.name,
         "moving",
-        f"cannot move from {source} to {target}: {problem}" if problem else f"moves from {source} to {target}",
+        f"cannot move from {source} to {target}: {problem}" if problem else moves,
         f"to keep it on {here}: {back}" if problem else "",
         severity=WARNING if problem else NOTE,
     )
@@ -230,7 +240,8 @@ def _replaced(snapshot: Snapshot, volume: types.Volume) -> Finding:
         for node, used in _elsewhere(snapshot, name, volume.home.node_id)
         if not used.by_hand
     ]
-    advice = ""
+    advice, comparison = "", volume.home.comparison
+    compared = f"; that copy {last_compared(comparison)}" if volume.home.HasField("comparison") else ""
     if others:
         lost = snapshot.nodes[max(others)[1]]
         there = reference(snapshot, lost)
@@ -241,7 +252,8 @@ def _replaced(snapshot: Snapshot, volume: types.Volume) -> Finding:
         name,
         "copy-in-use",
         f"continued {contents} on {snapshot.nodes.name_of(volume.home.node_id)}"
-        + ", and lacks the writes since then" * bool(at),
+        + ", and lacks the writes since then" * bool(at)
+        + compared,
         advice,
         since=seconds_of(volume.home.since),
         severity=NOTE,
@@ -273,7 +285,9 @@ def _to_read(node: str, volume: str) -> str:
 
 
 def other_contents(snapshot: Snapshot, name: str, node_id: str) -> Iterator[Finding]:
-    """Names the contents that other nodes have of a volume that is in use on this node. Only older ones are safe to remove."""
+    """Names the contents that other nodes have of a volume that is in use on this node.
+
+    Only older ones are safe to remove, once their node has compared them with the volume."""
     found = candidates(snapshot, name)
     ours = on_node(found, node_id, own=True)
     shown: list[str] = []
@@ -284,6 +298,8 @@ def other_contents(snapshot: Snapshot, name: str, node_id: str) -> Iterator[Find
         is_older = ours is not None and other is not None and compare(ours.contents, other.contents) is Relation.OLDER
         if not used.empty:
             what = "older" if is_older else "may have writes of its own"
+            if is_older and other is not None and not other.contents.compared and _compares(snapshot, node):
+                is_older, what = False, "older, but not compared with the volume"
             shown.append(f"{node_name(node)} ({what}, {_last_use(node, used)}{_size(used, ', {}')})")
             if is_older:
                 older.append(reference(snapshot, node))
@@ -303,13 +319,17 @@ def other_contents(snapshot: Snapshot, name: str, node_id: str) -> Iterator[Find
         )
 
 
+def _compares(snapshot: Snapshot, node: types.Node) -> bool:
+    return min(features.level_of(snapshot.cluster), level_of_node(node.description)) >= COMPARISONS
+
+
 def _set_aside(snapshot: Snapshot) -> Iterator[Finding]:
     """Names the volumes NAME.before-TIME, which no prune removes. It leaves out those that `volume rm` cannot remove now."""
     kept: dict[str, list[tuple[types.UsedVolume, types.Node]]] = {}
     for node in snapshot.nodes:
         if node.status.state == types.NODE_STATE_READY:
             for used in node.description.used_volumes:
-                if not is_superseded_volume(used.name):
+                if not is_superseded_volume(used.name) or has_only_differing_files(snapshot, used.name, node):
                     continue
                 if not any(users_of(snapshot, types.Volume(spec=types.VolumeSpec(name=used.name)))):
                     kept.setdefault(used.name.rpartition(".")[0], []).append((used, node))

@@ -12,14 +12,16 @@ from dataclasses import dataclass
 
 from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.advice import Origin, swarmctl
-from swarm.clock import timestamp
-from swarm.feature_levels import COPY_SETS, Need
+from swarm.clock import seconds_of, timestamp
+from swarm.copy_comparisons import MAX_PATH, kept_volumes
+from swarm.feature_levels import COMPARISONS, COPY_SETS, Need
 from swarm.specs.scheduling.constraints import parse_constraint
 from swarm.specs.storage.volumes import binds, has_lost, has_primary, volume_mounts
 from swarm.specs.templates import in_slot
 from swarm.v1.types_pb2 import (
     NODE_STATE_DOWN,
     NODE_STATE_READY,
+    CopyComparison,
     HeldVolume,
     Node,
     Rewind,
@@ -44,6 +46,7 @@ from orchestrator.scheduler.volumes.contents import (
 from orchestrator.scheduler.volumes.writers import volume_names
 from orchestrator.store import Snapshot, features, kinds
 
+RECENT = 300.0  # seconds
 MISSING = "is missing on"  # between a volume and a node that is up
 NEEDS = Need(4, "copies of volumes")  # older agents make no copies, and do not know that a volume has left them
 
@@ -134,10 +137,46 @@ def copies_of(snapshot: Snapshot, volume: Volume) -> Sequence[Copy]:
     return [found[each.node_id] for each in best_first([each for each in reports if not each.is_own])]
 
 
+def others_in_set(snapshot: Snapshot, volume: Volume) -> Sequence[Volume]:
+    """During a failover, some of them may have their new primary node already."""
+    volumes = snapshot.table(kinds.VOLUME) if volume.copy_set else ()
+    return [each for each in volumes if each.copy_set == volume.copy_set and each.id != volume.id]
+
+
+def recent_for(volume: Volume) -> float:
+    """The seconds for which a copy of the volume counts as recent."""
+    return max(RECENT, 2 * seconds_of(volume.spec.copies.every))
+
+
+def has_difference(snapshot: Snapshot, volume: Volume, node: Node) -> bool:
+    """Whether the node's copy of the volume is known to differ, or that of another volume which must follow it."""
+    return any(report_of(node, each).comparison.differing for each in (volume, *others_in_set(snapshot, volume)))
+
+
+def avoided_for(snapshot: Snapshot, volume: Volume, copy: Copy) -> list[Copy]:
+    """The copies with a known difference that give way to this one, although they may be a few rounds newer."""
+    if has_difference(snapshot, volume, copy.node):
+        return []
+    until = seconds_of(copy.held.contents_at) + recent_for(volume)
+    return [
+        each
+        for each in copies_of(snapshot, volume)
+        if has_difference(snapshot, volume, each.node)
+        and each.held.generation == copy.held.generation
+        and seconds_of(each.held.contents_at) <= until
+    ]
+
+
 def newest_copy(snapshot: Snapshot, volume: Volume) -> Copy | None:
-    """The newest copy on a node that is up, if possible on one that the constraints of its services allow."""
-    reachable = (copy for copy in copies_of(snapshot, volume) if copy.is_reachable)
-    return min(reachable, key=lambda copy: bool(to_allow_users(snapshot, volume, copy.node)), default=None)
+    """The newest copy on a node that is up. If possible, the constraints of its services allow the node, and the copy has
+    no known difference."""
+    reachable = [copy for copy in copies_of(snapshot, volume) if copy.is_reachable]
+    avoided = {each.node.id for copy in reachable for each in avoided_for(snapshot, volume, copy)}
+    return min(
+        reachable,
+        key=lambda copy: (bool(to_allow_users(snapshot, volume, copy.node)), copy.node.id in avoided),
+        default=None,
+    )
 
 
 def default_copy(snapshot: Snapshot, volume: Volume, node_id: str = "") -> Copy | None:
@@ -152,8 +191,12 @@ def default_copy(snapshot: Snapshot, volume: Volume, node_id: str = "") -> Copy 
         return None
     found, kept = candidates(snapshot, volume.spec.name), {each.node.id for each in copies}
     others = [each for each in found if each.node_id not in ({volume.home.node_id} if each.is_own else kept)]
-    reported = on_node(found, copy.node.id, own=False)
-    return copy if reported is not None and is_current(reported, others) else None
+    avoided = [] if node_id else [each for each in avoided_for(snapshot, volume, copy) if each.is_reachable]
+    for choice in (copy, *avoided):  # an avoided copy may be the only one that has all writes of the latest backup
+        reported = on_node(found, choice.node.id, own=False)
+        if reported is not None and is_current(reported, others):
+            return choice
+    return None
 
 
 def to_allow(service: Service, node: Node) -> str:
@@ -206,9 +249,21 @@ def set_primary(
         keeps_own=keeps_own,
         supersedes=latest((*volume.home.supersedes, volume.home.removed.contents.version.term, *terms_of(given_up))),
     )
+    is_copy = not keeps_own and (contents_at is None or contents_at.ToNanoseconds())
+    if is_copy and features.level_of(snapshot.cluster) >= COMPARISONS:
+        primary.comparison.CopyFrom(_last_comparison(snapshot.nodes[node_id], volume))
     volume.home.CopyFrom(primary)
     if contents_at is not None:
         note_rewind(snapshot, volume, primary.contents_at)
+
+
+def _last_comparison(node: Node, volume: Volume) -> CopyComparison:
+    """The node stops reporting it when its copy becomes the volume. The result has a bounded size."""
+    comparison = CopyComparison()
+    comparison.CopyFrom(report_of(node, volume).comparison)
+    comparison.set_aside[:] = kept_volumes(comparison, volume.spec.name, node)
+    comparison.example, comparison.unreadable = comparison.example[: MAX_PATH + 1], ""
+    return comparison
 
 
 def note_rewind(snapshot: Snapshot, volume: Volume, to: Timestamp) -> None:

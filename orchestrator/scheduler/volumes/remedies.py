@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from swarm.advice import swarmctl
+from swarm.copy_comparisons import file_count
 from swarm.names import STACK_LABEL
 from swarm.specs.storage.volumes import has_primary
 from swarm.v1.types_pb2 import (
@@ -28,11 +29,13 @@ from orchestrator.scheduler.volumes.contents import (
     on_node,
 )
 from orchestrator.scheduler.volumes.placement import (
+    avoided_for,
     default_copy,
     has_slot_volumes,
     is_gone,
     is_lost,
     origin_of_constraints,
+    report_of,
     to_allow,
     to_allow_users,
     users_of,
@@ -51,8 +54,11 @@ def remedy_commands(snapshot: Snapshot, volume: Volume) -> str:
     name, found = volume.spec.name, best_first(candidates(snapshot, volume.spec.name))
     if runs_despite_backup(snapshot, volume):
         found.sort(key=lambda each: not (each.is_own and each.node_id == volume.home.node_id))
+    if default := default_copy(snapshot, volume):
+        avoided = {each.node.id for each in avoided_for(snapshot, volume, default)}
+        found.sort(key=lambda each: not each.is_own and each.node_id in avoided)
     usable = [each for each in found if each.is_reachable and not each.is_empty]
-    remedies = [(_command(snapshot, volume, each, found), f"continues from {each}") for each in usable]
+    remedies = [(_command(snapshot, volume, each, found), _effect(volume, each)) for each in usable]
     absent = [each for each in found if not each.is_reachable and each.node_id != volume.home.node_id]
     better = f"a node that is down has {absent[0]}" if absent else ""
     empty = swarmctl("volume promote --empty --node NODE {}", name)
@@ -66,6 +72,11 @@ def remedy_commands(snapshot: Snapshot, volume: Volume) -> str:
     if found and not volume.home.node_id and all(each.node is None for each in found):
         remedies.append((empty, "starts empty; the backups stay"))
     return ", or: ".join(f"{command} ({effect})" for command, effect in remedies[:MAX_REMEDIES])
+
+
+def _effect(volume: Volume, chosen: Candidate) -> str:
+    differing = 0 if chosen.is_own else report_of(chosen.node, volume).comparison.differing
+    return f"continues from {chosen}" + f", which is known to differ in {file_count(differing)}" * bool(differing)
 
 
 def runs_despite_backup(snapshot: Snapshot, volume: Volume) -> bool:

@@ -16,7 +16,7 @@ from swarm.specs.storage.volumes import binds, volume_mounts
 from swarm.specs.templates import in_slot
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, Mount, Rewind, Service, Volume
 
-from orchestrator.scheduler.volumes.placement import report_of, slots_of
+from orchestrator.scheduler.volumes.placement import others_in_set, report_of, slots_of
 from orchestrator.scheduler.volumes.remedies import volume_named
 from orchestrator.store import Snapshot, features, kinds
 
@@ -53,12 +53,6 @@ def copy_sets(snapshot: Snapshot) -> Mapping[str, str]:
         if volume.spec.name in related:
             sets[related[volume.spec.name], volume.home.node_id].append(volume.id)
     return {id_: min(ids) for ids in sets.values() if len(ids) > 1 for id_ in ids}
-
-
-def others_in_set(snapshot: Snapshot, volume: Volume) -> Sequence[Volume]:
-    """During a failover, some of them may have their new primary node already."""
-    volumes = snapshot.table(kinds.VOLUME) if volume.copy_set else ()
-    return [each for each in volumes if each.copy_set == volume.copy_set and each.id != volume.id]
 
 
 def promoted_with(snapshot: Snapshot, volume: Volume) -> Sequence[Volume]:

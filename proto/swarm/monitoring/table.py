@@ -82,6 +82,18 @@ VOLUME_COPY = _cluster.gauge(
     "volume",
     "node",
 )
+VOLUME_COPY_COMPARED = _cluster.gauge(
+    "swarm_volume_copy_compared_timestamp_seconds",
+    "When a comparison of a node's copy with its volume last finished; 0 if never.",
+    "volume",
+    "node",
+)
+VOLUME_COPY_DIFFERING = _cluster.gauge(
+    "swarm_volume_copy_differing_files",
+    "Files of a node's copy that are known to differ from the volume, until they are repaired.",
+    "volume",
+    "node",
+)
 TASKS = _cluster.gauge("swarm_tasks", "Tasks by observed state.", "state")
 TASK_SCHEDULING = _cluster.histogram(
     "swarm_task_scheduling_seconds", "Time from a task's creation until it was assigned, and until it ran.", "step"

@@ -26,6 +26,7 @@ NOT_RUN = {
         manager:certificate-expired manager:no-leader manager:not-compared manager:unreachable node:cannot-encrypt
         node:firewall node:no-console node:unconnected node:unfit swarm:address-doubled swarm:key-rotation
         swarm:mixed-versions swarm:no-relay swarm:upgrade-running swarm:upgrade-unfinished swarm:wireguard-go
+        volume:comparison-overdue volume:file-unreadable
         nodes:* paths:*""",
 }  # MODULE:* stands for the open kinds of that module
 IN_A_LAB = {  # these cluster tests run the printed advice, and see the finding end

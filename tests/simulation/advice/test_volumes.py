@@ -10,7 +10,7 @@ from swarm.names import superseded_volume
 from swarm.v1 import types_pb2 as types
 from swarm.v1.node_pb2 import RemoveNodeVolumeRequest
 
-from orchestrator.findings.storage.volumes import interval_warnings
+from orchestrator.findings.storage.volumes import interval_warnings, other_contents
 from orchestrator.store import Create, Update, copy_of
 from tests.simulation.advice.cases import (
     HOSTILE,
@@ -150,10 +150,11 @@ def the_target_of_a_drain_is_unreachable() -> World:
 class Disks(World):
     """Agents report the volumes that they have, and remove them when the API asks."""
 
-    def keep(self, node_id: str, name: str, position: int = 1) -> None:
+    def keep(self, node_id: str, name: str, position: int = 1, *, compared: bool = True) -> None:
         """Contents with a higher `position` have all writes of those with a lower one."""
         used = {"name": name, "used_at": timestamp(self.now)}
         contents = {"name": name, "version": {"branches": [{"id": 1, "position": position}], "term": {"series": 1}}}
+        contents["compared"] = compared
         change(self, self.snapshot.nodes[node_id], description={"used_volumes": [used], "contents": [contents]})
 
     def agent_remove(self, node: types.Node, request: RemoveNodeVolumeRequest) -> None:
@@ -185,6 +186,37 @@ def another_node_has_older_contents() -> World:
     world.keep("n2", "data", position=2)
     world.keep("n3", "data")
     on_node(world, "n2")
+    return world
+
+
+@pytest.mark.parametrize(("level", "advised"), [(9, "volume rm"), (10, "volume backup --node n3 data")])
+def test_older_contents_are_advised_for_removal_only_after_a_comparison(level: int, advised: str) -> None:
+    world = Disks(1, nodes=3)
+    change(world, world.snapshot.nodes["n3"], description={"feature_level": level})
+    world.keep("n2", "data", position=2)
+    world.keep("n3", "data", compared=False)
+    (found,) = other_contents(world.snapshot, "data", "n2")
+    assert advised in found.advice and found.advice.count("swarmctl") == 1
+    assert ("not compared with the volume" in found.problem) == (level == 10)
+
+
+class Repaired(CopyingWorld, Disks):
+    """The node of the copy keeps its versions of two files that differed."""
+
+    def _report(self, node_id: str) -> None:
+        super()._report(node_id)
+        node = copy_of(self.snapshot.nodes[node_id])
+        for held in node.description.volumes:
+            if held.HasField("contents_at"):
+                held.comparison.CopyFrom(types.CopyComparison(found=2, set_aside=[superseded_volume("data", 0)]))
+        self._api([Update(node)])
+
+
+@case("volume:copy-differs", "volume rm")
+def a_copy_was_repaired() -> World:
+    world = Repaired(1)
+    world.run(70)
+    world.keep(world.volume.copies[0].node_id, superseded_volume("data", 0))
     return world
 
 

@@ -43,6 +43,7 @@ class Disk:
     generation: int = 0
     contents_at: float | None = None  # None: in use, or last used here
     settled: Timestamp | None = None
+    compared_with: str = ""
 
 
 @dataclass
@@ -76,6 +77,7 @@ class CopyingWorld(World):
         self.counts_from_answer = counts_from_answer
         self.clock_sleeps = clock_sleeps
         self.truth: list[str] = []  # the records of the current primary node
+        self.compares = True  # whether the comparison of a move finishes
         self.slow_answers = 0.0  # the longest time that answers of managers may take
         super().__init__(seed, nodes=nodes)
         spec = VolumeSpec(name=NAME)
@@ -207,6 +209,11 @@ class CopyingWorld(World):
                     made.settled = primary.leaving_since
                 self.hosts[node_id].disk = made
                 self._report(node_id)
+        target = primary.next_node_id
+        is_compared = self.compares and target in node_ids and target in self.agents and self.agents[target].reachable
+        if source.disk.compared_with != target and (is_compared or source.disk.compared_with):
+            source.disk.compared_with = target if is_compared else ""
+            self._report(primary.node_id)
 
     def _report(self, node_id: str) -> None:
         disk, node = self.hosts[node_id].disk, self.snapshot.nodes.get(node_id)
@@ -216,6 +223,7 @@ class CopyingWorld(World):
         held = HeldVolume(name=NAME, generation=disk.generation, leased=is_primary and self._is_leased())
         if disk.contents_at is not None:
             held.contents_at.CopyFrom(timestamp(disk.contents_at))
+        held.compared_with = disk.compared_with
         if disk.settled is not None:
             held.settled.CopyFrom(disk.settled)
         changed = copy_of(node)

@@ -276,3 +276,17 @@ def test_an_unknown_outcome_is_named_only_if_the_user_asks() -> None:
         return asyncio.run(Forecasts().get(world.snapshot, request, managers(), caller, world.now)).summary
 
     assert "the outcome for web is unknown" in summary(brief=False) and not summary(brief=True)
+
+
+@pytest.mark.parametrize("failover", [None, 30])
+@pytest.mark.parametrize(("days", "differing"), [(1, 0), (1, 2), (8, 0)])
+def test_it_names_a_known_difference_and_an_overdue_comparison(failover, days: int, differing: int) -> None:
+    world = CopyingWorld(1, failover=failover)
+    world.run(70)
+    node = copy_of(world.snapshot.nodes[world.volume.copies[0].node_id])
+    comparison = report_of(node, world.volume).comparison
+    comparison.differing, comparison.finished_at.seconds = differing, int(world.now) - days * 86400
+    world.commit("dispatcher", [Update(node)])
+    reason = predicted(world, without=[world.volume.home.node_id])["data"].reason
+    assert ("that copy was last compared" in reason) == (days == 8 or bool(differing))
+    assert ("known to differ in 2 files" in reason) == bool(differing)

@@ -34,13 +34,15 @@ def drain(world: World, node_id: str) -> None:
 
 
 def send_ahead(world: World) -> None:
-    """The targets of all moves report a recent copy."""
+    """The targets of all moves report a recent copy, and their sources have compared it."""
     changes = []
     for volume in world.snapshot.table(kinds.VOLUME):
         target = copy_of(world.snapshot.nodes[volume.home.next_node_id])
         held = target.description.volumes.add(name=volume.spec.name, generation=volume.home.generation)
         held.contents_at.CopyFrom(timestamp(world.now))
-        changes.append(Update(target))
+        source = copy_of(world.snapshot.nodes[volume.home.node_id])
+        source.description.volumes.add(name=held.name, generation=held.generation, compared_with=target.id)
+        changes += [Update(target), Update(source)]
     world.commit("dispatcher", changes)
 
 

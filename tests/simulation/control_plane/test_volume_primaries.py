@@ -115,6 +115,25 @@ def test_a_move_whose_target_is_lost_leaves_the_service_where_it_is() -> None:
     assert primary_of(world) == primary and not world.volume.home.next_node_id
 
 
+@pytest.mark.parametrize(
+    "emergency", [None, {"description": {"shutting_down": True}}, {"status": {"unfit": {"spared": 1}}}]
+)
+def test_a_move_waits_for_its_comparison_until_there_is_an_emergency(emergency: dict | None) -> None:
+    world = CopyingWorld(1)
+    world.compares = False
+    world.run(100)
+    primary, target = primary_of(world), world.volume.copies[0].node_id
+    decide(world, next_node_id=target)
+    world.run(900)
+    assert primary_of(world) == primary and not world.volume.home.HasField("leaving_since")
+    world.compares = emergency is None
+    node = copy_of(world.snapshot.nodes[primary])
+    node.MergeFrom(type(node)(**emergency or {}))
+    world.commit("dispatcher", [Update(node)])
+    world.run(40)
+    assert primary_of(world) == target and not world.volume.home.HasField("contents_at")
+
+
 def live(seed: int, **defects: bool) -> None:
     """Partitions, pauses, drains, moves, new leaders and late answers. The world checks each start of a container."""
     rng = random.Random(seed)

@@ -10,6 +10,7 @@ from typing import Annotated
 
 import typer
 from swarm.clock import seconds_of
+from swarm.copy_comparisons import differing_files, file_count, where_kept
 from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, SwarmError
 from swarm.names import task_name
 from swarm.specs.scheduling.modes import mode_name
@@ -61,8 +62,8 @@ def move(
 ) -> None:
     """Move a service to another node, with its volumes.
 
-    The volumes are copied while the tasks run. Then the tasks stop, the last differences follow, and the tasks start on the
-    other node. If anything fails before that, they keep running where they were.
+    The volumes are copied and compared while the tasks run. Then the tasks stop, the last differences follow, and the tasks
+    start on the other node. If anything fails before that, they keep running where they were.
     """
     seconds, rate = wait_seconds(options), byte_count(options.rate, "--rate")
     if 0 < rate < MIN_RATE:
@@ -77,8 +78,8 @@ def move(
     for volume in response.volumes:
         if any(node in (each.node_id, each.node_name) for each in summary_of(managers, volume.spec.name).nodes):
             output.note(
-                f"This replaces the older contents on {node}; "
-                f"if they have writes of their own, they become the volume {volume.spec.name}.before-TIME"
+                f"This replaces the older contents on {node}. They become the volume {volume.spec.name}.before-TIME, "
+                "which is removed by itself only if nothing is lost with it"
             )
     if not moving:
         output.note(f"{service} is on {node} already, and stays there")
@@ -144,13 +145,35 @@ def _note_holds(context: typer.Context) -> None:
 
 def _state(managers: Managers, name: str, primary: types.VolumeHome) -> str:
     """The progress of a move."""
-    reports = get_node(managers, primary.node_id).description.volumes
-    held = next((each for each in reports if each.name == name), types.HeldVolume())
+    held = _report(managers, primary.node_id, name)
     if held.problem:
         return f"{held.problem}; retrying"
     if primary.HasField("leaving_since"):
         return "the tasks stop, and the last differences follow"
+    if held.compared_with == primary.next_node_id:
+        return "the copy is compared"
+    if held.compared_bytes:
+        state = f"{words.size(min(held.compared_bytes, held.size_bytes))} compared, of {words.size(held.size_bytes)}"
+        differing = _report(managers, primary.next_node_id, name).comparison.differing
+        return f"{state}; sending {file_count(differing)} again" if differing else state
     return f"{words.size(held.moved_bytes)} sent, of {words.size(held.size_bytes)}" if held.size_bytes else "copying"
+
+
+def _report(managers: Managers, node_id: str, name: str) -> types.HeldVolume:
+    reports = get_node(managers, node_id).description.volumes
+    return next((each for each in reports if each.name == name), types.HeldVolume())
+
+
+def _note_differences(managers: Managers, name: str, primary: types.VolumeHome) -> None:
+    """Says what the comparison of a finished move has found."""
+    comparison = primary.comparison
+    if comparison.found and seconds_of(comparison.found_at) >= seconds_of(comparison.began_at):
+        node = get_node(managers, primary.node_id)
+        output.note(
+            f"Warning: volume {name} differed from its copy on {node.spec.name or node.description.hostname} in "
+            f"{differing_files(comparison)}{where_kept(comparison, name, node)}. "
+            "The damage may be in the volume itself; see `swarmctl status`"
+        )
 
 
 def _wait_for(
@@ -170,6 +193,7 @@ def _wait_for(
                 name, primary = volume.spec.name, _VOLUMES.get(managers, volume.id).home
                 if primary.node_id == volume.home.next_node_id:
                     moving.remove(volume)
+                    _note_differences(managers, name, primary)
                 elif primary.next_node_id != volume.home.next_node_id:
                     raise FailedPrecondition(_failure_message(managers, name, volume.home))
                 elif time.monotonic() > deadline:

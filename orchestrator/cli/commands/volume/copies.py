@@ -9,6 +9,7 @@ from typing import Annotated, Any, cast
 
 import typer
 from swarm.clock import seconds_of
+from swarm.copy_comparisons import last_compared
 from swarm.errors import DeadlineExceeded, FailedPrecondition, NotFound
 from swarm.escaping import visible
 from swarm.leases import TAKEOVER_DELAY
@@ -165,6 +166,8 @@ def promote(
     at = seconds_of(primary.contents_at)
     contents = f"with its contents of {show_time(at, '')}" if at else "empty"
     output.line(f"{volume} continues on {name}, {'with the contents of that node' if primary.keeps_own else contents}")
+    if primary.HasField("comparison"):
+        output.note(f"That copy {last_compared(primary.comparison)}")
 
 
 def confirm_off(managers: Managers, reference: str) -> None:

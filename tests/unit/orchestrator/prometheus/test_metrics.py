@@ -204,3 +204,17 @@ async def test_the_time_of_reading_back_is_that_of_the_repository_in_use() -> No
     volume.backup.read_backs.add(target="/new", intact_at=timestamp(200))
     await world.commit(Create(volume))
     assert samples(page(world))['swarm_volume_backup_read_timestamp_seconds{volume="data"}'] == 200
+
+
+async def test_each_copy_has_the_result_of_its_comparisons() -> None:
+    world = await cluster(1)
+    volume = types.Volume(id="v", spec={"name": "data"}, home={"node_id": "gone", "generation": 1})
+    for number, comparison in ((8, {}), (9, {"finished_at": timestamp(200), "differing": 3})):
+        node = types.Node(id=f"c{number}", number=number, spec={"name": f"c{number}"})
+        node.description.volumes.add(name="data", generation=1, contents_at=timestamp(300), comparison=comparison)
+        volume.copies.add(node_id=node.id)
+        await world.commit(Create(node))
+    await world.commit(Create(volume))
+    found = samples(page(world))
+    for metric, values in (("compared_timestamp_seconds", [0, 200]), ("differing_files", [0, 3])):
+        assert [found[f'swarm_volume_copy_{metric}{{volume="data",node="{each}"}}'] for each in ("c8", "c9")] == values

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -10,6 +11,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli import main
 from orchestrator.cli.commands.service import move
+from orchestrator.scheduler.volumes.placement import set_primary
 from orchestrator.store import Create, Update, copy_of, features, kinds
 from tests.unit.orchestrator.api.support import ServedApi
 from tests.unit.orchestrator.api.volumes.test_moves import node, service, volume
@@ -43,3 +45,31 @@ def test_an_interrupted_move_says_what_the_service_does_now(
         served.commit([Create(each) for each in (*nodes, service(), volume())])
         assert main.run(["--host", served.host, "service", "move", "db", "w2"]) != 0
     assert said in capsys.readouterr().err
+
+
+def test_a_move_shows_its_comparison_and_what_that_found(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def advance(_: float) -> None:
+        data = copy_of(served.api.snapshot.table(kinds.VOLUME)["v"])
+        if next(polls):
+            set_primary(served.api.snapshot, data, "n2", 2000.0)
+            served.commit([Update(data)])
+
+    polls, kept = count(), "data.before-2027-01-01T000000"
+    monkeypatch.setattr(move, "time", SimpleNamespace(sleep=advance, monotonic=lambda: 0.0))
+    monkeypatch.setattr(move, "summary_of", lambda *_: SimpleNamespace(nodes=()))
+    monkeypatch.setattr(move.wait, "wait", lambda *_, **__: None)
+    monkeypatch.setattr(features, "level_of", lambda _: features.SUPPORTED)
+    source, target = node(1), node(2, copy_at=1000)
+    source.number, target.number = 2, 3
+    source.description.volumes.add(name="data", generation=1, size_bytes=4000, compared_bytes=1000)
+    target.description.used_volumes.add(name=kept)
+    found = types.CopyComparison(differing=2, found=2, example="base/1", set_aside=[kept])
+    target.description.volumes[0].comparison.CopyFrom(found)
+    with ServedApi(tmp_path / "control.sock") as served:
+        served.commit([Create(each) for each in (source, target, service(), volume())])
+        assert main.run(["--host", served.host, "service", "move", "db", "w2"]) == 0
+    said = " ".join(capsys.readouterr().err.split())
+    assert "volume data: 1kB compared, of 4kB; sending 2 files again" in said
+    assert f"on w2 in 2 files, such as “base/1”; that node keeps the copy's versions in {kept}" in said
