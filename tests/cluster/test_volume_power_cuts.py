@@ -1,7 +1,8 @@
 """The primary node or the receiver loses power at a random moment of a round, while programs write to the volume.
 
 Afterwards each copy must have the bytes that the volume had at the moment that the copy names. So must the copy of each
-later round. There is no lab: both sides run in this process, each on a loop device with the default mount options.
+later round. Comparisons run meanwhile, and must report no file that is right.
+There is no lab: both sides run in this process, each on a loop device with the default mount options.
 
 SWARM_TEST_CUTS is the number of cuts for each file system. SWARM_TEST_SEED decides the writes and the cuts, but the scheduler
 decides how they interleave. So a failure may need several runs of its seed.
@@ -10,17 +11,14 @@ decides how they interleave. So a failure may need several runs of its seed.
 from __future__ import annotations
 
 import asyncio
-import fcntl
 import hashlib
 import os
 import random
 import sqlite3
-import struct
-import subprocess
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, nullcontext, suppress
 from itertools import count
 from pathlib import Path
 
@@ -32,22 +30,25 @@ from swarm.rpc.servers import RpcServer
 from swarm.v1.copies_pb2 import CopyTransfer
 from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server
 
+from agent.host.layout import Directories
 from agent.volumes.blocks import changes, files
 from agent.volumes.blocks.patches import Baseline
-from agent.volumes.copies import CopyStore
+from agent.volumes.comparison.receiver import ComparedCopies
+from agent.volumes.comparison.sender import Comparison
 from agent.volumes.replication.rounds import Round, copy_round
 from agent.volumes.replication.service import NodeCopiesService
+from agent.volumes.store import VolumeStore
 from tests.integration.agent.volumes.replication.test_capture import TICK
 from tests.integration.agent.volumes.replication.test_copies import AUTHORITY, WORKER, Copying
 from tests.support.file_writers import PAGE, FileWriter
+from tests.support.loop_disks import MKFS, Disk
 from tests.support.waiting import TIMEOUT, until
 
 CUTS = int(os.environ.get("SWARM_TEST_CUTS", "10"))
 SEED = int(os.environ.get("SWARM_TEST_SEED", "1"))
 LARGE = 32 * PAGE  # such files are sent as patches
-MKFS = {"ext4": "mkfs.ext4 -q -b 4096", "xfs": "mkfs.xfs -q"}
+MAX_ROUNDS = 12  # of one comparison
 STEPS = "rename", "replace", "link", "unlink", "utime", "fsync", "fdatasync"  # of `os`; a cut can precede each call
-SHUTDOWN, WITHOUT_LOG_FLUSH = 0x8004587D, struct.pack("=I", 2)  # the same ioctl for ext4 and XFS
 
 
 def contents(root: Path) -> dict[str, str]:
@@ -59,46 +60,6 @@ def contents(root: Path) -> dict[str, str]:
 
 def ctimes(root: Path) -> dict[str, int]:
     return {str(path.relative_to(root)): path.stat().st_ctime_ns for path in root.rglob("*") if path.is_file()}
-
-
-class Disk:
-    """A file system on a loop device in memory."""
-
-    def __init__(self, stack: AsyncExitStack, kind: str, place: Path) -> None:
-        self.place, self.is_on = place, False
-        self.lossy_cuts = 0  # those that have lost a write
-        with os.fdopen(os.memfd_create("disk"), "wb") as image:
-            image.truncate(310 << 20)
-            attach = ["losetup", "--find", "--show", f"/proc/{os.getpid()}/fd/{image.fileno()}"]
-            self._device = subprocess.check_output(attach, text=True).strip()
-        stack.callback(subprocess.run, ["losetup", "--detach", self._device], check=True)
-        subprocess.run([*MKFS[kind].split(), self._device], check=True)
-        self._mount()
-        self.number = place.stat().st_dev
-        stack.callback(subprocess.run, ["umount", "--lazy", place], check=False)
-
-    def _mount(self) -> None:
-        subprocess.run(["mount", "--mkdir", self._device, self.place], check=True)
-        self.is_on = True
-
-    def cut(self, *, after_commit: bool) -> None:
-        """Nothing more reaches the disk. `after_commit`: another program's sync has just committed the journal.
-
-        The journal then has names, sizes and times whose data is still in memory, as it has every few seconds."""
-        with (self.place / "neighbour").open("ab", buffering=0) as file:
-            if after_commit:
-                file.write(b"synced")
-                os.fsync(file.fileno())
-            file.write(b"unsynced")
-            self._unsynced_size = file.tell()
-            fcntl.ioctl(file, SHUTDOWN, WITHOUT_LOG_FLUSH)
-        self.is_on = False
-
-    async def boot(self) -> None:
-        await until(lambda: subprocess.run(["umount", self.place], capture_output=True, check=False).returncode == 0)
-        self._mount()
-        (self.place / "neighbour").touch()
-        self.lossy_cuts += (self.place / "neighbour").stat().st_size < self._unsynced_size
 
 
 class Programs:
@@ -158,7 +119,10 @@ class Nodes:
         self._copying = Copying(self.primary.place)
         self.source = self._copying.source
         self._copying.limit(clock_tick=TICK, large_bytes=LARGE, max_frozen=TIMEOUT)
-        self._moments: list[tuple[float, dict[str, str]]] = []  # the time and the contents of each freeze
+        self._may_differ: set[str] = set()  # see `boot_primary`
+        self._moments: list[
+            tuple[float, dict[str, str], set[str]]
+        ] = []  # each freeze's time, contents and `_may_differ`
         self._promised = 0.0  # the newest moment that the receiver has acknowledged
         self._seconds, self._steps = 0.0, 0  # of the last whole round
 
@@ -171,7 +135,7 @@ class Nodes:
             self._programs.change()
 
     def _start_primary(self) -> None:
-        self._copying.baseline = Baseline()
+        self._copying.baseline, self._comparison = Baseline(), None
         self._programs = Programs(self.source, random.Random(self._draw.random()), self._kind)
 
     def _stop_primary(self) -> None:
@@ -181,15 +145,18 @@ class Nodes:
                 changes._disks.pop(key).close()
 
     async def _start_receiver(self) -> None:
-        self._copies, self._server = CopyStore(self.receiver.place), RpcServer()
+        store = VolumeStore(Directories(self.receiver.place / "state", self.receiver.place / "run"))
+        self._copies, self._server, self._comparison = store.copies, RpcServer(), None
         await self._copies.recover()
-        service, material = (
-            NodeCopiesService(self._copies, "n2", lambda: [self._copying.volume]),
-            AUTHORITY.node("n2", WORKER),
-        )
+        compared, material = ComparedCopies(store, SystemClock()), AUTHORITY.node("n2", WORKER)
+        service = NodeCopiesService(self._copies, "n2", lambda: [self._copying.volume], compared=compared)
         add_NodeCopiesServicer_to_server(service, self._server.server)
         self._copying.port = self._server.listen_tls("127.0.0.1:0", lambda: material)
         await self._server.start()
+
+    def _change(self) -> None:
+        if self.primary.is_on and not self._may_differ:  # or a write could hide what the comparison must find
+            self._programs.change()
 
     async def _round(self, draw: random.Random) -> Round:
         """Programs write before the round and during it, except in a freeze."""
@@ -200,18 +167,20 @@ class Nodes:
             for pause in pauses:
                 await asyncio.sleep(pause)
                 async with frozen:
-                    if self.primary.is_on:
-                        self._programs.change()
+                    self._change()
 
         @asynccontextmanager
         async def freeze() -> AsyncIterator[None]:
             async with frozen:
                 self._programs.wait()
-                self._moments.append((time.time(), contents(self.source)))
-                yield
+                self._moments.append((time.time(), contents(self.source), self._may_differ))
+                async with self._comparison.in_freeze() if self._comparison else nullcontext():
+                    yield
 
         for _ in range(draw.randrange(10)):
-            self._programs.change()
+            self._change()
+        if self._comparison:
+            self._comparison.before_round()
         await asyncio.sleep(draw.choice([0, 2 * TICK]))  # the files settle
         start, targets = CopyTransfer.Start(volume="data", generation=1), {"n2": copying.target()}
         options = {"scratch": copying.scratch, "baseline": copying.baseline, "limits": copying.limits}
@@ -233,9 +202,26 @@ class Nodes:
         self._seconds, self._steps = time.monotonic() - began, next(steps)
         assert not made.problems
         assert not changes.why_not_followed(self.source)
+        await self._check()
+        await self._compare(made, began)
         self.counts["whole rounds"] += 1
         self.counts["whole rounds with patches"] += bool(self._copying.baseline.busy())
-        await self._check()
+
+    async def _compare(self, made: Round, began: float) -> None:
+        """Judges the round, and scans the files until the comparison needs the next one."""
+        self.on_step = lambda: None
+        if self._comparison is None or self._comparison.record.session != made.comparisons["n2"].session:
+            target, record = self._copying.target(), made.comparisons["n2"]
+            self._comparison = Comparison("data", 1, self.source, target, record, SystemClock())
+        comparison, found_at = self._comparison, seconds_of(self._comparison.record.result.found_at)
+        await comparison.after_round(began, is_complete=True)
+        if seconds_of((result := comparison.record.result).found_at) > found_at:
+            assert result.example in self._may_differ, f"a comparison has blamed a right file (SWARM_TEST_SEED={SEED})"
+            self.counts["files that only a comparison found"] += result.differing
+        async with aclosing(comparison.steps()) as steps:
+            while comparison.has_work():
+                self._change()
+                await anext(steps)
 
     async def cut_round(self, draw: random.Random) -> None:
         """The cut comes at a random time, or before a random step, because some steps follow each other closely."""
@@ -279,17 +265,23 @@ class Nodes:
         await self._check()
 
     async def boot_primary(self, ctimes_before: dict[str, int]) -> None:
-        """Touches the files that have lost their ctime and differ from the copy, because no round finds those (see the
-        last test). `ctimes_before`: those just before the cut."""
+        """No round finds a write whose ctime is lost, so such a file may differ until the comparison has ended.
+
+        `ctimes_before`: those just before the cut."""
         self._stop_primary()
         await self.primary.boot()
         async with self._copies.hold("data"):
             found, copied = contents(self.source), contents(self._copies.content("data"))
-        for name, ctime in ctimes(self.source).items():
-            if ctime != ctimes_before.get(name, ctime) and found[name] != copied.get(name):
-                (self.source / name).touch()
-                self.counts["touched files"] += 1
+        lost = (name for name, ctime in ctimes(self.source).items() if ctime != ctimes_before.get(name, ctime))
+        self._may_differ = {name for name in lost if found[name] != copied.get(name)}
         self._start_primary()
+        for _ in range(MAX_ROUNDS):
+            if not self._may_differ:
+                return
+            await self.whole_round()
+            if self._comparison.is_done:
+                self._may_differ = set()
+        raise AssertionError("the comparison has not ended")
 
     async def remove_copies(self) -> None:
         """The next round is a first one."""
@@ -304,9 +296,10 @@ class Nodes:
             copies = [(complete, self._copies.content("data")), *self._copies.earlier("data")] if complete else []
             for about, path in copies:
                 named = seconds_of(about.contents_at) - 0.001  # the freeze follows it
-                wanted, found = next(tree for at, tree in self._moments if at > named), contents(path)
-                differing = sorted(name for name in wanted | found if wanted.get(name) != found.get(name))
-                assert not differing, f"{path} differs from the volume (SWARM_TEST_SEED={SEED})"
+                wanted, may_differ = next(rest for at, *rest in self._moments if at > named)
+                found = contents(path)
+                differing = {name for name in wanted | found if wanted.get(name) != found.get(name)}
+                assert not differing - may_differ, f"{path} differs from the volume (SWARM_TEST_SEED={SEED})"
 
 
 @pytest.fixture(params=MKFS)
@@ -341,8 +334,7 @@ async def test_no_power_cut_leaves_a_copy_that_differs(nodes: Nodes, request: py
     assert nodes.primary.lossy_cuts + nodes.receiver.lossy_cuts > CUTS // 2
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="only a comparison of the contents can find this write")
-async def test_a_write_whose_ctime_is_lost_in_a_power_cut_is_copied(
+async def test_a_comparison_finds_a_write_whose_ctime_is_lost_in_a_power_cut(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A database commits with `fdatasync`, which stores the data but not the times."""
@@ -353,6 +345,8 @@ async def test_a_write_whose_ctime_is_lost_in_a_power_cut_is_copied(
     with (nodes.source / "database").open("r+b", buffering=0) as file:
         file.write(b"committed")
         os.fdatasync(file.fileno())
+    before = ctimes(nodes.source)
     nodes.primary.cut(after_commit=False)
-    await nodes.boot_primary({})
+    await nodes.boot_primary(before)
+    assert nodes.counts["files that only a comparison found"] == 1
     await nodes.whole_round()

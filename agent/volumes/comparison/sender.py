@@ -37,6 +37,8 @@ from swarm.v1.copies_pb2_grpc import NodeCopiesStub
 from agent.volumes.comparison.pieces import READ_TIMEOUT, Piece, Reading, Walk, read
 
 if TYPE_CHECKING:
+    from swarm.v1.copies_pb2_grpc import NodeCopiesAsyncStub
+
     from agent.volumes.replication.transfer import CopyTarget
 
 log = logging.getLogger(__name__)
@@ -145,7 +147,7 @@ class Comparison:
                         await self._finish(stub)
                 yield
 
-    async def _begin(self, stub: NodeCopiesStub) -> None:
+    async def _begin(self, stub: NodeCopiesAsyncStub) -> None:
         record = deepcopy(self.record)
         record.position.CopyFrom(FilePiece())
         record.result.began_at.CopyFrom(timestamp(self.clock.wall()))
@@ -154,7 +156,7 @@ class Comparison:
         self._is_wanted, self._position, self._skipped, self.compared_bytes = False, Piece(), set(), 0
         self._suspects = {piece: each for piece, each in self._suspects.items() if piece.path in self._wrong}
 
-    async def _scan(self, stub: NodeCopiesStub, batch: Sequence[Piece]) -> None:
+    async def _scan(self, stub: NodeCopiesAsyncStub, batch: Sequence[Piece]) -> None:
         if not batch:
             self._position = None
             return
@@ -175,7 +177,7 @@ class Comparison:
             await self._save(stub, record, UpdateComparisonRequest())
         self._position = batch[-1]
 
-    async def _finish(self, stub: NodeCopiesStub) -> None:
+    async def _finish(self, stub: NodeCopiesAsyncStub) -> None:
         record = deepcopy(self.record)
         record.ClearField("position")
         record.result.finished_at.CopyFrom(timestamp(self.clock.wall()))
@@ -235,7 +237,7 @@ class Comparison:
                 f"{_shown(min(unrepaired))!r} still differs on {self.target.name} after it was sent again"
             )
 
-    async def _judge(self, stub: NodeCopiesStub, suspects: dict[Piece, Suspect]) -> dict[Piece, Suspect]:
+    async def _judge(self, stub: NodeCopiesAsyncStub, suspects: dict[Piece, Suspect]) -> dict[Piece, Suspect]:
         """Returns the suspects that are wrong or busy."""
         copy = dict(zip(suspects, await self._ask(stub, list(suspects)), strict=True))
         unmatched = [piece for piece, each in suspects.items() if copy[piece] != each.reading.checksum]
@@ -265,7 +267,7 @@ class Comparison:
     # ----------------------------------------------------------------------------------------------------------- parts
 
     @asynccontextmanager
-    async def _connected(self) -> AsyncIterator[NodeCopiesStub]:
+    async def _connected(self) -> AsyncIterator[NodeCopiesAsyncStub]:
         try:
             async with self.target.connect() as channel:
                 yield NodeCopiesStub(channel)
@@ -275,7 +277,7 @@ class Comparison:
     async def _read(self, pieces: Sequence[Piece], *, cached: bool = False) -> list[Reading]:
         return await in_own_thread(lambda: read(self.source, pieces, cached=cached), READ_TIMEOUT)
 
-    async def _ask(self, stub: NodeCopiesStub, pieces: Sequence[Piece]) -> Sequence[bytes]:
+    async def _ask(self, stub: NodeCopiesAsyncStub, pieces: Sequence[Piece]) -> Sequence[bytes]:
         request = ChecksumRequest(volume=self.volume, generation=self.generation)
         request.pieces.extend(FilePiece(path=path, offset=offset) for path, offset in pieces)
         checksums: Sequence[bytes] = (await stub.Checksum(request, timeout=2 * READ_TIMEOUT)).checksums
@@ -283,7 +285,9 @@ class Comparison:
             raise InternalError(f"{self.target.name} sent {len(checksums)} checksums instead of {len(pieces)}")
         return checksums
 
-    async def _save(self, stub: NodeCopiesStub, record: ComparisonRecord, request: UpdateComparisonRequest) -> None:
+    async def _save(
+        self, stub: NodeCopiesAsyncStub, record: ComparisonRecord, request: UpdateComparisonRequest
+    ) -> None:
         request.volume, request.generation = self.volume, self.generation
         request.record.CopyFrom(record)
         self.record = await stub.UpdateComparison(request, timeout=2 * READ_TIMEOUT)

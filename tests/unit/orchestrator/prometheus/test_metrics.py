@@ -217,4 +217,4 @@ async def test_each_copy_has_the_result_of_its_comparisons() -> None:
     await world.commit(Create(volume))
     found = samples(page(world))
     for metric, values in (("compared_timestamp_seconds", [0, 200]), ("differing_files", [0, 3])):
-        assert [found[f'swarm_volume_copy_{metric}{{volume="data",node="{each}"}}'] for each in ("c8", "c9")] == values
+        assert [found[f'swarm_volume_copy_{metric}{{node="{each}",volume="data"}}'] for each in ("c8", "c9")] == values

@@ -7,6 +7,7 @@ import os
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from copy import deepcopy
+from itertools import count
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -178,6 +179,16 @@ def rot(path: Path, offset: int = 0) -> None:
     with path.open("r+b") as file:
         os.pwrite(file.fileno(), bytes([os.pread(file.fileno(), 1, offset)[0] ^ 1]), offset)
     os.utime(path, ns=(status.st_atime_ns, status.st_mtime_ns))
+
+
+def write_counter(path: Path, offset: int) -> Callable[[], None]:
+    numbers = count()
+
+    def write() -> None:
+        with path.open("r+b") as file:
+            os.pwrite(file.fileno(), b"%8d" % next(numbers), offset)
+
+    return write
 
 
 def files_of(tree: Path) -> dict[str, bytes]:

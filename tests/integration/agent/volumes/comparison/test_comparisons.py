@@ -19,7 +19,7 @@ from agent.volumes.blocks import files
 from agent.volumes.comparison import pieces, receiver, schedule, sender
 from agent.volumes.comparison.pieces import PIECE_BYTES
 from agent.volumes.replication import capture, rounds
-from tests.integration.agent.volumes.comparison.pair import Pair, files_of, rot
+from tests.integration.agent.volumes.comparison.pair import Pair, files_of, rot, write_counter
 from tests.integration.agent.volumes.replication.test_copies import AUTHORITY
 from tests.support.waiting import until
 from tests.unit.orchestrator.identity.certificates import WORKER
@@ -38,16 +38,6 @@ def pair(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Pair:
     made.write("base/table", TABLE)
     made.write("note", b"note")
     return made
-
-
-def write_counter(path: Path, offset: int):
-    numbers = count()
-
-    def write() -> None:
-        with path.open("r+b") as file:
-            os.pwrite(file.fileno(), b"%8d" % next(numbers), offset)
-
-    return write
 
 
 async def test_a_new_copy_is_compared_at_once_and_then_each_week(pair: Pair) -> None:

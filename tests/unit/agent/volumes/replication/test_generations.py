@@ -352,7 +352,7 @@ async def test_the_lost_and_found_of_a_disk_is_no_volume(node: Node) -> None:
 
 @pytest.mark.parametrize("moves_and_restarts", [1, 100])
 @pytest.mark.parametrize("wrote_after_the_copy", [False, True])
-async def test_a_volume_that_returns_keeps_only_contents_with_writes_of_their_own(
+async def test_a_volume_that_returns_sets_the_old_contents_aside(
     node: Node, wrote_after_the_copy: bool, moves_and_restarts: int
 ) -> None:
     await in_use(node)
@@ -366,8 +366,8 @@ async def test_a_volume_that_returns_keeps_only_contents_with_writes_of_their_ow
     give_copy(node, returning)
     assert await node.activate(volume(3, contents_at=COPIED_AT)) == "copy"
     kept = [note.read_text() for note in node.place.parent.glob("data.before-*/note")]
-    assert kept == ["written"] * wrote_after_the_copy
-    assert len(node.store.used()) == 1 + wrote_after_the_copy
+    assert kept == ["written"]
+    assert list(node.store.duplicates.values()) == ["data"] * (not wrote_after_the_copy), "a comparison removes these"
 
 
 async def test_replaced_contents_are_measured_once(node: Node) -> None:

@@ -158,7 +158,7 @@ async def test_a_backup_is_not_ahead_of_a_copy_that_may_take_over(
         if fails_over:
             await captured.wait()  # so the first round is older than the backup, but ends after its capture
         events.append("copy")
-        return Mock(problems=problems, froze=0.0, ahead=())
+        return Mock(problems=problems, froze=0.0, ahead=(), comparisons={})
 
     repository = AsyncMock(
         **{"backups.return_value": [], "back_up.side_effect": lambda *_: events.append("backup") or Backup()}
@@ -198,7 +198,10 @@ async def test_a_shutdown_makes_one_more_copy_whatever_came_of_the_last(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fails: tuple[bool, bool], behind: list[str]
 ) -> None:
     began = asyncio.Event()
-    results = [Mock(problems={"n1": Unavailable("down")} if each else {}, froze=60.0, ahead=()) for each in fails]
+    results = [
+        Mock(problems={"n1": Unavailable("down")} if each else {}, froze=60.0, ahead=(), comparisons={})
+        for each in fails
+    ]
 
     async def copy_round(*arguments, **options) -> Mock:
         began.set()
@@ -224,7 +227,7 @@ async def test_a_shutdown_needs_no_copy_after_the_last_round_of_a_move(
             began.set()
             await may_end.wait()
         data.home.leaving_since.FromSeconds(1)
-        return Mock(problems={}, froze=0.0, ahead=())
+        return Mock(problems={}, froze=0.0, ahead=(), comparisons={})
 
     monkeypatch.setattr(rounds, "copy_round", copy_round)
     primaries = await primary_of(data, tmp_path)
