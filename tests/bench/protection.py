@@ -1,4 +1,4 @@
-"""Measures what backups and copies cost a real PostgreSQL on a small cloud server.
+"""Measures what backups, copies and their comparisons cost a real PostgreSQL on a small cloud server.
 
     ./dev bench --protection DIRECTORY [--megabytes 5000] [--runs 5]
 
@@ -6,7 +6,7 @@ Each of two hosts is a process with an ext4 in a loop file below DIRECTORY. A di
 has 2 GiB of memory for a database of 5,000 MB, and less for a smaller one. pgbench makes 20 transactions a second.
 
 The agents' code copies the volume every 15 s, over TLS on loopback. Signals stop the database in place of a container runtime.
-Backups and clones make the same capture, so it is measured once.
+Backups and clones make the same capture, so it is measured once. Last, a volume of small files is compared.
 """
 
 from __future__ import annotations
@@ -20,24 +20,34 @@ import statistics
 import subprocess
 import tempfile
 import time
-from collections.abc import AsyncIterator, Iterator
-from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import ExitStack, asynccontextmanager, contextmanager, nullcontext, suppress
 from multiprocessing.connection import Connection
 from pathlib import Path
 
 from swarm.clock import SystemClock
+from swarm.rpc.cancellation import cancelled
+from swarm.rpc.channels import open_channel
 from swarm.rpc.servers import RpcServer
 from swarm.v1.copies_pb2 import CopyTransfer
 from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server
+from swarm.v1.types_pb2 import Volume
 
-from agent.volumes.replication.capture import capture
-from agent.volumes.replication.rounds import copy_round
+from agent.host.layout import Directories
+from agent.volumes.blocks.patches import Baseline
+from agent.volumes.comparison.receiver import ComparedCopies
+from agent.volumes.comparison.schedule import Comparisons
+from agent.volumes.replication.capture import Quiesce, capture
+from agent.volumes.replication.rounds import Round, copy_round
 from agent.volumes.replication.service import NodeCopiesService
-from tests.integration.agent.volumes.replication.test_copies import AUTHORITY, Copying
+from agent.volumes.replication.transfer import CopyTarget
+from agent.volumes.store import VolumeStore
+from tests.integration.agent.volumes.replication.test_copies import AUTHORITY
 from tests.unit.orchestrator.identity.certificates import WORKER
 
 MB, RATE = 10**6, 125 << 20
 EVERY, ROUNDS = 15, 4  # seconds, and rounds in each run
+FILES_PER_MB = 60  # the small files, for each megabyte of the database
 CGROUPS = Path("/sys/fs/cgroup")
 IS_V1 = (CGROUPS / "memory").is_dir()
 
@@ -141,10 +151,15 @@ class Database:
         latencies += (int(line.split()[2]) / 1000 for line in log.read_text().splitlines())
 
 
+def store_on(host: Host) -> VolumeStore:
+    return VolumeStore(Directories(host.place / "state", host.place / "run"))
+
+
 def receive(host: Host, port: Connection) -> None:
     async def serve() -> None:
-        copying, server, material = Copying(host.place), RpcServer(), AUTHORITY.node("n2", WORKER)
-        service = NodeCopiesService(copying.copies, "n2", lambda: [copying.volume])
+        store, server, material = store_on(host), RpcServer(), AUTHORITY.node("n2", WORKER)
+        volumes = [copied_volume(name) for name in ("data", "files")]
+        service = NodeCopiesService(store.copies, "n2", lambda: volumes, compared=ComparedCopies(store, SystemClock()))
         add_NodeCopiesServicer_to_server(service, server.server)
         port.send(server.listen_tls("127.0.0.1:0", lambda: material))
         await server.start()
@@ -155,25 +170,81 @@ def receive(host: Host, port: Connection) -> None:
         asyncio.run(serve())
 
 
+def copied_volume(name: str) -> Volume:
+    return Volume(id=name, spec={"name": name}, home={"node_id": "n1", "generation": 1}, copies=[{"node_id": "n2"}])
+
+
+class Primary:
+    """Makes the rounds and comparisons of one volume."""
+
+    def __init__(self, store: VolumeStore, name: str, target: CopyTarget) -> None:
+        self.volume, self.source, self.scratch = copied_volume(name), store.path(name), store.scratch
+        self.frozen: Quiesce = nullcontext
+        self._targets, self._baseline, self._changed = {"n2": target}, Baseline(), asyncio.Event()
+        self._comparisons = Comparisons(store, SystemClock(), self._changed.set)
+        self._comparisons.follow([self.volume])
+        self._start = CopyTransfer.Start(volume=name, generation=1)
+        self.source.mkdir(parents=True)
+
+    async def round(self) -> Round:
+        began, frozen = time.monotonic(), self._comparisons.reading_in(self.volume, self.frozen)
+        options = {"scratch": self.scratch, "baseline": self._baseline}
+        made = await copy_round(self._start, self.source, self._targets, frozen, SystemClock(), **options)
+        await self._comparisons.after_round(self.volume, self._targets, made, began)
+        return made
+
+    @asynccontextmanager
+    async def comparing(self) -> AsyncIterator[None]:
+        running = asyncio.create_task(self._comparisons.run())
+        try:
+            yield
+        finally:
+            await cancelled(running)
+
+    async def compare_for_move(self) -> None:
+        self.volume.home.next_node_id = "n2"
+        self._comparisons.follow([self.volume])
+        async with self.comparing():
+            while not self._comparisons.is_compared(self.volume):
+                await self._changed.wait()
+                self._changed.clear()
+                if self._comparisons.round_due(self.volume) <= time.monotonic():
+                    await self.round()
+        self.volume.home.next_node_id = ""
+        self._comparisons.follow([self.volume])
+
+    async def last_round(self) -> float:
+        """That of a move. Returns its seconds."""
+        began = time.monotonic()
+        async with self.frozen():
+            assert not (await copy_round(self._start, self.source, self._targets, nullcontext, SystemClock())).problems
+        return time.monotonic() - began
+
+
+@asynccontextmanager
+async def memory_of(pids: Sequence[int], growth: list[float]) -> AsyncIterator[None]:
+    """Adds the MiB by which each process has grown at most."""
+
+    def megabytes(pid: int, field: str) -> float:
+        return int(Path(f"/proc/{pid}/status").read_text().partition(field)[2].split()[0]) / 1024
+
+    for pid in pids:
+        Path(f"/proc/{pid}/clear_refs").write_text("5")  # resets the peak
+    before = {pid: megabytes(pid, "VmRSS:") for pid in pids}
+    yield
+    growth += (megabytes(pid, "VmHWM:") - before[pid] for pid in pids)
+
+
 def own_writes() -> int:
     """Bytes of this process and its children that have exited, so without the database's."""
     counts = dict(line.split(": ") for line in Path("/proc/self/io").read_text().splitlines())
     return int(counts["write_bytes"]) - int(counts["cancelled_write_bytes"])
 
 
-async def one_round(title: str, copying: Copying, database: Database, other: Host) -> tuple[int, int]:
+async def one_round(title: str, primary: Primary, database: Database, other: Host) -> tuple[int, int]:
     """Returns the bytes that it sent, and those that it wrote on both hosts."""
     began, before = time.monotonic(), own_writes() + other.written()
-    start, targets = CopyTransfer.Start(volume="data", generation=1), {"n2": copying.target()}
-    made = await copy_round(
-        start,
-        copying.source,
-        targets,
-        database.frozen,
-        SystemClock(),
-        scratch=copying.scratch,
-        baseline=copying.baseline,
-    )
+    made = await primary.round()
     took, written = time.monotonic() - began, own_writes() + other.written() - before
     figures = f"{made.sent / MB:7.1f} MB sent {written / MB:7.1f} MB written {took:6.1f} s"
     print(f"{title:<10}{figures}, paused {database.pauses[-1]:.2f} s", *made.problems.values(), flush=True)
@@ -188,28 +259,63 @@ def show(title: str, latencies: list[float]) -> float:
     return p99
 
 
-async def measure(copying: Copying, database: Database, other: Host, runs: int) -> None:
-    async with database.load(latencies := []), copying.scratch() as directory:
+async def measure_copies(primary: Primary, database: Database, other: Host, runs: int) -> None:
+    async with database.load(latencies := []), primary.scratch() as directory:
         began = time.monotonic()
-        await capture(copying.source, directory / "content", database.frozen, SystemClock())
+        await capture(primary.source, directory / "content", database.frozen, SystemClock())
         print(f"backup or clone: {time.monotonic() - began:.0f} s, paused {database.pauses[-1]:.2f} s", flush=True)
     show("during the capture", latencies)
     async with database.load(latencies := []):
         for number in (1, 2, 3):
-            await one_round(f"round {number}", copying, database, other)
+            await one_round(f"round {number}", primary, database, other)
     show("during the first rounds", latencies)
-    alone, beside, rounds = [], [], []
+    alone, beside, compared, rounds = [], [], [], []
     for _ in range(runs):
         async with database.load(alone):
             await asyncio.sleep(EVERY * ROUNDS)
         async with database.load(beside):
-            rounds += [await one_round("later", copying, database, other) for _ in range(ROUNDS)]
-    slower = show("with copies", beside) / show("without copies", alone)
+            rounds += [await one_round("later", primary, database, other) for _ in range(ROUNDS)]
+        async with database.load(compared), primary.comparing():
+            for _ in range(ROUNDS):
+                await one_round("comparing", primary, database, other)
+    p99 = [show(*each) for each in (("without copies", alone), ("with copies", beside), ("comparing", compared))]
     sent, written = map(sum, zip(*rounds, strict=True))
     print(f"longest pause of writes                {max(database.pauses):5.2f} s      (aim: 1 s)")
     print(f"written by later rounds, beside sent   {written / sent:5.2f} times  (aim: 3)")
     print(f"the same for the median round          {statistics.median(w / s for s, w in rounds):5.2f} times")
-    print(f"p99 while copies run, beside none      {slower:5.2f} times  (aim: 1.5)")
+    print(f"p99 while copies run, beside none      {p99[1] / p99[0]:5.2f} times  (aim: 1.5)")
+    print(f"p99 during a comparison, beside none   {p99[2] / p99[1]:5.2f} times  (aim: 1.2)", flush=True)
+
+
+async def measure_moves(primary: Primary, database: Database, pids: Sequence[int], runs: int) -> None:
+    """The target has a copy already. A move without a comparison is one of feature level 9."""
+    down, growth = {False: [], True: []}, []
+    for compares in [False, True] * runs:
+        async with database.load([]):
+            await primary.round()
+            await asyncio.sleep(EVERY / 2)
+            began = time.monotonic()
+            if compares:
+                async with memory_of(pids, growth):
+                    await primary.compare_for_move()
+            down[compares].append(await primary.last_round())
+        took = time.monotonic() - began
+        print(f"move {'with' if compares else 'without'} a comparison: {took:.0f} s, down {down[compares][-1]:.1f} s")
+    print(f"a move's downtime, beside one without  {sum(down[True]) / sum(down[False]):5.2f} times  (aim: 1.2)")
+    print(f"more memory for comparing the database {max(growth):5.1f} MiB    (aim: 50)", flush=True)
+
+
+async def measure_files(primary: Primary, pids: Sequence[int], count: int) -> None:
+    for number in range(count):
+        (directory := primary.source / str(number // 1000)).mkdir(exist_ok=True)
+        (directory / str(number)).write_bytes(os.urandom(100))
+    await asyncio.sleep(2)  # the files settle
+    assert not (await primary.round()).problems
+    began = time.monotonic()
+    async with memory_of(pids, growth := []):
+        await primary.compare_for_move()
+    print(f"{count:,} files were compared in {time.monotonic() - began:.0f} s")
+    print(f"more memory for comparing the files    {max(growth):5.1f} MiB    (aim: 50)")
 
 
 def main(place: Path, megabytes: int, runs: int) -> None:
@@ -220,16 +326,26 @@ def main(place: Path, megabytes: int, runs: int) -> None:
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=place)))
         directory.chmod(0o755)
-        primary, other = (Host(stack, directory / name, megabytes) for name in ("primary", "other"))
+        host, other = (Host(stack, directory / name, megabytes) for name in ("primary", "other"))
         ours, theirs = multiprocessing.Pipe()
         receiver = multiprocessing.get_context("fork").Process(target=receive, args=(other, theirs))
         receiver.start()
         stack.callback(receiver.join)
         stack.callback(ours.send, None)
-        stack.enter_context(primary.entered())
-        copying = Copying(primary.place)
-        copying.port = ours.recv()
-        database = Database(stack, copying.source, megabytes)
-        print(f"the volume has {int(call('du', '-sb', copying.source).split()[0]) / MB:.0f} MB", flush=True)
-        with primary.throttled(), other.throttled(), suppress(KeyboardInterrupt):
-            asyncio.run(measure(copying, database, other, runs))
+        stack.enter_context(host.entered())
+        address, material = f"127.0.0.1:{ours.recv()}", AUTHORITY.node("n1", WORKER)
+        store, target = store_on(host), CopyTarget("node n2", lambda: open_channel(address, material, "n2"))
+        data, files = (Primary(store, name, target) for name in ("data", "files"))
+        for each in data.source.relative_to(host.place).parents:
+            (host.place / each).chmod(0o755)  # the database does not run in a container here
+        database, pids = Database(stack, data.source, megabytes), [os.getpid(), receiver.pid]
+        data.frozen = database.frozen
+        print(f"the volume has {int(call('du', '-sb', data.source).split()[0]) / MB:.0f} MB", flush=True)
+
+        async def measure() -> None:
+            await measure_copies(data, database, other, runs)
+            await measure_moves(data, database, pids, runs)
+            await measure_files(files, pids, FILES_PER_MB * megabytes)
+
+        with host.throttled(), other.throttled(), suppress(KeyboardInterrupt):
+            asyncio.run(measure())

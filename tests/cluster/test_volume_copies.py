@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import json
 import os
+import re
 from pathlib import Path
 
 from swarm.clock import duration
@@ -13,6 +15,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2_grpc import ControlStub
 
 from agent.volumes.blocks.files import opened, path_of
+from tests.integration.agent.volumes.comparison.pair import rot
 from tests.support.lab import TestLab
 from tests.support.waiting import eventually
 
@@ -62,6 +65,28 @@ def test_a_drained_host_hands_on_its_volume_without_losing_a_write(lab: TestLab)
         assert after[: len(before)] == before
     finally:
         lab.swarmctl("node", "update", "--availability", "active", primary)
+
+
+def test_a_move_repairs_a_damaged_copy_and_status_leads_to_its_version(lab: TestLab) -> None:
+    primary = create(lab, "ledger", f"[ -e /data/note ] || echo note > /data/note; {COUNT}")
+    (other,) = copies_on(lab, "ledger") - {primary}
+    rounds = lab.host(other).state_directory / "volumes/.copies/ledger/complete/content/log"
+    eventually(lambda: len(rounds.read_text().split()) > 100)  # the note has settled, so no round reads it any more
+    rot(rounds.with_name("note"))
+
+    moving = lab.run("service", "move", "ledger", other, timeout=150)
+    assert moving.returncode == 0 and "differed from its copy" in moving.stderr
+    assert lab.inside(lab.running("ledger")[0].id, "cat", "/data/note") == "note\n"
+
+    def advice() -> str:
+        findings = json.loads(lab.run("status", "--format", "json").stdout)["findings"]
+        return "".join(each["advice"] for each in findings if each["kind"] == "copy-differs")
+
+    kept, removal = re.search(r"`swarmctl (.*?) > kept.tar`.*Then: swarmctl (.*)", eventually(advice)).groups()
+    assert lab.shell(f"{kept} | tar -xO") == "oote\n"
+    lab.shell(removal)
+    eventually(lambda: not advice())
+    lab.swarmctl("service", "rm", "ledger")
 
 
 # Each number goes into a page of a large file, and then into the log.
