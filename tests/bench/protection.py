@@ -22,6 +22,7 @@ import tempfile
 import time
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import ExitStack, asynccontextmanager, contextmanager, nullcontext, suppress
+from copy import deepcopy
 from multiprocessing.connection import Connection
 from pathlib import Path
 
@@ -206,18 +207,19 @@ class Primary:
         self._comparisons.follow([self.volume])
         async with self.comparing():
             while not self._comparisons.is_compared(self.volume):
-                await self._changed.wait()
                 self._changed.clear()
-                if self._comparisons.round_due(self.volume) <= time.monotonic():
-                    await self.round()
+                needs_round = self._comparisons.round_due(self.volume) <= time.monotonic()
+                await (self.round() if needs_round else self._changed.wait())
         self.volume.home.next_node_id = ""
         self._comparisons.follow([self.volume])
 
     async def last_round(self) -> float:
         """That of a move. Returns its seconds."""
-        began = time.monotonic()
+        began, start = time.monotonic(), deepcopy(self._start)
+        start.left_at.GetCurrentTime()
         async with self.frozen():
-            assert not (await copy_round(self._start, self.source, self._targets, nullcontext, SystemClock())).problems
+            made = await copy_round(start, self.source, self._targets, nullcontext, SystemClock())
+        assert not made.problems, made.problems
         return time.monotonic() - began
 
 
