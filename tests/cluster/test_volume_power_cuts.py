@@ -217,6 +217,7 @@ class Nodes:
         await comparison.after_round(began, is_complete=True)
         if seconds_of((result := comparison.record.result).found_at) > found_at:
             assert result.example in self._may_differ, f"a comparison has blamed a right file (SWARM_TEST_SEED={SEED})"
+            print(f"only the comparison has found that {result.example} differs")
             self.counts["files that only a comparison found"] += result.differing
         async with aclosing(comparison.steps()) as steps:
             while comparison.has_work():
@@ -265,15 +266,11 @@ class Nodes:
         await self._check()
 
     async def boot_primary(self, ctimes_before: dict[str, int]) -> None:
-        """No round finds a write whose ctime is lost, so such a file may differ until the comparison has ended.
-
-        `ctimes_before`: those just before the cut."""
+        """Rounds cannot see a write whose ctime is lost, whether the volume has kept that write or only the receiver.
+        So such a file may differ until the comparison has ended. `ctimes_before`: those just before the cut."""
         self._stop_primary()
         await self.primary.boot()
-        async with self._copies.hold("data"):
-            found, copied = contents(self.source), contents(self._copies.content("data"))
-        lost = (name for name, ctime in ctimes(self.source).items() if ctime != ctimes_before.get(name, ctime))
-        self._may_differ = {name for name in lost if found[name] != copied.get(name)}
+        self._may_differ = {name for name, at in ctimes(self.source).items() if at != ctimes_before.get(name, at)}
         self._start_primary()
         for _ in range(MAX_ROUNDS):
             if not self._may_differ:
@@ -299,7 +296,7 @@ class Nodes:
                 wanted, may_differ = next(rest for at, *rest in self._moments if at > named)
                 found = contents(path)
                 differing = {name for name in wanted | found if wanted.get(name) != found.get(name)}
-                assert not differing - may_differ, f"{path} differs from the volume (SWARM_TEST_SEED={SEED})"
+                assert not differing - may_differ, f"{path} differs (SWARM_TEST_SEED={SEED}, {self.counts})"
 
 
 @pytest.fixture(params=MKFS)
