@@ -54,7 +54,7 @@ CONTAINER = r"""
 mkdir srv
 export clone=root/project
 mmdebstrap --quiet --mode=root --variant=minbase --include=ca-certificates --dpkgopt=force-unsafe-io \
-    --customize-hook='git clone -q "$PROJECT" "$1/$clone"' \
+    --customize-hook='git clone -q --no-local "$PROJECT" "$1/$clone"' \
     --customize-hook='cd "$PROJECT" && git ls-files -z | tar -c --null -T - | tar -x --no-same-owner -C "$1/$clone"' \
     --customize-hook='cp --parents -t "$1" /etc/ssl/certs/ca-certificates.crt $(find /etc -maxdepth 1 -name pip.conf)' \
     --customize-hook='env -i PATH=/usr/sbin:/usr/bin chroot "$1" "/$clone/dev" setup' \
