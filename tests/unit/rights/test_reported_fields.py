@@ -105,7 +105,7 @@ BY_ROLE = {
         Successor: node_name since
         FindNodeVolumeResponse: found
         ListNodeVolumesResponse: unconfirmed
-        VolumeCopyOnNode: node_id node_name contents_at
+        VolumeCopyOnNode: node_id node_name contents_at compared_at differing_files
         StoredCopy: name size_bytes volume_id generation earlier
         Backup: id contents_at tags
         BackUpTogetherResponse: waits
