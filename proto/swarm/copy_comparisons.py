@@ -4,6 +4,8 @@ Nodes write all of it. So paths appear only as quotations, and a report can name
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from swarm.advice import quotation
 from swarm.clock import seconds_of
 from swarm.names import is_superseded_volume
@@ -46,9 +48,8 @@ def differing_files(comparison: CopyComparison) -> str:
     return f"{count}, such as {shown_path(comparison.example)}" if comparison.example else count
 
 
-def where_kept(comparison: CopyComparison, volume: str, node: Node) -> str:
+def where_kept(comparison: CopyComparison, kept: Sequence[str]) -> str:
     """Continues a sentence about the differing files of the node's copy. It may be empty."""
-    kept = kept_volumes(comparison, volume, node)
     text = f"; that node keeps the copy's versions in {', '.join(kept)}" if kept else ""
     if comparison.not_set_aside:
         text += f"; the limit for kept versions left out {file_count(comparison.not_set_aside)}"

@@ -25,6 +25,7 @@ from orchestrator.store.faults import STRICT, Faults
 from orchestrator.store.tables import node_name
 
 MENTIONED_FOR = 86400.0  # seconds for which a repaired difference is mentioned
+REPAIR_ADVICE = "a later round repairs the copy; check the disks of these nodes and of the primary node"
 
 
 class _Result(NamedTuple):
@@ -64,7 +65,8 @@ def _results(snapshot: Snapshot, volume: Volume) -> Iterator[_Result]:
         comparison = volume.home.comparison if node.id == volume.home.node_id else report_of(node, volume).comparison
         if node.id not in ignored:
             differs = node.id in holders and comparison.differing > 0
-            yield _Result(node, comparison, differs, kept_volumes(comparison, name, node))
+            kept = {*kept_volumes(comparison, name, node), *kept_volumes(volume.home.comparison, name, node)}
+            yield _Result(node, comparison, differs, sorted(kept))
 
 
 def _differences(snapshot: Snapshot, volume: Volume, now: float) -> Iterator[Finding]:
@@ -73,19 +75,20 @@ def _differences(snapshot: Snapshot, volume: Volume, now: float) -> Iterator[Fin
     shown = unsolved or [each for each in results if now - seconds_of(each.comparison.found_at) < MENTIONED_FOR]
     if not shown:
         return
-    problem = "; it also ".join(
-        f"{'differs' if each.differs else 'differed'} from its copy on {node_name(each.node)} in "
-        f"{differing_files(each.comparison)}{where_kept(each.comparison, name, each.node)}"
-        for each in shown
-    )
+    problem = "; it also ".join(map(_described, shown)) + "; that is repaired" * (not unsolved)
     if keeper := next((each for each in shown if each.kept), None):
         advice = _to_check_kept(snapshot, name, keeper)
     else:
-        advice = "a later round repairs the copy; check the disks of these nodes and of the primary node" * bool(
-            unsolved
-        )
-    since = min(seconds_of(each.comparison.found_at) for each in shown)
+        advice = REPAIR_ADVICE if unsolved else ""
+    since = min((seconds_of(each.comparison.found_at) for each in unsolved), default=0.0)
     yield finding("volume", name, "copy-differs", problem, advice, severity=WARNING if unsolved else NOTE, since=since)
+
+
+def _described(result: _Result) -> str:
+    comparison = result.comparison
+    files = f" in {differing_files(comparison)}" if comparison.differing or comparison.found else ""
+    verb = "differs" if result.differs else "differed"
+    return f"{verb} from its copy on {node_name(result.node)}{files}{where_kept(comparison, result.kept)}"
 
 
 def _to_check_kept(snapshot: Snapshot, name: str, result: _Result) -> str:
@@ -96,7 +99,8 @@ def _to_check_kept(snapshot: Snapshot, name: str, result: _Result) -> str:
         + "the damage may be in the volume itself, so unpack these two archives and compare the files of the first: "
         f"`{swarmctl('volume backup --node {} {} > kept.tar', node, kept)}`, "
         f"`{swarmctl('volume backup {} > volume.tar', name)}`. "
-        f"Put back those that are damaged in the volume. Then: {swarmctl('volume rm --node {} {}', node, kept)}"
+        f"If the volume's version is the damaged one, put the file back with `{swarmctl('cp FILE SERVICE:PATH')}`. "
+        f"Then: {swarmctl('volume rm --node {} {}', node, kept)}"
     )
 
 

@@ -148,8 +148,8 @@ def _moving(snapshot: Snapshot, volume: types.Volume) -> Finding:
     here = references(snapshot, [volume.home.node_id])
     back, held = swarmctl("service move SERVICE {}", here), report_of(node, volume)
     moves = f"moves from {source} to {target}"
-    if held.compared_bytes and not held.compared_with and not volume.home.HasField("leaving_since"):
-        moves += f"; {min(100, 100 * held.compared_bytes // max(1, held.size_bytes))}% of the copy there is compared"
+    if held.compared_bytes and held.size_bytes and not held.compared_with and not volume.home.HasField("leaving_since"):
+        moves += f"; {min(100, 100 * held.compared_bytes // held.size_bytes)}% of the copy there is compared"
     if node is not None and node.spec.availability == types.AVAILABILITY_DRAIN:
         back = swarmctl("node update --availability active {}", reference(snapshot, node))
     return finding(
@@ -241,7 +241,7 @@ def _replaced(snapshot: Snapshot, volume: types.Volume) -> Finding:
         if not used.by_hand
     ]
     advice, comparison = "", volume.home.comparison
-    compared = f"; that copy {last_compared(comparison)}" if volume.home.HasField("comparison") else ""
+    compared = f"; that copy {last_compared(comparison)}" if at and volume.home.HasField("comparison") else ""
     if others:
         lost = snapshot.nodes[max(others)[1]]
         there = reference(snapshot, lost)
@@ -306,6 +306,7 @@ def other_contents(snapshot: Snapshot, name: str, node_id: str) -> Iterator[Find
             else:
                 unique.append(node)
     if shown:
+        has_copies = any(on_node(found, node.id, own=False) for node, _ in _elsewhere(snapshot, name, node_id))
         yield finding(
             "volume",
             name,
@@ -313,7 +314,7 @@ def other_contents(snapshot: Snapshot, name: str, node_id: str) -> Iterator[Find
             f"is in use on {snapshot.nodes.name_of(node_id)}; other contents are on {', '.join(shown)}",
             f"to read them{_when_back(unique[0])}: {_to_read(reference(snapshot, unique[0]), name)}"
             if unique
-            else "if you no longer need them: "
+            else f"if you no longer need them{' (a copy there stays)' * has_copies}: "
             + swarmctl("volume rm --node {} {}", older[0] if len(older) == 1 else "NODE", name),
             severity=NOTE,
         )

@@ -252,6 +252,10 @@ def set_primary(
     is_copy = not keeps_own and (contents_at is None or contents_at.ToNanoseconds())
     if is_copy and features.level_of(snapshot.cluster) >= COMPARISONS:
         primary.comparison.CopyFrom(_last_comparison(snapshot.nodes[node_id], volume))
+    for node in snapshot.nodes.with_contents(volume.spec.name):  # their differences are still unresolved
+        for name in kept_volumes(volume.home.comparison, volume.spec.name, node):
+            if name not in primary.comparison.set_aside:
+                primary.comparison.set_aside.append(name)
     volume.home.CopyFrom(primary)
     if contents_at is not None:
         note_rewind(snapshot, volume, primary.contents_at)

@@ -10,7 +10,7 @@ from typing import Annotated
 
 import typer
 from swarm.clock import seconds_of
-from swarm.copy_comparisons import differing_files, file_count, where_kept
+from swarm.copy_comparisons import differing_files, file_count, kept_volumes, where_kept
 from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, SwarmError
 from swarm.names import task_name
 from swarm.specs.scheduling.modes import mode_name
@@ -153,7 +153,8 @@ def _state(managers: Managers, name: str, primary: types.VolumeHome) -> str:
     if held.compared_with == primary.next_node_id:
         return "the copy is compared"
     if held.compared_bytes:
-        state = f"{words.size(min(held.compared_bytes, held.size_bytes))} compared, of {words.size(held.size_bytes)}"
+        total = f", of {words.size(max(held.compared_bytes, held.size_bytes))}" if held.size_bytes else ""
+        state = f"{words.size(held.compared_bytes)} compared{total}"
         differing = _report(managers, primary.next_node_id, name).comparison.differing
         return f"{state}; sending {file_count(differing)} again" if differing else state
     return f"{words.size(held.moved_bytes)} sent, of {words.size(held.size_bytes)}" if held.size_bytes else "copying"
@@ -171,7 +172,7 @@ def _note_differences(managers: Managers, name: str, primary: types.VolumeHome) 
         node = get_node(managers, primary.node_id)
         output.note(
             f"Warning: volume {name} differed from its copy on {node.spec.name or node.description.hostname} in "
-            f"{differing_files(comparison)}{where_kept(comparison, name, node)}. "
+            f"{differing_files(comparison)}{where_kept(comparison, kept_volumes(comparison, name, node))}. "
             "The damage may be in the volume itself; see `swarmctl status`"
         )
 

@@ -166,7 +166,7 @@ def promote(
     at = seconds_of(primary.contents_at)
     contents = f"with its contents of {show_time(at, '')}" if at else "empty"
     output.line(f"{volume} continues on {name}, {'with the contents of that node' if primary.keeps_own else contents}")
-    if primary.HasField("comparison"):
+    if at and not primary.keeps_own and primary.HasField("comparison"):
         output.note(f"That copy {last_compared(primary.comparison)}")
 
 

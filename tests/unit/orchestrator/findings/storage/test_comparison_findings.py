@@ -51,6 +51,7 @@ def test_a_repaired_difference_is_a_problem_while_files_are_kept_and_then_a_note
     assert f"swarmctl volume backup --node w2 {KEPT} > kept.tar" in kept.advice
     (note,) = after(60)
     assert (note.kind, note.note, note.advice) == ("copy-differs", True, "")
+    assert note.problem.endswith("that is repaired") and not note.HasField("since")
     assert not after(DAY + 1)
 
 
@@ -67,6 +68,12 @@ def test_kept_files_stay_a_problem_when_their_copy_becomes_the_volume() -> None:
     moved.description.used_volumes.add(name=KEPT)
     (kept,) = found(node("w1"), moved, rows)
     assert (kept.kind, kept.severity) == ("copy-differs", "warning") and KEPT in kept.advice
+
+    back = node("w1")
+    set_primary(swarm(back, moved, rows), rows, "w1", NOW)
+    back.description.volumes.add(name="rows", generation=rows.home.generation)
+    (kept,) = found(back, moved, rows)
+    assert kept.problem == f"differed from its copy on w2; that node keeps the copy's versions in {KEPT}"
 
 
 def test_a_file_that_the_primary_cannot_read_is_a_problem() -> None:
