@@ -7,6 +7,7 @@ import json
 import re
 import subprocess
 import sys
+import tempfile
 import textwrap
 from collections import Counter
 from collections.abc import Iterable, Iterator
@@ -99,13 +100,14 @@ def _loaded_by_tests(program: Program) -> Iterator[Project]:
         return
     record = program.root / "loads.jsonl"
     path = f"{program.environment['PYTHONPATH']}:{SCRIPTS}"
-    subprocess.run(
-        [sys.executable, "-m", "pytest", "-q", "-p", "record_loads", f"--basetemp={program.root}-tests", *tests],
-        cwd=program.root,
-        env={**program.environment, "PYTHONPATH": path, "RECORDED_LOADS": str(record)},
-        timeout=900,
-        check=False,
-    )
+    with tempfile.TemporaryDirectory() as short:  # the path of a socket has at most 107 bytes
+        subprocess.run(
+            [sys.executable, "-m", "pytest", "-q", "-p", "record_loads", f"--basetemp={short}/tests", *tests],
+            cwd=program.root,
+            env={**program.environment, "PYTHONPATH": path, "RECORDED_LOADS": str(record)},
+            timeout=900,
+            check=False,
+        )
     counts: Counter[str] = Counter()
     for load in map(json.loads, record.read_text().splitlines()):
         counts[test := load.pop("test")] += 1
