@@ -75,7 +75,8 @@ def _differences(snapshot: Snapshot, volume: Volume, now: float) -> Iterator[Fin
     shown = unsolved or [each for each in results if now - seconds_of(each.comparison.found_at) < MENTIONED_FOR]
     if not shown:
         return
-    problem = "; it also ".join(map(_described, shown)) + "; that is repaired" * (not unsolved)
+    is_repaired = not unsolved and not any(each.comparison.differing for each in shown)  # a failover ends a repair
+    problem = "; it also ".join(map(_described, shown)) + "; that is repaired" * is_repaired
     if keeper := next((each for each in shown if each.kept), None):
         advice = _to_check_kept(snapshot, name, keeper)
     else:
