@@ -96,11 +96,24 @@ class Script:
 
 def scripts_of(root: Path) -> list[Script]:
     pages = [root / "README.md", *sorted(root.glob("docs/**/*.md")), *sorted(root.glob("compose-examples/*/README.md"))]
-    found = {str(page.relative_to(root)): list(_lines(page.read_text())) for page in pages}
+    found = {str(page.relative_to(root)): _from_one_node(list(_lines(page.read_text()))) for page in pages}
     return [
         Script(page, [*(() if page.startswith("compose-examples") else _given(lines)), *_with_json(lines)])
         for page, lines in found.items()
         if lines
+    ]
+
+
+def _from_one_node(lines: list[str]) -> list[str]:
+    """If a page removes what a move has left on w1, its services must start there in both swarms."""
+    if "swarmctl volume rm --node w1 data" not in lines:
+        return lines
+    others = "for node in m1 w2; do swarmctl node update --availability {} $node; done"
+    placed = [others.format("pause"), "{}", others.format("active")]
+    return [
+        each.format(line)
+        for line in lines
+        for each in (placed if line.startswith("swarmctl service create") else ["{}"])
     ]
 
 
