@@ -71,8 +71,8 @@ from agent.tasks.host import TaskHost
 from agent.tasks.records import TaskRecords
 from agent.tasks.supervisor import TaskSupervisor
 from agent.tasks.team_limits import TeamLimits
-from agent.volumes.comparison.receiver import ComparedCopies
 from agent.volumes.leases import Leases
+from agent.volumes.replication.comparison.receiver import ComparedCopies
 from agent.volumes.replication.generations import protect_copy
 from agent.volumes.replication.primary import PrimaryVolumes
 from agent.volumes.replication.service import NodeCopiesService

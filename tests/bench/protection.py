@@ -36,9 +36,9 @@ from swarm.v1.types_pb2 import Volume
 
 from agent.host.layout import Directories
 from agent.volumes.blocks.patches import Baseline
-from agent.volumes.comparison.receiver import ComparedCopies
-from agent.volumes.comparison.schedule import Comparisons
 from agent.volumes.replication.capture import Quiesce, capture
+from agent.volumes.replication.comparison.receiver import ComparedCopies
+from agent.volumes.replication.comparison.schedule import Comparisons
 from agent.volumes.replication.rounds import Round, copy_round
 from agent.volumes.replication.service import NodeCopiesService
 from agent.volumes.replication.transfer import CopyTarget

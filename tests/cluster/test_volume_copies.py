@@ -15,7 +15,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2_grpc import ControlStub
 
 from agent.volumes.blocks.files import opened, path_of
-from tests.integration.agent.volumes.comparison.pair import rot
+from tests.integration.agent.volumes.replication.comparison.pair import rot
 from tests.support.lab import TestLab
 from tests.support.waiting import eventually
 

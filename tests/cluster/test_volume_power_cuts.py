@@ -33,8 +33,8 @@ from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server
 from agent.host.layout import Directories
 from agent.volumes.blocks import changes, files
 from agent.volumes.blocks.patches import Baseline
-from agent.volumes.comparison.receiver import ComparedCopies
-from agent.volumes.comparison.sender import Comparison
+from agent.volumes.replication.comparison.receiver import ComparedCopies
+from agent.volumes.replication.comparison.sender import Comparison
 from agent.volumes.replication.rounds import Round, copy_round
 from agent.volumes.replication.service import NodeCopiesService
 from agent.volumes.store import VolumeStore

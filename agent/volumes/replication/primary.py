@@ -31,8 +31,8 @@ from swarm.v1 import types_pb2 as types
 from swarm.volume_versions import term_of
 
 from agent.session.mirror import Mirror
-from agent.volumes.comparison.schedule import Comparisons
 from agent.volumes.copies import About, copied_to
+from agent.volumes.replication.comparison.schedule import Comparisons
 from agent.volumes.replication.freezing import Freezer
 from agent.volumes.replication.generations import activate, note_successor
 from agent.volumes.replication.room import RoomReporter, Subjects

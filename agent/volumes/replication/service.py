@@ -23,8 +23,8 @@ from swarm.v1.copies_pb2 import (
 )
 from swarm.v1.copies_pb2_grpc import NodeCopiesServicer
 
-from agent.volumes.comparison.receiver import ComparedCopies
 from agent.volumes.copies import CopyStore, copied_to
+from agent.volumes.replication.comparison.receiver import ComparedCopies
 
 
 @dataclass(eq=False)

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from agent.volumes.comparison import pieces
-from agent.volumes.comparison.pieces import PIECE_BYTES, Piece, Walk, read
+from agent.volumes.replication.comparison import pieces
+from agent.volumes.replication.comparison.pieces import PIECE_BYTES, Piece, Walk, read
 
 NAMES = "a", "a.b", "a-", "ab", "b", "0", "é"  # some sort differently as names and as parts of a path
 SIZES = 0, 1, PIECE_BYTES - 1, PIECE_BYTES, 2 * PIECE_BYTES + 1

@@ -16,10 +16,10 @@ from swarm.v1.copies_pb2 import ChecksumRequest, UpdateComparisonRequest
 from swarm.v1.copies_pb2_grpc import NodeCopiesStub
 
 from agent.volumes.blocks import files
-from agent.volumes.comparison import pieces, receiver, schedule, sender
-from agent.volumes.comparison.pieces import PIECE_BYTES
 from agent.volumes.replication import capture, rounds
-from tests.integration.agent.volumes.comparison.pair import Pair, files_of, rot, write_counter
+from agent.volumes.replication.comparison import pieces, receiver, schedule, sender
+from agent.volumes.replication.comparison.pieces import PIECE_BYTES
+from tests.integration.agent.volumes.replication.comparison.pair import Pair, files_of, rot, write_counter
 from tests.integration.agent.volumes.replication.test_copies import AUTHORITY
 from tests.support.waiting import until
 from tests.unit.orchestrator.identity.certificates import WORKER

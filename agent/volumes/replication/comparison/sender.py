@@ -34,7 +34,7 @@ from swarm.rpc.cancellation import first_failure
 from swarm.v1.copies_pb2 import ChecksumRequest, ComparisonRecord, FilePiece, UpdateComparisonRequest
 from swarm.v1.copies_pb2_grpc import NodeCopiesStub
 
-from agent.volumes.comparison.pieces import READ_TIMEOUT, Piece, Reading, Walk, read
+from agent.volumes.replication.comparison.pieces import READ_TIMEOUT, Piece, Reading, Walk, read
 
 if TYPE_CHECKING:
     from swarm.v1.copies_pb2_grpc import NodeCopiesAsyncStub

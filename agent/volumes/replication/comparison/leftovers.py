@@ -14,7 +14,7 @@ from pathlib import Path
 
 from swarm.host.threads import in_own_thread
 
-from agent.volumes.comparison.pieces import READ_TIMEOUT, Piece, Walk, read
+from agent.volumes.replication.comparison.pieces import READ_TIMEOUT, Piece, Walk, read
 
 log = logging.getLogger(__name__)
 

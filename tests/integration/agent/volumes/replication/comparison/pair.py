@@ -21,7 +21,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server
 
 from agent.host.layout import Directories
-from agent.volumes.comparison.receiver import ComparedCopies
+from agent.volumes.replication.comparison.receiver import ComparedCopies
 from agent.volumes.replication.primary import PrimaryVolumes
 from agent.volumes.replication.service import NodeCopiesService
 from agent.volumes.store import SwarmHooks, VolumeStore

@@ -23,8 +23,8 @@ from swarm.host.threads import in_own_thread
 from swarm.v1.copies_pb2 import ChecksumRequest, ChecksumResponse, ComparisonRecord, UpdateComparisonRequest
 
 from agent.host.disk import disk_error
-from agent.volumes.comparison.pieces import PIECE_BYTES, READ_TIMEOUT, Piece, read
 from agent.volumes.listing import Tree, is_inside, split
+from agent.volumes.replication.comparison.pieces import PIECE_BYTES, READ_TIMEOUT, Piece, read
 from agent.volumes.replication.generations import superseded_name
 from agent.volumes.store import VolumeStore
 

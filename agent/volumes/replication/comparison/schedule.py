@@ -26,8 +26,8 @@ from agent.volumes.copies import About, copied_to
 from agent.volumes.store import VolumeStore
 
 if TYPE_CHECKING:  # most hosts send no copies
-    from agent.volumes.comparison.sender import Comparison
     from agent.volumes.replication.capture import Quiesce
+    from agent.volumes.replication.comparison.sender import Comparison
     from agent.volumes.replication.rounds import Round
     from agent.volumes.replication.transfer import CopyTarget
 
@@ -102,7 +102,7 @@ class Comparisons:
 
     async def after_round(self, volume: Volume, targets: Mapping[str, CopyTarget], made: Round, began: float) -> None:
         """Call this before the volume's next round. `began` is monotonic. It can be cancelled."""
-        from agent.volumes.comparison.sender import Comparison
+        from agent.volumes.replication.comparison.sender import Comparison
 
         name, primary = volume.spec.name, volume.home
         for node_id, target in targets.items():
@@ -155,7 +155,7 @@ class Comparisons:
             wanted[name], states[name] = (name, store.copies.content(name), partial(self._note_compared, about)), state
         known = {old: each for old, each in self._leftovers.items() if old in states and each[0] == states[old]}
         for old in wanted.keys() - known.keys():
-            from agent.volumes.comparison.leftovers import Leftover
+            from agent.volumes.replication.comparison.leftovers import Leftover
 
             name, successor, if_same = wanted[old]
             known[old] = states[old], Leftover(name, store.path(old), successor, partial(if_same, old))

@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from agent.volumes.comparison import schedule
-from agent.volumes.comparison.pieces import PIECE_BYTES
 from agent.volumes.copies import CopyStore
 from agent.volumes.replication import capture, rounds
-from tests.integration.agent.volumes.comparison.pair import Pair, files_of, rot, write_counter
+from agent.volumes.replication.comparison import schedule
+from agent.volumes.replication.comparison.pieces import PIECE_BYTES
+from tests.integration.agent.volumes.replication.comparison.pair import Pair, files_of, rot, write_counter
 from tests.integration.agent.volumes.replication.test_capture import TICK
 from tests.integration.agent.volumes.replication.test_slow_writes import SlowWrite
 from tests.support.loop_disks import Disk
