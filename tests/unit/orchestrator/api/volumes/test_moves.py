@@ -238,7 +238,7 @@ def test_a_task_does_not_follow_a_copy_without_its_other_volume() -> None:
 @pytest.mark.parametrize("ahead", ["n2", "n3", ""])
 def test_a_volume_that_is_too_busy_for_a_frozen_copy_can_move(ahead: str) -> None:
     primary, data = node(1), volume()
-    primary.description.volumes.add(name="data", generation=1, sent_ahead_to=ahead)
+    primary.description.volumes.add(name="data", generation=1, sent_ahead_to=ahead, compared_with="n2")
     data.home.next_node_id = "n2"
     decide_primary(world(primary, node(2), service()), data, 2000, 0)
     assert data.home.HasField("leaving_since") == (ahead == "n2")
@@ -345,7 +345,7 @@ def test_a_primary_that_no_longer_has_the_contents_is_lost() -> None:
     decide_primary(snapshot, data, 9000.0, 0.0)
     assert (data.home.node_id, data.home.filled) == ("n1", True)
     (found,) = volume_findings(snapshot, 2000.0)
-    assert (found.severity, found.problem) == ("critical", "is missing on w1")
+    assert found.severity == "critical" and found.problem.startswith("is missing on w1; its copy on w2")
     assert "volume promote data" in why_not_on_primary(snapshot, task(1, ""), [data]).message
     assert (promote(snapshot), promote(snapshot, "w1", empty=True)) == ("n2", "n1")
     with pytest.raises(InUse, match="stop these tasks first"):
