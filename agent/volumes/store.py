@@ -27,7 +27,7 @@ from swarm.clock import timestamp
 from swarm.errors import DeadlineExceeded, FailedPrecondition, InUse, NotFound, ResourceExhausted
 from swarm.host import durable
 from swarm.host.paths import exists
-from swarm.names import FRESH_LABEL, SINGLE_WRITER_LABEL
+from swarm.names import DIFFERING_LABEL, FRESH_LABEL, SINGLE_WRITER_LABEL
 from swarm.pulse import Pulse
 from swarm.rpc.cancellation import carried_through
 from swarm.specs.storage.volumes import binds, bound_path, is_directory, is_single_writer, owner_of, plugin_of
@@ -219,12 +219,18 @@ class VolumeStore(VolumeUses):
         users = self.all_users() if names else {}
         for name in names:
             with suppress(OSError):  # it was removed meanwhile
-                if binds(self._spec(name)):
+                if binds(spec := self._spec(name)):
                     used = types.UsedVolume(name=name, used_at=timestamp(self._used_at(name)))
+                    used.differing_files = DIFFERING_LABEL in spec.labels
                     used.by_hand = exists(self._standalone_marker(name))
                     used.empty = all(map(self.is_standalone, users.get(name, ()))) and is_empty(self.path(name))
                     found.append(used)
         return sorted(found, key=lambda used: (used.used_at.ToNanoseconds(), used.name), reverse=True)
+
+    def differing_files(self, name: str) -> list[str]:
+        """The volumes with versions of this volume's files that comparisons have set aside. Reads files."""
+        earlier = (each for each in self._names() if each.rpartition(".")[0] == name)
+        return [each for each in earlier if DIFFERING_LABEL in self._spec(each).labels]
 
     def missing(self) -> list[str]:
         """The volumes that tasks have used here, and whose files are gone. Reads files."""

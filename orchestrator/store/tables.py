@@ -189,6 +189,10 @@ class NodeTable(Table[Node]):
         """The nodes that report a volume of this name, or a copy of it."""
         return self._find("contents", name)
 
+    def with_differing_files(self, name: str) -> tuple[Node, ...]:
+        """The nodes that keep versions of this volume's files which a comparison has repaired."""
+        return self._find("differing files", name)
+
     def with_history(self, name: str) -> tuple[Node, ...]:
         """The nodes whose contents of this name had a primary node, or superseded others."""
         return self._find("history", name)
@@ -212,6 +216,8 @@ class NodeTable(Table[Node]):
         if obj.attachments or obj.description.attachments:
             keys.append(("attachments", True))
         keys += [("volume", name) for name in {used.name for used in obj.description.used_volumes}]
+        repaired = {used.name.rpartition(".")[0] for used in obj.description.used_volumes if used.differing_files}
+        keys += [("differing files", name) for name in repaired]
         reported = reported_volumes(obj)
         keys += [("contents", name) for name in reported]
         if obj.HasField("given"):

@@ -14,7 +14,7 @@ from swarm.v1.types_pb2 import CopyComparison, Node
 
 OVERDUE = 7 * 86400.0  # seconds
 MAX_PATH = 200  # characters that are shown
-MAX_KEPT = 5  # volumes that a node sets aside for one copy
+MAX_KEPT = 5  # volumes with differing files that a node keeps for one volume
 
 
 def is_overdue(comparison: CopyComparison, now: float) -> bool:
@@ -23,12 +23,10 @@ def is_overdue(comparison: CopyComparison, now: float) -> bool:
     return 0 < since < now - OVERDUE
 
 
-def kept_volumes(comparison: CopyComparison, volume: str, node: Node) -> list[str]:
-    """The volumes with the copy's versions of differing files that its node still has, the oldest first."""
-    names = {used.name for used in node.description.used_volumes}.intersection(comparison.set_aside)
-    return sorted(name for name in names if is_superseded_volume(name) and name.rpartition(".")[0] == volume)[
-        -MAX_KEPT:
-    ]
+def kept_volumes(volume: str, node: Node) -> list[str]:
+    """The node's volumes with its copy's versions of differing files, the oldest first."""
+    names = {used.name for used in node.description.used_volumes if used.differing_files}
+    return sorted(name for name in names if is_superseded_volume(name) and name.rpartition(".")[0] == volume)
 
 
 def last_compared(comparison: CopyComparison) -> str:
@@ -50,7 +48,7 @@ def differing_files(comparison: CopyComparison) -> str:
 
 def where_kept(comparison: CopyComparison, kept: Sequence[str]) -> str:
     """Continues a sentence about the differing files of the node's copy. It may be empty."""
-    text = f"; that node keeps the copy's versions in {', '.join(kept)}" if kept else ""
+    text = f"; that node keeps the copy's versions in {', '.join(kept[:MAX_KEPT])}" if kept else ""
     if comparison.not_set_aside:
         text += f"; the limit for kept versions left out {file_count(comparison.not_set_aside)}"
     return text

@@ -266,8 +266,9 @@ class Nodes:
         await self._check()
 
     async def boot_primary(self, ctimes_before: dict[str, int]) -> None:
-        """Rounds cannot see a write whose ctime is lost, whether the volume has kept that write or only the receiver.
-        So such a file may differ until the comparison has ended. `ctimes_before`: those just before the cut."""
+        """Starts the primary again after a power cut. `ctimes_before` are those of its files just before the cut.
+
+        Rounds cannot see a write whose ctime the cut has lost. So such a file may differ until the comparison has ended."""
         self._stop_primary()
         await self.primary.boot()
         self._may_differ = {name for name, at in ctimes(self.source).items() if at != ctimes_before.get(name, at)}

@@ -15,17 +15,23 @@ MKFS = {"ext4": "mkfs.ext4 -q -b 4096", "xfs": "mkfs.xfs -q"}
 SHUTDOWN, WITHOUT_LOG_FLUSH = 0x8004587D, struct.pack("=I", 2)  # the same ioctl for ext4 and XFS
 
 
+def loop_device(stack: AsyncExitStack) -> str:
+    """An empty disk in memory, which may get partitions."""
+    with os.fdopen(os.memfd_create("disk"), "wb") as image:
+        image.truncate(310 << 20)
+        attach = ["losetup", "--find", "--show", "--partscan", f"/proc/{os.getpid()}/fd/{image.fileno()}"]
+        device = subprocess.check_output(attach, text=True).strip()
+    stack.callback(subprocess.run, ["losetup", "--detach", device], check=True)
+    return device
+
+
 class Disk:
-    """A file system on a loop device in memory."""
+    """A file system on a loop device."""
 
     def __init__(self, stack: AsyncExitStack, kind: str, place: Path) -> None:
         self.place, self.is_on = place, False
         self.lossy_cuts = 0  # those that have lost a write
-        with os.fdopen(os.memfd_create("disk"), "wb") as image:
-            image.truncate(310 << 20)
-            attach = ["losetup", "--find", "--show", f"/proc/{os.getpid()}/fd/{image.fileno()}"]
-            self._device = subprocess.check_output(attach, text=True).strip()
-        stack.callback(subprocess.run, ["losetup", "--detach", self._device], check=True)
+        self._device = loop_device(stack)
         subprocess.run([*MKFS[kind].split(), self._device], check=True)
         self._mount()
         self.number = place.stat().st_dev

@@ -231,20 +231,20 @@ def successor_copy(snapshot: Snapshot, volume: Volume) -> Copy | None:
     primary, found = volume.home, candidates(snapshot, volume.spec.name)
     lost = on_node(found, primary.node_id, own=True)
     last = primary.removed.contents if lost is None else lost.contents
-    others = [each for each in found if each is not lost]
+    others, copies = [each for each in found if each is not lost], copies_of(snapshot, volume)
 
     def may_take_over(copy: Copy) -> bool:
         reported = on_node(others, copy.node.id, own=False)
         assert reported is not None
         was_passed_over = versions.supersedes(last.version, reported.contents.version.term)
         is_behind = versions.contains(last.version, reported.contents.version)
-        avoided = (on_node(others, each.node.id, own=False) for each in avoided_for(snapshot, volume, copy))
+        avoided = (on_node(others, each.node.id, own=False) for each in avoided_for(snapshot, volume, copy, copies))
         ignored = [each for each in avoided if each and each.contents.version.term == reported.contents.version.term]
         counted = [each for each in others if each not in ignored]
         return copy.is_reachable and is_current(reported, counted) and (is_behind or not was_passed_over)
 
     beside, demands = _nodes_of_siblings(snapshot, volume), demands_on(snapshot, volume)
-    fit = [] if primary.conflict else filter(may_take_over, copies_of(snapshot, volume))
+    fit = [] if primary.conflict else filter(may_take_over, copies)
 
     def distance(copy: Copy) -> tuple[bool, bool, int, bool]:
         left_out = sum(not _can_join(snapshot, each, volume, copy.node) for each in others_in_set(snapshot, volume))

@@ -14,7 +14,7 @@ from swarm.copy_comparisons import differing_files, is_overdue, kept_volumes, sh
 from swarm.feature_levels import COMPARISONS, has_defaults
 from swarm.specs.scheduling.schedules import show_time
 from swarm.v1.overview_pb2 import Finding
-from swarm.v1.types_pb2 import NODE_STATE_DOWN, CopyComparison, Node, Volume
+from swarm.v1.types_pb2 import NODE_STATE_DOWN, CopyComparison, Node, UsedVolume, Volume
 
 from orchestrator.findings.finding import NOTE, STEP, WARNING, finding
 from orchestrator.queries.advice import reference
@@ -50,23 +50,23 @@ def comparison_findings(snapshot: Snapshot, now: float, faults: Faults = STRICT)
                 yield from _overdue(snapshot, volume, copies, now)
 
 
-def has_only_differing_files(snapshot: Snapshot, name: str, node: Node) -> bool:
-    """Whether a comparison made the node's volume of this name. Then `comparison_findings` names it."""
-    volume = snapshot.table(kinds.VOLUME).by_name(name.rpartition(".")[0])
-    results = _results(snapshot, volume) if volume is not None and volume.home.node_id else ()
-    return any(each.node.id == node.id and name in each.kept for each in results)
+def has_only_differing_files(snapshot: Snapshot, used: UsedVolume) -> bool:
+    """Whether a comparison made this volume, and `comparison_findings` names it."""
+    volume = snapshot.table(kinds.VOLUME).by_name(used.name.rpartition(".")[0])
+    return used.differing_files and volume is not None and bool(volume.home.node_id)
 
 
 def _results(snapshot: Snapshot, volume: Volume) -> Iterator[_Result]:
     """Those of all copies, and that of the copy which has become the volume."""
     name, holders = volume.spec.name, {copy.node.id for copy in copies_of(snapshot, volume)}
     ignored = ignored_nodes(snapshot, name)
-    for node in sorted(snapshot.nodes.with_contents(name), key=node_name):
+    nodes = {
+        each.id: each for each in (*snapshot.nodes.with_contents(name), *snapshot.nodes.with_differing_files(name))
+    }
+    for node in sorted(nodes.values(), key=node_name):
         comparison = volume.home.comparison if node.id == volume.home.node_id else report_of(node, volume).comparison
         if node.id not in ignored:
-            differs = node.id in holders and comparison.differing > 0
-            kept = {*kept_volumes(comparison, name, node), *kept_volumes(volume.home.comparison, name, node)}
-            yield _Result(node, comparison, differs, sorted(kept))
+            yield _Result(node, comparison, node.id in holders and comparison.differing > 0, kept_volumes(name, node))
 
 
 def _differences(snapshot: Snapshot, volume: Volume, now: float) -> Iterator[Finding]:

@@ -330,7 +330,7 @@ def _set_aside(snapshot: Snapshot) -> Iterator[Finding]:
     for node in snapshot.nodes:
         if node.status.state == types.NODE_STATE_READY:
             for used in node.description.used_volumes:
-                if not is_superseded_volume(used.name) or has_only_differing_files(snapshot, used.name, node):
+                if not is_superseded_volume(used.name) or has_only_differing_files(snapshot, used):
                     continue
                 if not any(users_of(snapshot, types.Volume(spec=types.VolumeSpec(name=used.name)))):
                     kept.setdefault(used.name.rpartition(".")[0], []).append((used, node))

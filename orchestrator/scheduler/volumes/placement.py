@@ -8,12 +8,13 @@ Later `orchestrator.controllers.volumes.primaries` changes it.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from copy import deepcopy
 from dataclasses import dataclass
 
 from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.advice import Origin, swarmctl
 from swarm.clock import seconds_of, timestamp
-from swarm.copy_comparisons import MAX_PATH, kept_volumes
+from swarm.copy_comparisons import MAX_PATH
 from swarm.feature_levels import COMPARISONS, COPY_SETS, Need
 from swarm.specs.scheduling.constraints import parse_constraint
 from swarm.specs.storage.volumes import binds, has_lost, has_primary, volume_mounts
@@ -153,14 +154,14 @@ def has_difference(snapshot: Snapshot, volume: Volume, node: Node) -> bool:
     return any(report_of(node, each).comparison.differing for each in (volume, *others_in_set(snapshot, volume)))
 
 
-def avoided_for(snapshot: Snapshot, volume: Volume, copy: Copy) -> list[Copy]:
-    """The copies with a known difference that give way to this one, although they may be a few rounds newer."""
+def avoided_for(snapshot: Snapshot, volume: Volume, copy: Copy, copies: Sequence[Copy]) -> list[Copy]:
+    """Those of `copies` with a known difference that give way to this one, although they may be a few rounds newer."""
     if has_difference(snapshot, volume, copy.node):
         return []
     until = seconds_of(copy.held.contents_at) + recent_for(volume)
     return [
         each
-        for each in copies_of(snapshot, volume)
+        for each in copies
         if has_difference(snapshot, volume, each.node)
         and each.held.generation == copy.held.generation
         and seconds_of(each.held.contents_at) <= until
@@ -171,7 +172,7 @@ def newest_copy(snapshot: Snapshot, volume: Volume) -> Copy | None:
     """The newest copy on a node that is up. If possible, the constraints of its services allow the node, and the copy has
     no known difference."""
     reachable = [copy for copy in copies_of(snapshot, volume) if copy.is_reachable]
-    avoided = {each.node.id for copy in reachable for each in avoided_for(snapshot, volume, copy)}
+    avoided = {each.node.id for copy in reachable for each in avoided_for(snapshot, volume, copy, reachable)}
     return min(
         reachable,
         key=lambda copy: (bool(to_allow_users(snapshot, volume, copy.node)), copy.node.id in avoided),
@@ -191,7 +192,7 @@ def default_copy(snapshot: Snapshot, volume: Volume, node_id: str = "") -> Copy 
         return None
     found, kept = candidates(snapshot, volume.spec.name), {each.node.id for each in copies}
     others = [each for each in found if each.node_id not in ({volume.home.node_id} if each.is_own else kept)]
-    avoided = [] if node_id else [each for each in avoided_for(snapshot, volume, copy) if each.is_reachable]
+    avoided = [] if node_id else avoided_for(snapshot, volume, copy, [each for each in copies if each.is_reachable])
     for choice in (copy, *avoided):  # an avoided copy may be the only one that has all writes of the latest backup
         reported = on_node(found, choice.node.id, own=False)
         if reported is not None and is_current(reported, others):
@@ -252,10 +253,6 @@ def set_primary(
     is_copy = not keeps_own and (contents_at is None or contents_at.ToNanoseconds())
     if is_copy and features.level_of(snapshot.cluster) >= COMPARISONS:
         primary.comparison.CopyFrom(_last_comparison(snapshot.nodes[node_id], volume))
-    for node in snapshot.nodes.with_contents(volume.spec.name):  # their differences are still unresolved
-        for name in kept_volumes(volume.home.comparison, volume.spec.name, node):
-            if name not in primary.comparison.set_aside:
-                primary.comparison.set_aside.append(name)
     volume.home.CopyFrom(primary)
     if contents_at is not None:
         note_rewind(snapshot, volume, primary.contents_at)
@@ -263,9 +260,7 @@ def set_primary(
 
 def _last_comparison(node: Node, volume: Volume) -> CopyComparison:
     """The node stops reporting it when its copy becomes the volume. The result has a bounded size."""
-    comparison = CopyComparison()
-    comparison.CopyFrom(report_of(node, volume).comparison)
-    comparison.set_aside[:] = kept_volumes(comparison, volume.spec.name, node)
+    comparison = deepcopy(report_of(node, volume).comparison)
     comparison.example, comparison.unreadable = comparison.example[: MAX_PATH + 1], ""
     return comparison
 

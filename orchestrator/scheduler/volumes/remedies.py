@@ -30,6 +30,7 @@ from orchestrator.scheduler.volumes.contents import (
 )
 from orchestrator.scheduler.volumes.placement import (
     avoided_for,
+    copies_of,
     default_copy,
     has_slot_volumes,
     is_gone,
@@ -55,7 +56,7 @@ def remedy_commands(snapshot: Snapshot, volume: Volume) -> str:
     if runs_despite_backup(snapshot, volume):
         found.sort(key=lambda each: not (each.is_own and each.node_id == volume.home.node_id))
     if default := default_copy(snapshot, volume):
-        avoided = {each.node.id for each in avoided_for(snapshot, volume, default)}
+        avoided = {each.node.id for each in avoided_for(snapshot, volume, default, copies_of(snapshot, volume))}
         found.sort(key=lambda each: not each.is_own and each.node_id in avoided)
     usable = [each for each in found if each.is_reachable and not each.is_empty]
     remedies = [(_command(snapshot, volume, each, found), _effect(volume, each)) for each in usable]

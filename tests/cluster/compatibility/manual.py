@@ -108,13 +108,17 @@ def _from_one_node(lines: list[str]) -> list[str]:
     """If a page removes what a move has left on w1, its services must start there in both swarms."""
     if "swarmctl volume rm --node w1 data" not in lines:
         return lines
-    others = "for node in m1 w2; do swarmctl node update --availability {} $node; done"
-    placed = [others.format("pause"), "{}", others.format("active")]
-    return [
-        each.format(line)
-        for line in lines
-        for each in (placed if line.startswith("swarmctl service create") else ["{}"])
-    ]
+    pinned = []
+    for line in lines:
+        if line.startswith("swarmctl service create"):
+            pinned += [_set_other_nodes("pause"), line, _set_other_nodes("active")]
+        else:
+            pinned.append(line)
+    return pinned
+
+
+def _set_other_nodes(availability: str) -> str:
+    return f"for node in m1 w2; do swarmctl node update --availability {availability} $node; done"
 
 
 def survey(root: Path) -> Script:

@@ -208,7 +208,7 @@ class Repaired(CopyingWorld, Disks):
         node = copy_of(self.snapshot.nodes[node_id])
         for held in node.description.volumes:
             if held.HasField("contents_at"):
-                held.comparison.CopyFrom(types.CopyComparison(found=2, set_aside=[superseded_volume("data", 0)]))
+                held.comparison.CopyFrom(types.CopyComparison(found=2))
         self._api([Update(node)])
 
 
@@ -216,7 +216,8 @@ class Repaired(CopyingWorld, Disks):
 def a_copy_was_repaired() -> World:
     world = Repaired(1)
     world.run(70)
-    world.keep(world.volume.copies[0].node_id, superseded_volume("data", 0))
+    kept = {"name": superseded_volume("data", 0), "differing_files": True}
+    change(world, world.snapshot.nodes[world.volume.copies[0].node_id], description={"used_volumes": [kept]})
     return world
 
 

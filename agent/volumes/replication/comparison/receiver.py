@@ -16,10 +16,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from swarm.clock import Clock
+from swarm.copy_comparisons import MAX_KEPT
 from swarm.errors import InternalError, InvalidArgument, Unavailable
 from swarm.host import durable
 from swarm.host.paths import exists
 from swarm.host.threads import in_own_thread
+from swarm.names import DIFFERING_LABEL
 from swarm.v1.copies_pb2 import ChecksumRequest, ChecksumResponse, ComparisonRecord, UpdateComparisonRequest
 
 from agent.host.disk import disk_error
@@ -30,7 +32,7 @@ from agent.volumes.store import VolumeStore
 
 log = logging.getLogger(__name__)
 
-MAX_SET_ASIDE, MAX_SET_ASIDE_BYTES = 5, 2 << 30  # volumes for each copy, and their bytes together
+MAX_KEPT_BYTES = 2 << 30  # of all volumes with differing files of one volume
 MAX_PIECES = 2000  # in one request
 MAX_SHOWN = 200  # characters of a path in the node's report
 
@@ -64,8 +66,6 @@ class ComparedCopies:
         record.DiscardUnknownFields()
         result = record.result
         result.example, result.unreadable = result.example[:MAX_SHOWN], result.unreadable[:MAX_SHOWN]
-        stored = copies.comparison(name).result.set_aside
-        result.set_aside[:] = [each for each in stored if exists(self.store.path(each))]
         try:
             if request.drop_spares or request.set_aside or request.send_again:
                 async with copies.hold(name):
@@ -78,15 +78,16 @@ class ComparedCopies:
     async def _prepare(self, request: UpdateComparisonRequest) -> None:
         name, trees, result = request.volume, self._trees(request.volume), request.record.result
         if request.set_aside:
-            sizes = [await self.store.size(each) or 0 for each in result.set_aside]
-            room = MAX_SET_ASIDE_BYTES - sum(sizes) if len(sizes) < MAX_SET_ASIDE else -1
+            kept = await asyncio.to_thread(self.store.differing_files, name)
+            sizes = [await self.store.size(each) or 0 for each in kept]
+            room = MAX_KEPT_BYTES - sum(sizes) if len(kept) < MAX_KEPT else -1
             async with self.store.scratch() as directory:
                 content = directory / "content"
                 result.not_set_aside += await asyncio.to_thread(_link, trees[0], request.set_aside, content, room)
                 if exists(content):
                     await durable.sync_file_system(content)
-                    result.set_aside.append(aside := superseded_name(self.store, name, self.clock.wall()))
-                    await self.store.change(self.store.keep, aside, content)
+                    aside = superseded_name(self.store, name, self.clock.wall())
+                    await self.store.change(self.store.keep, aside, content, {DIFFERING_LABEL: "true"})
                     log.warning(
                         "the copy of the volume %s differed; its versions of those files are in %s", name, aside
                     )

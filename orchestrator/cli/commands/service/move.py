@@ -172,7 +172,7 @@ def _note_differences(managers: Managers, name: str, primary: types.VolumeHome) 
         node = get_node(managers, primary.node_id)
         output.note(
             f"Warning: volume {name} differed from its copy on {node.spec.name or node.description.hostname} in "
-            f"{differing_files(comparison)}{where_kept(comparison, kept_volumes(comparison, name, node))}. "
+            f"{differing_files(comparison)}{where_kept(comparison, kept_volumes(name, node))}. "
             "The damage may be in the volume itself; see `swarmctl status`"
         )
 

@@ -23,6 +23,7 @@ from agent.volumes.blocks import changes, files, patches, spares, trace
 from agent.volumes.replication import capture, rounds, transfer
 from tests.integration.agent.volumes.replication.test_capture import TICK, described, times
 from tests.integration.agent.volumes.replication.test_copies import Copying, copying
+from tests.support.loop_disks import loop_device
 from tests.support.waiting import TIMEOUT, until
 
 __all__ = ["copying"]
@@ -41,12 +42,9 @@ DISKS = {  # how to make the file system, and its mount options
 @pytest.fixture
 async def table(request: pytest.FixtureRequest, tmp_path: Path, copying: Copying) -> AsyncIterator[Path]:
     """A large file of the volume, on a disk of its own. Its name is a pattern to rsync."""
-    kind, image, place = getattr(request, "param", "ext4"), tmp_path / "image", tmp_path / "disk"
-    await run(["truncate", "--size", "310M", image])
+    kind, place = getattr(request, "param", "ext4"), tmp_path / "disk"
     async with AsyncExitStack() as stack:
-        device = (await run(["losetup", "--find", "--show", "--partscan", image])).text.strip()
-        stack.push_async_callback(run, ["losetup", "--detach", device])
-        image.unlink()
+        device = loop_device(stack)
         if kind == "partition":
             await run(["addpart", device, "1", "2048", "600000"])
             device += "p1"

@@ -19,7 +19,7 @@ KEPT = "rows.before-2023-11-14T000000"
 def holder(*volumes: str, down: bool = False, **comparison) -> types.Node:
     made = node("w2", copied=90, down=down)
     made.description.volumes[0].comparison.CopyFrom(types.CopyComparison(**comparison))
-    made.description.used_volumes.extend(types.UsedVolume(name=name) for name in volumes)
+    made.description.used_volumes.extend(types.UsedVolume(name=name, differing_files=True) for name in volumes)
     return made
 
 
@@ -42,7 +42,7 @@ def test_a_known_difference_is_a_problem_and_its_path_stays_text() -> None:
 
 def test_a_repaired_difference_is_a_problem_while_files_are_kept_and_then_a_note_for_a_day() -> None:
     def after(seconds: float, *volumes: str) -> list:
-        copy = holder(*volumes, found=3, found_at=timestamp(NOW - seconds), set_aside=[KEPT], not_set_aside=1)
+        copy = holder(*volumes, found=3, found_at=timestamp(NOW - seconds), not_set_aside=1)
         return found(node("w1"), copy, volume())
 
     (kept,) = after(30 * DAY, KEPT)
@@ -57,15 +57,15 @@ def test_a_repaired_difference_is_a_problem_while_files_are_kept_and_then_a_note
 
 def test_a_report_cannot_advise_the_removal_of_other_volumes() -> None:
     names = ["users", "users.before-2023-11-14T000000"]
-    (only,) = found(node("w1"), holder(*names, found=1, set_aside=names), volume())
+    (only,) = found(node("w1"), holder(*names, found=1), volume())
     assert (only.kind, only.name) == ("contents-set-aside", "users")
 
 
 def test_kept_files_stay_a_problem_when_their_copy_becomes_the_volume() -> None:
     rows, moved = volume(), node("w2")
-    set_primary(swarm(node("w1"), holder(KEPT, found=1, set_aside=[KEPT]), rows), rows, "w2", NOW)
+    set_primary(swarm(node("w1"), holder(KEPT, found=1), rows), rows, "w2", NOW)
     moved.description.volumes.add(name="rows", generation=rows.home.generation)
-    moved.description.used_volumes.add(name=KEPT)
+    moved.description.used_volumes.add(name=KEPT, differing_files=True)
     (kept,) = found(node("w1"), moved, rows)
     assert (kept.kind, kept.severity) == ("copy-differs", "warning") and KEPT in kept.advice
 
@@ -74,6 +74,11 @@ def test_kept_files_stay_a_problem_when_their_copy_becomes_the_volume() -> None:
     back.description.volumes.add(name="rows", generation=rows.home.generation)
     (kept,) = found(back, moved, rows)
     assert kept.problem == f"differed from its copy on w2; that node keeps the copy's versions in {KEPT}"
+
+    del moved.description.volumes[:]
+    assert "copy-differs" in [each.kind for each in found(back, moved, rows)], (
+        "also without other contents on that node"
+    )
 
 
 def test_a_file_that_the_primary_cannot_read_is_a_problem() -> None:

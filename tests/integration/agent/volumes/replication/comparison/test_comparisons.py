@@ -60,7 +60,8 @@ async def test_a_flipped_bit_is_repaired_and_the_copys_version_is_kept(pair: Pai
         assert files_of(pair.copy) == files_of(pair.source)
         (aside,) = pair.n2.set_aside()
         assert files_of(aside) == {"base/table": damaged}
-        assert (result.found, result.differing, result.example, result.set_aside) == (1, 0, "base/table", [aside.name])
+        assert (result.found, result.differing, result.example) == (1, 0, "base/table")
+        assert [each.name for each in pair.n2.store.used() if each.differing_files] == [aside.name]
 
 
 async def test_a_difference_is_reported_until_it_is_repaired(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -139,7 +140,7 @@ async def test_a_comparison_continues_where_a_restart_has_interrupted_it(
 
 
 async def test_what_is_set_aside_has_a_limit(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(receiver, "MAX_SET_ASIDE_BYTES", 1000)
+    monkeypatch.setattr(receiver, "MAX_KEPT_BYTES", 1000)
     async with pair.running():
         await pair.finished_since()
         for name in ("base/table", "note"):

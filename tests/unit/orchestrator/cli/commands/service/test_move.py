@@ -64,8 +64,8 @@ def test_a_move_shows_its_comparison_and_what_that_found(
     source, target = node(1), node(2, copy_at=1000)
     source.number, target.number = 2, 3
     source.description.volumes.add(name="data", generation=1, size_bytes=4000, compared_bytes=1000)
-    target.description.used_volumes.add(name=kept)
-    found = types.CopyComparison(differing=2, found=2, example="base/1", set_aside=[kept])
+    target.description.used_volumes.add(name=kept, differing_files=True)
+    found = types.CopyComparison(differing=2, found=2, example="base/1")
     target.description.volumes[0].comparison.CopyFrom(found)
     with ServedApi(tmp_path / "control.sock") as served:
         served.commit([Create(each) for each in (source, target, service(), volume())])
