@@ -1,6 +1,7 @@
 """The leader starts the checks of backup repositories that are due (`controllers.volumes.read_back`).
 
 This loop and the backups never wait for each other. If the leadership ends, the next leader repeats the part.
+A check ends early if its backups get another target, or are no longer to be read.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from functools import partial
 from swarm.clock import Clock, seconds_of
 from swarm.errors import SwarmError
 from swarm.host.restic import DATA_TIMEOUT, Restic
+from swarm.rpc.cancellation import first_failure
 from swarm.v1.node_pb2 import CheckBackupsRequest
 from swarm.v1.node_pb2_grpc import NodeVolumesStub
 from swarm.v1.types_pb2 import Cluster, ReadBack, Volume
@@ -45,7 +47,14 @@ class BackupReader:
         snapshot = self.store.snapshot()
         for subject in _due(snapshot, self.clock.wall()):
             ids = [subject.id, subject.home.node_id] if isinstance(subject, Volume) else [subject.id]
-            yield Job(ids, partial(self._attempt, snapshot, subject))
+            yield Job(ids, partial(self._attempt_while_wanted, snapshot, subject))
+
+    async def _attempt_while_wanted(self, snapshot: Snapshot, subject: Subject) -> None:
+        async with first_failure() as group:
+            attempt = group.create_task(self._attempt(snapshot, subject))
+            while not attempt.done() and _is_wanted(self.store.snapshot(), subject):
+                await asyncio.wait([attempt], timeout=self.period)
+            attempt.cancel()
 
     async def _attempt(self, snapshot: Snapshot, subject: Subject) -> None:
         before = progress_of(subject)
@@ -78,6 +87,11 @@ class BackupReader:
         agent = NodeVolumesStub(self.agent_channel(node))
         request = CheckBackupsRequest(repository=repository, part=part, parts=PARTS)
         return (await call_agent(node, lambda _: agent.CheckBackups(request, timeout=DATA_TIMEOUT))).damage
+
+
+def _is_wanted(snapshot: Snapshot, subject: Subject) -> bool:
+    targets = (each.spec.backups.target for each in subjects(snapshot) if each.id == subject.id)
+    return bool(read_back.interval_of(snapshot.cluster)) and subject.spec.backups.target in targets
 
 
 def _due(snapshot: Snapshot, now: float) -> list[Subject]:

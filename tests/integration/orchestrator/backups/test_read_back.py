@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 from swarm.errors import FailedPrecondition
 from swarm.host.restic import Restic
+from swarm.rpc.cancellation import cancelled
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import BackupRepository
 
@@ -24,6 +25,7 @@ from tests.integration.orchestrator.backups.test_scheduled import served
 from tests.integration.swarm.host.test_restic import version
 from tests.support.clock import ManualClock
 from tests.support.repositories import flip_a_bit, packs_by_size, part_of
+from tests.support.waiting import TIMEOUT
 from tests.unit.orchestrator.dispatcher.worlds import World
 
 __all__ = ["version"]
@@ -93,3 +95,29 @@ async def test_the_advice_leads_to_a_backup_that_restores_and_older_ones_stay(tm
         await asyncio.gather(*running, return_exceptions=True)
     assert await restored(new, -1, tmp_path / "newest") == later
     assert await restored(old, 0, tmp_path / "oldest") == earlier
+
+
+@pytest.mark.parametrize("change", [{"backups": {"target": "/elsewhere"}}, {"defaults_level": 9}])
+async def test_a_check_ends_when_it_is_no_longer_wanted(change: dict, monkeypatch: pytest.MonkeyPatch) -> None:
+    world, began, ended = World(), asyncio.Event(), asyncio.Event()
+
+    async def hang(*_: object) -> None:
+        began.set()
+        try:
+            await asyncio.Future()
+        finally:
+            ended.set()
+
+    monkeypatch.setattr(Restic, "read_back", hang)
+    spec = {"defaults_level": 10, "backups": {"target": "/backups", "secret": "key"}}
+    made = types.Cluster(id="c1", epoch=1, feature_level=10, spec=spec, backup={"stored_in": "/backups"})
+    cluster = copy_of((await world.commit(Create(made))).cluster)
+    await world.commit(Create(types.Secret(id="s1", number=1, spec={"name": "key", "data": SECRET})))
+    running = asyncio.create_task(BackupReader(world.store, world.transactions, None, ManualClock(), period=0.01).run())
+    try:
+        await asyncio.wait_for(began.wait(), TIMEOUT)
+        cluster.spec.MergeFrom(types.ClusterSpec(**change))
+        await world.commit(Update(cluster))
+        await asyncio.wait_for(ended.wait(), TIMEOUT)
+    finally:
+        await cancelled(running)
