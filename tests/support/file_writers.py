@@ -95,7 +95,11 @@ class FileWriter:
         _checked(_libc.fallocate(file, mode, ctypes.c_int64(offset), ctypes.c_int64(PAGE)))
 
     def _trim(self, file: int) -> None:
-        fcntl.ioctl(file, _FITRIM, struct.pack("=QQQ", 0, 1 << 62, 0))
+        try:
+            fcntl.ioctl(file, _FITRIM, struct.pack("=QQQ", 0, 1 << 62, 0))
+        except OSError as error:
+            if error.errno != errno.EOPNOTSUPP:  # some stacked devices discard nothing
+                raise
 
     def _reflink(self, file: int) -> None:
         """Saves the file, or puts the saved blocks back."""
