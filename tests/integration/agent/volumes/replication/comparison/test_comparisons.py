@@ -10,7 +10,7 @@ from pathlib import Path
 
 import grpc
 import pytest
-from swarm.errors import InvalidArgument, PermissionDenied, from_rpc
+from swarm.errors import InvalidArgument, PermissionDenied, Unavailable, from_rpc
 from swarm.rpc.channels import open_channel
 from swarm.v1.copies_pb2 import ChecksumRequest, UpdateComparisonRequest
 from swarm.v1.copies_pb2_grpc import NodeCopiesStub
@@ -137,6 +137,21 @@ async def test_a_comparison_continues_where_a_restart_has_interrupted_it(
         await pair.n1.restart()
         await until(lambda: asked.count(0) == 2, timeout=60)
         assert asked[:6] == [0, 2, 4, 3, 5, 0], "then another one begins, for what the crash may have damaged"
+
+
+async def test_a_comparison_continues_after_a_failed_call(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+    failures, checksums = [Unavailable("the connection broke")], receiver.ComparedCopies.checksums
+
+    async def failing_once(self, request):
+        if failures:
+            raise failures.pop()
+        return await checksums(self, request)
+
+    monkeypatch.setattr(schedule, "RETRY_DELAY", 0.1)
+    monkeypatch.setattr(receiver.ComparedCopies, "checksums", failing_once)
+    async with pair.running():
+        await until(lambda: pair.result.HasField("finished_at"), timeout=30)
+        assert not failures
 
 
 async def test_what_is_set_aside_has_a_limit(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
