@@ -2,18 +2,42 @@
 
 If a few nodes are lost, their tasks are replaced immediately. If many nodes are lost at once, the network has probably
 failed, and the nodes may soon return. Then tasks are replaced slowly, so that the remaining nodes are not overloaded.
+A leader that hears almost nobody may be cut off itself. It replaces nothing for a while.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from dataclasses import dataclass
 
-from swarm.v1.types_pb2 import NODE_STATE_DOWN, NODE_STATE_READY
+from swarm.clock import seconds_of
+from swarm.task_causes import is_silent
+from swarm.v1.types_pb2 import NODE_STATE_DOWN, NODE_STATE_READY, Cluster
 
+from orchestrator.dispatcher.liveness import is_almost_everybody
 from orchestrator.store import Snapshot
 
 MASS_LOSS_SHARE = 1 / 3  # replacements are limited if this share of all nodes, and more than one node, is down
 PACED_RATE = 20.0  # replacements per second; one per second for each ready node if that is more
+MAX_DOUBT = 60.0  # seconds
+TOGETHER = 5.0  # seconds within which nodes count as falling silent together
+LAST_RETURNS = 10.0  # seconds that the other nodes get when most are back
+DOUBT_CHECK_INTERVAL = 1.0  # seconds
+
+
+def doubt_ends(snapshot: Snapshot, now: float) -> float:
+    """If almost all nodes fell silent together, the wall-clock time until which nothing is replaced. Otherwise 0.
+
+    Nodes that were never heard since a restore of the swarm do not count."""
+    epoch = (snapshot.cluster or Cluster()).restored_epoch
+    down = (snapshot.nodes[id_] for id_ in snapshot.nodes.ids_in(NODE_STATE_DOWN))
+    since = (seconds_of(node.status.since) for node in down if is_silent(node) and node.status.epoch == epoch)
+    recent = sorted(at for at in since if abs(now - at) < MAX_DOUBT)
+    nodes = len(recent) + len(snapshot.nodes.ids_in(NODE_STATE_READY))
+    for index, at in enumerate(recent):
+        if is_almost_everybody(bisect_right(recent, at + TOGETHER) - index, nodes):
+            return min(at, now) + MAX_DOUBT
+    return 0.0
 
 
 @dataclass
@@ -24,6 +48,7 @@ class ReplacementBudget:
     filled_at: float = 0.0
     rate: float = PACED_RATE
     paced: bool = False
+    held_until: float = 0.0  # wall-clock time; until then no task is replaced
 
     def observe(self, snapshot: Snapshot, now: float) -> None:
         """Counts the lost nodes. Called before each round. `now` is the wall-clock time."""
@@ -32,9 +57,12 @@ class ReplacementBudget:
         self.rate = max(PACED_RATE, float(ready))
         self.tokens = min(self.rate, self.tokens + max(0.0, now - self.filled_at) * self.rate)
         self.filled_at = now
+        self.held_until = doubt_ends(snapshot, now) or min(self.held_until, now + LAST_RETURNS)
 
     def take(self) -> bool:
         """Whether one more task may be replaced now."""
+        if self.filled_at < self.held_until:
+            return False
         if not self.paced:
             return True
         if self.tokens < 1:
@@ -44,4 +72,6 @@ class ReplacementBudget:
 
     def next_at(self) -> float:
         """The wall-clock time at which `take` may succeed again."""
+        if self.filled_at < self.held_until:
+            return min(self.held_until, self.filled_at + DOUBT_CHECK_INTERVAL)
         return self.filled_at + max(0.05, (1 - self.tokens) / self.rate)

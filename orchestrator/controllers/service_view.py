@@ -14,6 +14,7 @@ from functools import cached_property
 
 from swarm.clock import timestamp
 from swarm.specs.networking.ports import port_key
+from swarm.specs.scheduling.constraints import Constraint
 from swarm.specs.scheduling.modes import MAX_REPLICAS
 from swarm.specs.templates import in_slot
 from swarm.task_causes import is_out_of_service
@@ -40,6 +41,7 @@ from orchestrator.controllers.expectations import Expectations
 from orchestrator.controllers.losses import ReplacementBudget
 from orchestrator.queries.pods import is_held, listed_sidecars, next_sidecars, sidecars_of, whole_pod
 from orchestrator.queries.task_networks import is_ingress, needs_ingress
+from orchestrator.scheduler.filters import whole_demand
 from orchestrator.scheduler.volumes.contents import conflict_on
 from orchestrator.scheduler.volumes.placement import has_slot_volumes, volumes_with_primary
 from orchestrator.scheduler.volumes.primaries import local_volumes
@@ -114,6 +116,10 @@ class ServiceState:
     def whole_spec(self) -> TaskSpec:
         """With the volumes and constraints of the sidecars."""
         return whole_pod(self.revision, (self.snapshot.revisions[each.revision_id] for each in self.sidecars)).spec.task
+
+    @cached_property
+    def constraints(self) -> Sequence[Constraint]:
+        return whole_demand(self.snapshot, self.service.id, self.whole_spec).constraints
 
     @cached_property
     def _host_ports(self) -> list[PortConfig]:
@@ -209,11 +215,11 @@ class ServiceState:
             return True
         condition = self.node_condition(task)
         if condition is NodeCondition.LOST and is_out_of_service(self.snapshot.nodes[task.node_id]):
-            return not self._writes_to_shared_storage  # the task still reaches that, and no lease stops it
+            return not self.writes_to_shared_storage  # the task still reaches that, and no lease stops it
         return condition in (NodeCondition.LOST, NodeCondition.GONE)
 
     @cached_property
-    def _writes_to_shared_storage(self) -> bool:
+    def writes_to_shared_storage(self) -> bool:
         """A directory of the host counts too, because it may be on a file server."""
         local, mounts = set(local_volumes(self.snapshot, self.whole_spec)), self.whole_spec.container.mounts
         return any(mount.source and not mount.read_only and mount.source not in local for mount in mounts)

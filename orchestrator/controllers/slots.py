@@ -9,7 +9,7 @@ can continue it.
 * *Start-first*: the successor's desired state is RUNNING from the beginning. The old task stops when the successor has
   outlived its monitor period. If no node has room for both, the scheduler makes the successor a prepared one.
 * *Immediate* (failed tasks, lost nodes): the old task is marked for shutdown. The successor's desired state is RUNNING,
-  or READY while another task of the slot is still stopping. `outages` has the exception for tasks that can run nowhere else.
+  or READY while another task of the slot is still stopping. `outages` has the exceptions for nodes that may return.
 
 In a full network, a successor can neither be prepared nor started first. The old task stops when the limiter allows it, and the
 successor gets its address.
@@ -41,7 +41,14 @@ from swarm.v1.types_pb2 import (
     UpdateOrder,
 )
 
-from orchestrator.controllers.outages import is_needless, outlasts_outage, serves_while_unfit
+from orchestrator.controllers.outages import (
+    dropped_at,
+    is_bound,
+    is_only_suspected,
+    outlasts_outage,
+    replaced_at,
+    serves_while_unfit,
+)
 from orchestrator.controllers.pace import HandoverLimiter, gets_verdict, outlived_at
 from orchestrator.controllers.pods.tasks import has_prepared_sidecars
 from orchestrator.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot, stop
@@ -81,8 +88,9 @@ def reconcile_slot(view: ServiceView, slot: Slot, limiter: HandoverLimiter) -> D
     if not slot.current or is_quiet(view, slot):
         return _NOTHING
     plan = _Plan()
-    if slot.older and is_needless(view, slot.newest, slot.older[-1]):
-        return Decision((Remove(kinds.TASK, slot.newest.id),))
+    if slot.older and (at := dropped_at(view, slot.newest, slot.older[-1])) is not None:
+        dropped = stop(slot.newest) if slot.newest.node_id else Remove(kinds.TASK, slot.newest.id)
+        return Decision((dropped,)) if at <= view.now else Decision(wake_at=at)
     if _is_abandoned(view, slot):
         return Decision((stop(slot.newest),))
     if _is_judged_bad(view, slot.newest) and (revision_id := _serving_old_revision(view)):
@@ -125,7 +133,7 @@ def is_quiet(view: ServiceView, slot: Slot) -> bool:
 def _still_useful(view: ServiceView, slot: Slot, plan: _Plan) -> Iterator[Task]:
     """Yields the older tasks that can keep serving until the newest is ready. Stops the others."""
     for task in slot.older:
-        if (not slot.newest.node_id and outlasts_outage(view, task)) or serves_while_unfit(view, task):
+        if outlasts_outage(view, task, slot.newest):
             yield task
         elif (
             is_ended(task)
@@ -193,10 +201,14 @@ def _continued_pod(view: ServiceView, exited: Task) -> str:
 
 
 def _replace_lost(view: ServiceView, slot: Slot, newest: Task, older: list[Task], plan: _Plan) -> None:
-    if not view.budget.take():
+    if (at := replaced_at(view, newest)) > view.now:
+        plan.wakes.append(at)
+    elif not view.budget.take():
         plan.wakes.append(view.budget.next_at())
-    elif not older and outlasts_outage(view, newest):
+    elif not older and view.node_condition(newest) is NodeCondition.LOST and is_bound(view, newest):
         plan.changes += _prepared(view, slot, _revision_for(view, newest), UPDATE_ORDER_STOP_FIRST)
+    elif not older and is_only_suspected(view, newest):
+        plan.changes += _prepared(view, slot, _revision_for(view, newest), UPDATE_ORDER_START_FIRST)
     elif not older and serves_while_unfit(view, newest):
         plan.changes += _prepared(view, slot, _revision_for(view, newest), _drain_order(view, newest))
     else:

@@ -12,6 +12,7 @@ silent for `MISSED_PERIODS` periods is down. Silence counts only while the leade
 * If this process itself did not run for a while, that time does not count as silence.
 * If many nodes are silent at once, the managers probably are the cause. Nodes whose agents are alive then get
   MASS_SILENCE_FACTOR times the usual time. The others get one more grace period, in which they may connect again.
+* If almost all nodes are silent, they are declared down together. So the controllers see that before they replace a task.
 
 In a large swarm the period is long. There a node is also down if its connection has broken and its host answers no probe. The
 kernel of its manager notices a dead host within 3 s (`swarm.rpc.keepalive`).
@@ -36,6 +37,7 @@ MASS_SILENCE_FACTOR = 50
 MASS_SILENCE_NODES = 10  # silent nodes, at least, that count as many
 SLOW_SHARE = 1 / 20  # of all nodes: so many whose agents are alive count as many
 LOST_SHARE = 1 / 3  # the same for the others
+MAX_SPREAD = 1.5  # seconds by which the last heartbeats of nodes differ if they fall silent together
 TICK = 0.25  # seconds between two checks
 LEADER_BEAT = 1.0  # seconds between two heartbeats of the leader to a follower's relay
 RELAY_BEAT = 4  # relay intervals after which a follower sends a heartbeat, even if it has heard no node
@@ -57,6 +59,11 @@ def heartbeat_period(nodes: int, configured: float = 0.0) -> float:
 def relay_interval(period: float) -> float:
     """Seconds for which a follower collects heartbeats before it relays them. At most 1 s."""
     return min(period, 4.0) / 4
+
+
+def is_almost_everybody(silent: int, nodes: int) -> bool:
+    """Whether so many of all nodes are silent that the leader may be the one that is cut off."""
+    return silent >= 2 and silent > (nodes - 1) / 2
 
 
 @dataclass
@@ -171,6 +178,10 @@ class Liveness:
                 return min(self._deadlines[node_id], self._broken[node_id] + MINIMUM_PERIOD) + grace
             return self._deadlines[node_id] + grace
 
+        times = sorted(map(due, late))
+        together = [at for at in times if at <= times[0] + MAX_SPREAD]
+        if is_almost_everybody(len(together), nodes) and now < together[-1]:
+            return []
         down = [node_id for node_id in late if due(node_id) <= now]
         for node_id in down:
             self.forget(node_id)

@@ -87,6 +87,11 @@ def has_left(node: types.Node) -> bool:
     return node_cause_of(node.status) == types.NODE_CAUSE_LEFT
 
 
+def is_silent(node: types.Node) -> bool:
+    """Whether the node is down only because the managers do not hear it. Its tasks may still run."""
+    return node.status.state == types.NODE_STATE_DOWN and not node_cause_of(node.status)
+
+
 def is_out_of_service(node: types.Node) -> bool:
     """Whether the node sends heartbeats, and is down only because it is unfit."""
     return node.status.cause == types.NODE_CAUSE_UNFIT

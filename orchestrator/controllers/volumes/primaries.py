@@ -11,6 +11,7 @@ primary changes in one of these ways:
   from the swarm, or after the volume's failover time. If the volume has a failover time, the old primary may still run tasks
   with it, and its lease must expire first. So `leaving_since` is committed as soon as the node is down: from then on no
   manager renews the lease. `TAKEOVER_DELAY` seconds later the lease has certainly expired.
+  The tasks stay wanted meanwhile (`outages`). If the node returns first, `leaving_since` is withdrawn, and they continue.
   A copy with a known difference gives way to another one that is almost as new.
   An unfit primary may still stop its tasks and send the rest. Then the copy takes over at once, as in a move.
   A primary that is up is lost too if it once reported the contents (`filled`) and no longer does. Then the operator decides.
@@ -38,6 +39,7 @@ from swarm.task_causes import is_out_of_service
 from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, Node, Volume, VolumeCopy, VolumeHome
 
 from orchestrator.controllers.disruption import holding_on
+from orchestrator.controllers.losses import doubt_ends
 from orchestrator.controllers.volumes.copies import can_receive, can_run, choose_copies, demands_on, rank, siblings
 from orchestrator.scheduler.volumes.contents import (
     Candidate,
@@ -208,7 +210,7 @@ def _replace_lost(snapshot: Snapshot, volume: Volume, node: Node | None, now: fl
         if not (fails_over and is_leased):
             return None  # the operator has to decide
         since = primary.leaving_since if node is None else node.status.since
-        due = max(due, seconds_of(since) + failover_time(snapshot, volume))
+        due = max(due, seconds_of(since) + failover_time(snapshot, volume), doubt_ends(snapshot, now))
     if due > now:
         return due
     if promoted:

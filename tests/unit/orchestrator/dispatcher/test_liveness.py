@@ -41,7 +41,7 @@ def test_a_beating_node_stays_up() -> None:
 def test_a_new_leader_grants_an_allowance_and_time_to_find_another_manager() -> None:
     liveness = Liveness(1.0, 100.0)
     liveness.expect(["n1", "n2"])
-    liveness.heard("n2", 106.0)
+    liveness.heard("n2", 107.0)
     assert run(liveness, 100.0, 108.5) == [(108.0, "n1")]
 
 
@@ -60,8 +60,8 @@ def test_nodes_of_a_lost_manager_may_find_another_one_first() -> None:
     liveness.manager_lost("m2", 12.0)  # once only
     liveness.heard("n2", 13.0, via="m3")
     assert run(liveness, 11.0, 15.0) == [(13.0, "m2")]  # its own node: nothing extra
-    liveness.heard("n2", 15.0, via="m3")
-    assert run(liveness, 15.0, 19.5) == [(18.0, "n2"), (11.0 + 3.0 + RECONNECT_GRACE, "n1")]
+    liveness.heard("n2", 14.0, via="m3")
+    assert run(liveness, 15.0, 19.5) == [(17.0, "n2"), (11.0 + 3.0 + RECONNECT_GRACE, "n1")]
 
 
 def test_a_manager_that_is_lost_again_and_again_does_not_keep_its_silent_nodes_alive() -> None:
@@ -123,3 +123,11 @@ def test_a_silent_node_whose_agent_lives_gets_more_time_but_not_forever() -> Non
     for tick in range(40, 100):
         down = liveness.expire(tick / 4, {"slow"})
         assert down == ({13.0: ["dead"], 10.0 + 3 * SLOW_FACTOR: ["slow"]}.get(tick / 4, []))
+
+
+@pytest.mark.parametrize(("silent", "times"), [(2, [13.0, 13.25]), (4, [13.75] * 4)])
+def test_nodes_are_down_together_if_almost_all_fall_silent(silent: int, times: list[float]) -> None:
+    liveness = Liveness(1.0, 0.0)
+    for number in range(5):
+        liveness.heard(f"n{number}", 10 + number / 4 if number < silent else 20.0)
+    assert [at for at, _ in run(liveness, 10.0, 15.0)] == times
