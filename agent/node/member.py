@@ -571,8 +571,8 @@ class Member:
     def lease_request(self) -> int:
         return self._leases.request()
 
-    async def leases(self, response: dispatcher.Leases) -> None:
-        await self._leases.answered(response)
+    async def leases(self, response: dispatcher.Leases) -> bool:
+        return await self._leases.answered(response)
 
     def _cgroup_parent(self, container_id: str) -> str:
         owner = self._parts.engine.backends.directories.owner_of(container_id)

@@ -1,9 +1,9 @@
 """The node's session with a manager. If it ends, the client opens a new one, with another manager if possible.
 
 The client tries the managers in random order, which spreads the sessions over them. If all fail, it waits as long as
-the retry policy says. A `SessionHandler` gets the manager's messages. Task statuses and the index of the applied networks
-wait here until there is a session. The manager sets the heartbeat period. `swarm.reports` fits descriptions and statuses
-to the managers' limits.
+the retry policy says; the attempts count towards that time. A `SessionHandler` gets the manager's messages. Task statuses
+and the index of the applied networks wait here until there is a session. The manager sets the heartbeat period.
+`swarm.reports` fits descriptions and statuses to the managers' limits.
 
 Pings notice a manager whose process hangs, and missing keepalives one whose event loop does. Both may be too late
 for a node whose volumes need a lease. So that node asks again soon if an answer is missing, leaves a manager that stays
@@ -89,7 +89,9 @@ class SessionHandler(Protocol):
         """For a heartbeat that is sent now (`Heartbeat.lease_request`)."""
         ...
 
-    async def leases(self, leases: dispatcher.Leases) -> None: ...
+    async def leases(self, leases: dispatcher.Leases) -> bool:
+        """Returns whether the managers have refused a lease that still lasts."""
+        ...
 
     def session_over(self) -> None: ...
 
@@ -229,7 +231,7 @@ class SessionClient:
         last = ""
         await self._jitter(self.swarm_size())
         while True:
-            began = self.started
+            began, began_at = self.started, self.clock.monotonic()
             for address in self._candidates(last):
                 last = address
                 pause = await self._attempt(address)
@@ -239,8 +241,8 @@ class SessionClient:
                     break  # the session worked for a while, so try all managers again
             if self.started != began:
                 delays = BACKOFF.delays(self.rng)
-                await self._jitter(self.swarm_size() / max(1, len(self.managers())))
-            await asyncio.sleep(next(delays))
+            await asyncio.sleep(began_at + next(delays) - self.clock.monotonic())
+            await self._jitter(self.swarm_size() / max(1, len(self.managers())))
 
     async def _jitter(self, agents: float) -> None:
         """Waits for a random time, because this many agents may be connecting at once."""
@@ -401,7 +403,8 @@ class SessionClient:
                     self.handler.watermark(message.watermark.index)
                 case "leases":
                     self._renewal.answered(self.clock.monotonic())
-                    await self.handler.leases(message.leases)
+                    if await self.handler.leases(message.leases):
+                        self._renewal.refused()
                 case "settings":
                     await self._take_settings(message.settings)
                 case "read":

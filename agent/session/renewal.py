@@ -9,6 +9,8 @@ One hung manager must not cost a lease (`swarm.leases`), whatever the heartbeat 
 
 The node leaves only one manager for each missing answer, and hurries only while its lease may last. Otherwise it would never
 get an answer from managers that are all slow.
+
+A node that returns from a gap in the network is refused until the managers have committed its return. So it asks again soon.
 """
 
 from __future__ import annotations
@@ -35,12 +37,14 @@ class Renewal:
     _is_needed: bool = False
     _is_waiting: bool = False  # for an answer
     _has_left: bool = False  # a manager, since the last answer
+    _was_refused: bool = False
 
     def session_started(self) -> None:
         self._asked_at = -math.inf
 
     def next_request_at(self) -> float:
-        return self._asked_at + (self.check_interval(self._asked_at) if self._is_waiting else self.period)
+        hurries = self._is_waiting or self._was_refused
+        return self._asked_at + (self.check_interval(self._asked_at) if hurries else self.period)
 
     def asked(self, now: float, *, is_needed: bool) -> None:
         """Notes that the node asks for a lease, or needs none."""
@@ -50,6 +54,11 @@ class Renewal:
 
     def answered(self, now: float) -> None:
         self._settled_at, self._is_waiting, self._has_left = now, False, False
+        self._was_refused = False
+
+    def refused(self) -> None:
+        """The last answer lacked a lease that still lasts."""
+        self._was_refused = True
 
     def left(self) -> None:
         self._has_left = True

@@ -79,16 +79,20 @@ class Leases:
         self._asked[self._number] = self._now()
         return self._number
 
-    async def answered(self, response: dispatcher.Leases) -> None:
-        """A lease counts from the moment when this node asked for it, however late the response arrives."""
+    async def answered(self, response: dispatcher.Leases) -> bool:
+        """A lease counts from the moment when this node asked for it, however late the response arrives.
+
+        Returns whether the managers have refused a lease that still lasts."""
         sent = self._asked.get(response.request)
         if sent is None:
-            return
+            return False
         self._asked = {number: at for number, at in self._asked.items() if number > response.request}
         for id_ in response.volume_ids:
             self._until[id_] = max(sent + LEASE, self._until.get(id_, 0.0))
         await self._update_guard()
         self._granted.beat()
+        refused = {each.id for each in self._volumes() if needs_lease(each)}.difference(response.volume_ids)
+        return any(self._until.get(id_, 0.0) > self._now() for id_ in refused)
 
     def holds(self, volume_id: str) -> bool:
         """Whether containers that use the volume are killed when this node's lease expires."""

@@ -5,7 +5,9 @@ Silence is only a suspicion. So what can be undone happens early, and what canno
 * A stateless task gets a successor at once, but stays wanted until that successor serves.
 * A task that could only run on the same node again gets a prepared successor, whose status says what the slot waits for.
   It stays wanted until that successor finds another node after all, as after a failover.
-* A job's task gets no successor for JOB_WAIT, because its work would be done twice.
+* A job's task gets no successor for JOB_WAIT, because its work would be done twice. Then its restart policy decides.
+* A task that writes to shared storage waits for GAP_WAIT, because two tasks would write to the same files. So do all tasks
+  of a node that keeps falling silent.
 * If the node returns while its task is still wanted, that task serves again, and the successor is dropped.
 
 A task on an unfit node may be the last one that serves. So it stays until its successor can take over, as in a drain.
@@ -14,11 +16,13 @@ A task on an unfit node may be the last one that serves. So it stays until its s
 from __future__ import annotations
 
 from swarm.clock import seconds_of
+from swarm.feature_levels import SILENT_HOSTS, has_defaults
 from swarm.specs.scheduling.modes import is_job
 from swarm.task_causes import has_left, is_out_of_service, is_silent
 from swarm.v1.types_pb2 import (
     AVAILABILITY_DRAIN,
     TASK_STATE_ASSIGNED,
+    TASK_STATE_ORPHANED,
     TASK_STATE_READY,
     TASK_STATE_STARTING,
     Node,
@@ -26,20 +30,38 @@ from swarm.v1.types_pb2 import (
     VolumeHome,
 )
 
-from orchestrator.controllers.service_view import NodeCondition, ServiceState
+from orchestrator.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot
 from orchestrator.scheduler.volumes.placement import volumes_with_primary
 from orchestrator.scheduler.volumes.primaries import local_volumes
-from orchestrator.store.states import is_live, is_serving
+from orchestrator.services.restarts import allows_restart
+from orchestrator.store.states import is_ended, is_live, is_serving
 
 JOB_WAIT = 60.0  # seconds
+GAP_WAIT = 12.0  # seconds; with the 3 s until a node is down, that is Docker's timeout
 REPORT_DELAY = 2.0  # seconds in which a node that has returned reports the tasks that it has lost
 
 
-def replaced_at(state: ServiceState, task: Task) -> float:
+def replaced_at(view: ServiceView, task: Task) -> float:
     """The wall-clock time from which a task whose node is down or removed gets a successor."""
+    node = view.snapshot.nodes.get(task.node_id)
+    if node is None or not is_silent(node) or task.status.state < TASK_STATE_ASSIGNED:
+        return 0.0
+    if is_job(view.service.spec):
+        return _since(view, task) + JOB_WAIT
+    is_writer = view.writes_to_shared_storage and has_defaults(view.snapshot.cluster, SILENT_HOSTS)
+    return _since(view, task) + GAP_WAIT if is_writer or view.budget.is_flapping(node) else 0.0
+
+
+def is_lost_for_good(state: ServiceState, slot: Slot) -> bool:
+    """Whether a job has lost the slot's task with its node, and must not repeat it. The task may still run there."""
+    task = slot.newest
+    if not is_job(state.service.spec) or not has_defaults(state.snapshot.cluster, SILENT_HOSTS):
+        return False
+    if task.status.state < TASK_STATE_ASSIGNED or (is_ended(task) and task.status.state != TASK_STATE_ORPHANED):
+        return False
     node = state.snapshot.nodes.get(task.node_id)
-    may_work = node is not None and is_silent(node) and task.status.state >= TASK_STATE_ASSIGNED
-    return _since(state, task) + JOB_WAIT if may_work and is_job(state.service.spec) else 0.0
+    is_lost = is_ended(task) or node is None or (is_silent(node) and _since(state, task) + JOB_WAIT <= state.now)
+    return is_lost and not allows_restart(task, slot.tasks, state.policy_of(task), state.now)
 
 
 def is_bound(state: ServiceState, task: Task) -> bool:

@@ -50,10 +50,10 @@ from orchestrator.controllers.canaries import canary_state
 from orchestrator.controllers.dependencies import describe, unmet_dependency
 from orchestrator.controllers.disruption import is_vacant, lasting_hold
 from orchestrator.controllers.modes import Mode, mode_of
+from orchestrator.controllers.outages import is_lost_for_good
 from orchestrator.controllers.pace import awaits_verdict, outlived_at
 from orchestrator.controllers.runs import has_timed_out
 from orchestrator.controllers.service_view import ServiceState, Slot
-from orchestrator.controllers.slots import policy_of
 from orchestrator.controllers.stall_reason import is_of_earlier_run, remark_on, stall_reason
 from orchestrator.controllers.updates import failures
 from orchestrator.queries.pods import main_of, pods_of
@@ -264,7 +264,9 @@ def _list_for(state: ServiceState, mode: Mode, slot: Slot, progress: RolloutProg
         return progress.pending
     if mode.has_arrived(newest):
         return progress.arrived
-    if not exited_by_itself(newest) or restart_at(newest, slot.tasks, policy_of(state, newest)) is not None:
+    if is_lost_for_good(state, slot):
+        return progress.failed
+    if not exited_by_itself(newest) or restart_at(newest, slot.tasks, state.policy_of(newest)) is not None:
         return progress.pending
     return progress.arrived if newest.status.state == TASK_STATE_COMPLETE else progress.failed
 

@@ -28,6 +28,7 @@ from swarm.v1.types_pb2 import (
     TASK_STATE_SHUTDOWN,
     UPDATE_STATE_ROLLBACK_STARTED,
     PortConfig,
+    RestartPolicy,
     Service,
     ServiceRevision,
     Task,
@@ -223,6 +224,10 @@ class ServiceState:
         """A directory of the host counts too, because it may be on a file server."""
         local, mounts = set(local_volumes(self.snapshot, self.whole_spec)), self.whole_spec.container.mounts
         return any(mount.source and not mount.read_only and mount.source not in local for mount in mounts)
+
+    def policy_of(self, task: Task) -> RestartPolicy:
+        """The restart policy of the task's own revision."""
+        return (self.snapshot.revisions.get(task.revision_id) or self.revision).spec.task.restart
 
     def spec_is_old(self, revision_id: str) -> bool:
         """Whether the tasks of a revision must be replaced by tasks of the service's current revision."""

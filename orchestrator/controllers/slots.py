@@ -34,8 +34,6 @@ from swarm.v1.types_pb2 import (
     UPDATE_ORDER_START_FIRST,
     UPDATE_ORDER_STOP_FIRST,
     UPDATE_STATE_PAUSED,
-    RestartPolicy,
-    ServiceRevision,
     Task,
     TaskState,
     UpdateOrder,
@@ -51,7 +49,7 @@ from orchestrator.controllers.outages import (
 )
 from orchestrator.controllers.pace import HandoverLimiter, gets_verdict, outlived_at
 from orchestrator.controllers.pods.tasks import has_prepared_sidecars
-from orchestrator.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot, stop
+from orchestrator.controllers.service_view import NodeCondition, ServiceView, Slot, stop
 from orchestrator.queries.update_status import is_paused
 from orchestrator.services.restarts import backoff, exited_by_itself, failures_up_to, restart_at
 from orchestrator.services.update_defaults import config_of, must_stop_first
@@ -125,7 +123,7 @@ def is_quiet(view: ServiceView, slot: Slot) -> bool:
         len(slot.current) == 1
         and newest.desired_state == TASK_STATE_RUNNING
         and view.node_condition(newest) is NodeCondition.OK
-        and (not is_ended(newest) or restart_at(newest, slot.tasks, policy_of(view, newest)) is None)
+        and (not is_ended(newest) or restart_at(newest, slot.tasks, view.policy_of(newest)) is None)
         and not _is_judged_bad(view, newest)
     )
 
@@ -171,7 +169,7 @@ def _serving_old_revision(view: ServiceView) -> str:
 
 def _restart(view: ServiceView, slot: Slot, older: list[Task], plan: _Plan, limiter: HandoverLimiter) -> None:
     newest = slot.newest
-    at = restart_at(newest, slot.tasks, policy_of(view, newest))
+    at = restart_at(newest, slot.tasks, view.policy_of(newest))
     if (
         _enforce_drain(view, newest, older, plan, limiter)
         and at is None
@@ -335,12 +333,6 @@ def begin_update(view: ServiceView, slot: Slot, order: UpdateOrder.ValueType) ->
         desired = TASK_STATE_READY if slot.leaving else TASK_STATE_RUNNING
         return [stop(newest), view.new_task(slot.key, desired=desired)]
     return _prepared(view, slot, "", order)
-
-
-def policy_of(view: ServiceState, task: Task) -> RestartPolicy:
-    """The restart policy of the task's own revision."""
-    revision: ServiceRevision = view.snapshot.revisions.get(task.revision_id) or view.revision
-    return revision.spec.task.restart
 
 
 def _revision_for(view: ServiceView, old: Task) -> str:

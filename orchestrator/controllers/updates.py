@@ -35,7 +35,7 @@ from orchestrator.controllers.disruption import is_stuck, is_vacant, serves
 from orchestrator.controllers.pace import awaits_verdict, outlived_at
 from orchestrator.controllers.pods.updates import after_pod_failure, failed_in_pod
 from orchestrator.controllers.service_view import ServiceState, ServiceView, Slot
-from orchestrator.controllers.slots import begin_update, policy_of
+from orchestrator.controllers.slots import begin_update
 from orchestrator.queries.update_status import IN_PROGRESS, complete, set_status
 from orchestrator.services.restarts import restart_at
 from orchestrator.services.rollbacks import stack_rollback_order
@@ -165,7 +165,7 @@ def _measure(view: ServiceState, service: Service, config: UpdateConfig, slots: 
         if newest.meta.version and seconds_of(newest.meta.created_at) < began and not slot.older:
             continue  # this update did not change the slot
         if is_ended(newest):
-            if restart_at(newest, slot.tasks, policy_of(view, newest)) is not None and failure is None:
+            if restart_at(newest, slot.tasks, view.policy_of(newest)) is not None and failure is None:
                 progress.unfinished += 1
                 progress.in_flight += _was_updated(view, slot) and is_retried(service, newest, slot.tasks)
             continue

@@ -51,15 +51,20 @@ def restart_at(task: Task, slot: Sequence[Task], policy: RestartPolicy) -> float
     """The wall-clock time at which to restart a finished task. None means never. `slot` contains all tasks of its slot."""
     if task.status.state in (TASK_STATE_SHUTDOWN, TASK_STATE_ORPHANED):
         return 0.0  # the host stopped or was lost, so the task itself did not fail
-    if policy.condition == RESTART_CONDITION_NONE:
-        return None
-    if policy.condition == RESTART_CONDITION_ON_FAILURE and task.status.state == TASK_STATE_COMPLETE:
-        return None
     ended = seconds_of(task.status.recorded_at)
-    if policy.max_attempts and _restarts_before(task, slot, policy, ended) >= policy.max_attempts:
+    if not allows_restart(task, slot, policy, ended):
         return None
     delay = seconds_of(policy.delay) if policy.HasField("delay") else backoff(failures_up_to(task))
     return ended + delay
+
+
+def allows_restart(task: Task, slot: Sequence[Task], policy: RestartPolicy, ended: float) -> bool:
+    """Whether the policy allows another task after this one, which has ended at that wall-clock time."""
+    if policy.condition == RESTART_CONDITION_NONE:
+        return False
+    if policy.condition == RESTART_CONDITION_ON_FAILURE and task.status.state == TASK_STATE_COMPLETE:
+        return False
+    return not policy.max_attempts or _restarts_before(task, slot, policy, ended) < policy.max_attempts
 
 
 def _restarts_before(task: Task, slot: Sequence[Task], policy: RestartPolicy, ended: float) -> int:

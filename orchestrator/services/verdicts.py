@@ -27,7 +27,7 @@ from orchestrator.services.restarts import exited_by_itself, failures_up_to, res
 from orchestrator.services.revisions import KEPT_REVISIONS
 from orchestrator.services.update_defaults import config_of, monitor_period
 from orchestrator.store import Snapshot, features
-from orchestrator.store.states import has_run, is_serving, is_unready, is_wanted
+from orchestrator.store.states import has_run, is_ended, is_serving, is_unready, is_wanted
 from orchestrator.store.task_table import slot_key
 
 MAX_FAILURES_IN_A_ROW = 5  # a change has failed if this many tasks of one slot exit in a row, which takes at least 7 s
@@ -115,8 +115,9 @@ def start_failure(
     first, others = failed[0], len(failed) - 1
     verb = "was rejected" if first.status.state == types.TASK_STATE_REJECTED else "ended"
     reason = first.status.error or f"exit code {first.status.container.exit_code}"
+    what = f"{verb} ({reason})" if is_ended(first) else "was lost with its node, where it may still run,"
     more = f" (and {others} {'task' if others == 1 else 'tasks'} more)" if others else ""
-    return f"task {_name(first)} {verb} ({reason}) {rest}{more}"
+    return f"task {_name(first)} {what} {rest}{more}"
 
 
 def _why_not_restarted(policy: types.RestartPolicy) -> str:

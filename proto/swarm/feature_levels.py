@@ -63,6 +63,9 @@ DOCKER_FILTERS = 9  # as a default: the filters `before` and `since` of `swarmct
 JOINED_COMMANDS = 10  # `DeployStackRequest.joined_commands`
 COMPARISONS = 10  # agents compare copies, and moves wait for that; as a default: an overdue comparison is a problem
 READ_BACK = 10  # `BackupStatus.read_backs`, and agents check repositories; as a default: backups are read back
+SILENT_HOSTS = (
+    10  # as defaults: writers of shared storage wait for a silent host, and lost jobs obey their restart policy
+)
 
 # Labels of the swarm, because the managers of every release store those. `swarm upgrade` sets them.
 BUSYBOX_IMAGES = 8  # agents make the image of `doctor --full`

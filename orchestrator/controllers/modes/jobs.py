@@ -17,6 +17,7 @@ from swarm.v1.types_pb2 import TASK_STATE_ASSIGNED, TASK_STATE_COMPLETE, UPDATE_
 
 from orchestrator.controllers.modes.global_mode import nodes_to_run_on
 from orchestrator.controllers.modes.mode import Arrangement, Mode
+from orchestrator.controllers.outages import is_lost_for_good
 from orchestrator.controllers.reaper import history_limit
 from orchestrator.controllers.runs import (
     bring_up_to_date,
@@ -27,7 +28,7 @@ from orchestrator.controllers.runs import (
     open_runs,
 )
 from orchestrator.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot, stop
-from orchestrator.controllers.slots import begin_update, policy_of
+from orchestrator.controllers.slots import begin_update
 from orchestrator.services.restarts import exited_by_itself, restart_at
 from orchestrator.store import Change, Snapshot, Update
 from orchestrator.store.states import is_confirmed_stopped, is_ended
@@ -188,10 +189,12 @@ def _counts(service: Service, task: Task) -> bool:
 
 
 def _is_abandoned(state: ServiceState, slot: Slot) -> bool:
-    """Whether the slot's task ended and the restart policy allows no restart."""
-    if not slot.current or not exited_by_itself(slot.newest):
+    """Whether the slot's task ended or was lost, and the restart policy allows no restart."""
+    if not slot.current:
         return False
-    return restart_at(slot.newest, slot.tasks, policy_of(state, slot.newest)) is None
+    if not exited_by_itself(slot.newest):
+        return is_lost_for_good(state, slot)
+    return restart_at(slot.newest, slot.tasks, state.policy_of(slot.newest)) is None
 
 
 def _stopped(slots: Iterable[Slot], *, also_ended: bool = False) -> list[Change]:

@@ -4,10 +4,10 @@ These are an endpoint for each network of a task, a service's name and virtual I
 An endpoint exists as long as its task has addresses and a node and has not ended. So other nodes can program it before
 the task starts, and keep it while the task drains. Routes and published ports lead to it only while `serving` is set. A
 stopping task does not serve, unless it is the last one of its service and a successor is prepared (`Phase.leaving`).
-Likewise, a task on an unfit node serves only while no other one does.
+Likewise, a task on an unfit or silent node serves only while no other one does.
 
 While no task of a service serves, its names and virtual IP lead to the endpoints that are `starting`. Some programs must reach
-themselves or each other to become healthy.
+themselves or each other to become healthy. So these endpoints also come before those on a silent node, which may be dead.
 
 All functions are pure.
 """
@@ -46,13 +46,13 @@ class Phase(NamedTuple):
     stopping: bool  # it should stop, and its agent has not reported the end yet
     serving: bool  # names and virtual IPs lead to it
     coming: bool  # it is wanted, but does not serve
-    leaving: bool  # it should stop or its node is unfit, but it could still take connections
+    leaving: bool  # it should stop or its node is suspect, but it could still take connections
 
 
-def phase_of(task: types.Task, *, node_is_live: bool, node_is_unfit: bool = False) -> Phase | None:
-    """The phase of a task that names a node. None if it is not assigned yet."""
+def phase_of(task: types.Task, *, node_is_live: bool, node_is_suspect: bool = False) -> Phase | None:
+    """The phase of a task that names a node. None if it is not assigned yet. A suspect node is unfit or silent."""
     status = task.status
-    return _phase(status.state, status.health, task.desired_state, node_is_live, node_is_unfit)
+    return _phase(status.state, status.health, task.desired_state, node_is_live, node_is_suspect)
 
 
 @lru_cache(maxsize=1024)
@@ -61,7 +61,7 @@ def _phase(
     health: types.HealthState.ValueType,
     desired: types.TaskState.ValueType,
     node_is_live: bool,
-    node_is_unfit: bool,
+    node_is_suspect: bool,
 ) -> Phase | None:
     if state < types.TASK_STATE_ASSIGNED:
         return None
@@ -77,7 +77,7 @@ def _phase(
         stopping=stopping,
         serving=serving,
         coming=states.is_live(task) and not serving,
-        leaving=states.is_serving(task) if node_is_unfit else node_is_live and stopping and states.is_healthy(task),
+        leaving=states.is_serving(task) if node_is_suspect else node_is_live and stopping and states.is_healthy(task),
     )
 
 

@@ -16,7 +16,7 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from swarm.specs.templates import values_of
-from swarm.task_causes import is_out_of_service
+from swarm.task_causes import is_out_of_service, is_silent
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.dispatcher.assignments import wire
@@ -53,6 +53,7 @@ class _Tally:
         self.tasks = self.starting = self.coming = self.serving = 0
         self.leaving: set[str] = set()
         self.serve_on = False  # the leaving tasks serve, because no other task does and one soon will
+        self.is_starting = False  # `starting` after the last batch
 
 
 class TaskRecords:
@@ -70,7 +71,7 @@ class TaskRecords:
         self._tallies: dict[str, _Tally] = {}  # by service
         self._stopping: dict[str, int] = {}  # node → number of stopping tasks
         self._live_nodes: set[str] = set()
-        self._unfit_nodes: set[str] = set()
+        self._suspect_nodes: set[str] = set()
         self._counted: dict[str, _Tally] = {}  # the tallies that this batch changed
         self._uses: dict[tuple[object, ...], _Uses] = {}  # found in this batch
 
@@ -87,7 +88,7 @@ class TaskRecords:
         for node_id in node_ids:
             node = snapshot.nodes.get(node_id)
             (self._live_nodes.add if _is_live(node) else self._live_nodes.discard)(node_id)
-            (self._unfit_nodes.add if _is_unfit(node) else self._unfit_nodes.discard)(node_id)
+            (self._suspect_nodes.add if _is_suspect(node) else self._suspect_nodes.discard)(node_id)
             if not self._records or _for_tasks(node) == _for_tasks(self._nodes_before.get(node_id)):
                 continue
             for task in tasks.on_node(node_id):
@@ -108,8 +109,8 @@ class TaskRecords:
         """Decides whether leaving tasks serve on. This depends on all other tasks of their service."""
         for service_id, tally in self._counted.items():
             serve_on = tally.coming > 0 and tally.serving == 0
-            if serve_on != tally.serve_on:
-                tally.serve_on = serve_on
+            if (serve_on, tally.starting > 0) != (tally.serve_on, tally.is_starting):
+                tally.serve_on, tally.is_starting = serve_on, tally.starting > 0
                 for task_id in sorted(tally.leaving):
                     self._put_endpoints(snapshot, snapshot.tasks[task_id])
             if not tally.tasks:
@@ -119,8 +120,10 @@ class TaskRecords:
     def _apply(self, snapshot: Snapshot, task_id: str, task: types.Task | None, diff: MirrorDiff | None) -> None:
         old = self._records.get(task_id)
         node_id = task.node_id if task is not None else ""
-        is_live, is_unfit = node_id in self._live_nodes, node_id in self._unfit_nodes
-        phase = phase_of(task, node_is_live=is_live, node_is_unfit=is_unfit) if task is not None and node_id else None
+        is_live, is_suspect = node_id in self._live_nodes, node_id in self._suspect_nodes
+        phase = (
+            phase_of(task, node_is_live=is_live, node_is_suspect=is_suspect) if task is not None and node_id else None
+        )
         if old is not None and (phase is None or node_id != old.node_id):
             self._remove(task_id, old, diff)
             old = None
@@ -187,13 +190,17 @@ class TaskRecords:
         record = self._records.get(task.id)
         if record is None or not record.uses.networks:
             return
-        serving = record.phase.serving or (record.phase.leaving and self._tallies[record.uses.service_id].serve_on)
+        tally = self._tallies[record.uses.service_id]
+        serving = record.phase.serving or (record.phase.leaving and tally.serve_on)
         node, revision = snapshot.nodes.get(record.node_id), snapshot.revisions.get(task.revision_id)
         named = revision is not None and bool(revision.spec.task.container.hostname)
         with self._faults.guard(STEP, kinds.TASK, task.id):
             starting = record.node_id in self._live_nodes and awaits_health(record.phase, revision)
             for endpoint in endpoints_of(task, node, revision, self._ingress_id, serving=serving, starting=starting):
-                endpoint.leaving = serving and record.phase.stopping and endpoint.network_id == self._ingress_id
+                if endpoint.network_id == self._ingress_id:
+                    endpoint.leaving = serving and record.phase.stopping
+                elif tally.is_starting and node is not None and is_silent(node):
+                    endpoint.serving = False
                 self._contents.put_endpoint(endpoint, record.node_id, named=named)
 
     def _uses_of(self, snapshot: Snapshot, task: types.Task, phase: Phase) -> _Uses:
@@ -218,14 +225,14 @@ def _is_live(node: types.Node | None) -> bool:
     return node is not None and node.status.state != types.NODE_STATE_DOWN
 
 
-def _is_unfit(node: types.Node | None) -> bool:
-    return node is not None and is_out_of_service(node)
+def _is_suspect(node: types.Node | None) -> bool:
+    return node is not None and (is_out_of_service(node) or is_silent(node))
 
 
 def _for_tasks(node: types.Node | None) -> object:
     """All that the records and endpoints of tasks take from their node. Most of its reports change none of it."""
     placeholders = node and values_of(types.Task(), types.ServiceSpec(), node.description)
-    return _is_live(node), _is_unfit(node), placeholders
+    return _is_live(node), _is_suspect(node), node is not None and is_silent(node), placeholders
 
 
 @lru_cache(maxsize=4096)

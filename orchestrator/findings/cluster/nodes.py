@@ -13,6 +13,7 @@ from swarm.task_causes import has_left, has_only_lost_tunnels, is_out_of_service
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
+from orchestrator.controllers.losses import FLAP_WINDOW, FLAPS
 from orchestrator.findings.cluster.managers import lost_managers, to_give_up, way_back
 from orchestrator.findings.finding import CRITICAL, NOTE, STEP, WARNING, Kind, Observed, OpenKind, finding
 from orchestrator.queries.advice import reference, reported_advice
@@ -20,8 +21,6 @@ from orchestrator.store import Snapshot, kinds
 from orchestrator.store.history import History
 from orchestrator.store.tables import node_name
 
-FLAPS = 3  # losses within FLAP_WINDOW from which a node counts as unstable
-FLAP_WINDOW = 3600.0  # seconds
 CONNECT_GRACE_PERIOD = 60.0  # seconds in which a new node opens its first session
 
 

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import pytest
-from swarm.v1.types_pb2 import TASK_STATE_STARTING, Task
+from swarm.v1.types_pb2 import MOUNT_TYPE_BIND, RESTART_CONDITION_NONE, TASK_STATE_STARTING, Task, UpdateStatus
 
-from orchestrator.controllers.losses import MAX_DOUBT
-from orchestrator.controllers.outages import JOB_WAIT
+from orchestrator.controllers.losses import FLAPS, MAX_DOUBT
+from orchestrator.controllers.outages import GAP_WAIT, JOB_WAIT
+from orchestrator.controllers.progress import measure
+from orchestrator.store import Update, copy_of
 from orchestrator.store.states import is_live
 from tests.simulation.control_plane.copying import CopyingWorld
 from tests.simulation.control_plane.test_jobs import job
@@ -143,3 +145,60 @@ def test_a_job_waits_before_it_runs_elsewhere(returns: bool) -> None:
         world.heal(task.node_id)
     world.run(DOWN_AFTER + 3)
     assert ([each.id for each in world.tasks(service) if is_live(each)] == [task.id]) == returns
+
+
+def with_defaults(level: int) -> World:
+    world = World(1)
+    cluster = copy_of(world.snapshot.cluster)
+    cluster.spec.defaults_level = level
+    world.commit("api", [Update(cluster)])
+    return world
+
+
+@pytest.mark.parametrize("removed", [False, True])
+@pytest.mark.parametrize(("defaults", "attempts"), [(9, 2), (10, 1)])
+def test_a_lost_job_obeys_its_restart_policy(defaults: int, attempts: int, removed: bool) -> None:
+    world, spec = with_defaults(defaults), job(1)
+    world.job_seconds = 100, 100
+    spec.task.restart.condition = RESTART_CONDITION_NONE
+    service = world.create_service("job", spec)
+    world.run(10)
+    (task,) = world.tasks(service)
+    world.cut(task.node_id)
+    world.run(DOWN_AFTER + 1)
+    if removed:
+        world.remove_node(task.node_id)
+    world.run(JOB_WAIT + 120)
+    (run,) = world.snapshot.services[service].runs
+    assert len(world.tasks(service)) == attempts
+    assert run.HasField("ended_at") and run.failed == (attempts == 1)
+    if run.failed:
+        progress = measure(world.snapshot, world.snapshot.services[service], UpdateStatus(), world.now)
+        assert "is not restarted" in progress.message and ("lost with its node" in progress.message) != removed
+
+
+@pytest.mark.parametrize(("defaults", "seconds", "stays"), [(10, 10, True), (10, 17, False), (9, 10, False)])
+def test_a_writer_of_shared_storage_gets_no_second_writer_in_a_short_gap(
+    defaults: int, seconds: int, stays: bool
+) -> None:
+    world, spec = with_defaults(defaults), service_spec(1)
+    spec.task.container.mounts.add(type=MOUNT_TYPE_BIND, source="/nfs", target="/data")
+    service = world.create_service("writer", spec)
+    world.run(30)
+    (task,) = world.tasks(service)
+    gap(world, [task.node_id], seconds)
+    world.run(30)
+    assert (ids(world.tasks(service)) == [task.id]) == stays and len(world.serving(service)) == 1
+
+
+def test_the_tasks_of_a_flapping_host_are_replaced_later() -> None:
+    world, web, (task,) = started(1)
+    for _ in range(FLAPS - 1):
+        gap(world, [task.node_id], 5)
+        world.run(30)
+    before = ids(world.tasks(web))
+    world.cut(task.node_id)
+    world.run(DOWN_AFTER + GAP_WAIT - 1)
+    assert ids(world.tasks(web)) == before
+    world.run(START + 4)
+    assert [each.node_id != task.node_id for each in world.serving(web)] == [True]

@@ -43,25 +43,31 @@ class Faults:
             self.lost = None
 
     async def reboot(self):
-        host = self._rng.choice(self._hosts())
+        host = self.any_host()
         self._world.tell(f"FAULT: {host.name} loses power")
         await host.cut_power()
         await self._lasting(LONG, f"{host.name} boots")
         host.boot()
 
     async def cut_link(self):
-        host = self._rng.choice(self._hosts())
-        self._world.tell(f"FAULT: the link of {host.name} is cut")
-        host.disconnect()
-        await self._lasting(self._rng.choice((SHORT, LONG)), f"the link of {host.name} works")
-        host.reconnect()
+        await self.gap([self.any_host()], self._rng.uniform(*self._rng.choice((SHORT, LONG))))
+
+    async def gap(self, hosts, seconds):
+        names = ", ".join(each.name for each in hosts)
+        self._world.tell(f"FAULT: the link of {names} is cut")
+        for host in hosts:
+            host.disconnect()
+        await asyncio.sleep(seconds)
+        self._world.tell(f"the link of {names} works")
+        for host in hosts:
+            host.reconnect()
 
     async def kill_daemon(self):
-        host = self._rng.choice(self._hosts())
+        host = self.any_host()
         await self._restart(host, self._rng.choice(sorted(host.processes)))
 
     async def starve_daemon(self):
-        host, seconds = self._rng.choice(self._hosts()), self._rng.uniform(*SHORT)
+        host, seconds = self.any_host(), self._rng.uniform(*SHORT)
         program = self._rng.choice(sorted(host.processes))
         self._world.tell(f"FAULT: {program} of {host.name} gets no CPU time for {seconds:.0f} s")
         self._world.loop.stall(host.processes[program], seconds)
@@ -101,6 +107,9 @@ class Faults:
     async def _lasting(self, seconds, end):
         await asyncio.sleep(self._rng.uniform(*seconds))
         self._world.tell(end)
+
+    def any_host(self):
+        return self._rng.choice(self._hosts())
 
     def _hosts(self):
         return [each for each in self._world.hosts.values() if each.is_on]

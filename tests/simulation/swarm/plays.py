@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from functools import partial
 
-from tests.simulation.swarm import forge, growth, moves, rules
+from tests.simulation.swarm import forge, gaps, growth, moves, rules
 from tests.simulation.swarm.faults import NoSuchCommit
 from tests.simulation.swarm.scenario import Scenario, simulate
 from tests.simulation.swarm.shop import Traits
@@ -97,4 +97,6 @@ PLAYS = {
     "partial-sets": forge.partial_sets,
     "move": moves.move_losing_leader,
     "failover": moves.failovers,
+    "short-gaps": gaps.short_gaps,
+    "any-gaps": gaps.any_gaps,
 }

@@ -73,6 +73,14 @@ def test_a_copy_set_keeps_rows_and_files_together_through_moves_and_failovers(fi
     assert_passes("--play", "failover", first_seed, 4)
 
 
+def test_short_gaps_cost_no_more_than_they_last():
+    assert_passes("--play", "short-gaps", 0, 4)
+
+
+def test_two_holders_of_a_lease_never_overlap_in_gaps_and_elections():
+    assert_passes("--play", "any-gaps", 0, 4)
+
+
 def test_nothing_grows_in_a_long_run():
     assert_passes("--play", "long", 0)
 

@@ -44,8 +44,8 @@ class Node:
             admit_timeout=0.01,
         )
 
-    async def answer(self, request: int, *volumes: str) -> None:
-        await self.leases.answered(dispatcher.Leases(request=request, volume_ids=volumes))
+    async def answer(self, request: int, *volumes: str) -> bool:
+        return await self.leases.answered(dispatcher.Leases(request=request, volume_ids=volumes))
 
 
 @pytest.fixture
@@ -64,6 +64,13 @@ async def test_a_lease_counts_from_the_request_however_late_the_answer_comes(nod
     await node.answer(second, "v1")
     await node.answer(first, "v1")
     assert guard.read(node.run) == {"c1": guard.Entry("/parent", 105 + LEASE)}
+
+
+async def test_a_refusal_is_worth_another_request_only_while_the_lease_lasts(node: Node) -> None:
+    assert not await node.answer(node.leases.request(), "v1")
+    assert await node.answer(node.leases.request())
+    node.now += LEASE
+    assert not await node.answer(node.leases.request())
 
 
 async def test_a_container_begins_only_with_a_lease(node: Node) -> None:

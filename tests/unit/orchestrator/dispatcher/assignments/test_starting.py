@@ -10,7 +10,7 @@ from agent.network.container.rules import balancing
 from agent.network.dns.records import network_records
 from agent.network.view import NetworkView, OverlayView
 from orchestrator.dispatcher.assignments.tracker import Mirrors
-from orchestrator.store import Create, Update, copy_of
+from orchestrator.store import Create, SetTaskStatus, Update, copy_of, kinds
 from tests.unit.orchestrator.dispatcher.assignments.test_tracker import complete
 from tests.unit.orchestrator.dispatcher.worlds import BACK, INGRESS, World, revision, service, task
 
@@ -55,6 +55,27 @@ async def test_names_lead_to_starting_tasks_while_none_is_healthy(check: str, st
     assert network_records(view)[BACK]["names"]["tasks.web"] == addresses
     assert balancing(view)[BACK] == {"10.0.0.2": tuple(addresses)}
     assert bool(ingress.serving()) == ("healthy" in states)
+
+
+async def test_traffic_avoids_a_silent_node_only_if_it_can_go_elsewhere() -> None:
+    world = World()
+    await world.initialize()
+    old = task("old", "n3", BACK, INGRESS, address=5)
+    old.status.CopyFrom(STATUSES["healthy"])
+    mirrors = Mirrors(await world.commit(Create(revision("r1", "web")), Create(service("web", BACK)), Create(old)))
+
+    async def serving(change) -> list[set[str]]:
+        mirrors.apply(await world.commit(change), [(kinds.TASK, "new"), (kinds.NODE, "n3")])
+        held = [one.endpoint for one in complete(mirrors, "n3").objects.values() if one.endpoint.serving]
+        return [{each.task_id for each in held if each.network_id == id_} for id_ in (BACK, INGRESS)]
+
+    silent = copy_of(world.store.snapshot().nodes["n3"])
+    silent.status.state = types.NODE_STATE_DOWN
+    assert await serving(Update(silent)) == [{"old"}, {"old"}]
+    new = task("new", "n1", BACK, INGRESS, address=6)
+    new.status.CopyFrom(PROBING)
+    assert await serving(Create(new)) == [set(), {"old"}], "the successor may have to reach itself"
+    assert await serving(SetTaskStatus("new", STATUSES["healthy"])) == [{"new"}, {"new"}]
 
 
 def test_a_shared_alias_leads_only_to_the_healthy_service() -> None:

@@ -181,6 +181,10 @@ async def test_an_endpoint_serves_while_its_task_runs_healthy_and_is_wanted() ->
     down = copy_of(world.store.snapshot().nodes["n1"])
     down.status.state = types.NODE_STATE_DOWN
     await step(Update(down))
+    assert serving(), "its node is only silent, and no other task serves"
+    down = copy_of(world.store.snapshot().nodes["n1"])
+    down.status.cause = types.NODE_CAUSE_SHUT_DOWN
+    await step(Update(down))
     assert not serving()
     up = copy_of(world.store.snapshot().nodes["n1"])
     up.status.state = types.NODE_STATE_READY
