@@ -70,7 +70,10 @@ class Job(Mode):
             for slot in ours
             if self._is_done(slot)
         ]
-        return [*done, *(super().awaited(state, [slot for slot in ours if not self._is_done(slot)]) or ())]
+        undone = [slot for slot in ours if slot.current and not self._is_done(slot)]
+        lost = [slot for slot in undone if is_lost_for_good(state, slot)]
+        others = [slot for slot in undone if not is_lost_for_good(state, slot)]
+        return [*done, *lost, *(super().awaited(state, others) or ())]
 
     def arrange(self, view: ServiceView, slots: Sequence[Slot]) -> Arrangement:
         by_run: dict[int, dict[Place, Slot]] = defaultdict(dict)

@@ -156,8 +156,8 @@ def with_defaults(level: int) -> World:
 
 
 @pytest.mark.parametrize("removed", [False, True])
-@pytest.mark.parametrize(("defaults", "attempts"), [(9, 2), (10, 1)])
-def test_a_lost_job_obeys_its_restart_policy(defaults: int, attempts: int, removed: bool) -> None:
+@pytest.mark.parametrize(("defaults", "repeats"), [(9, True), (10, False)])
+def test_a_lost_job_obeys_its_restart_policy(defaults: int, repeats: bool, removed: bool) -> None:
     world, spec = with_defaults(defaults), job(1)
     world.job_seconds = 100, 100
     spec.task.restart.condition = RESTART_CONDITION_NONE
@@ -170,8 +170,8 @@ def test_a_lost_job_obeys_its_restart_policy(defaults: int, attempts: int, remov
         world.remove_node(task.node_id)
     world.run(JOB_WAIT + 120)
     (run,) = world.snapshot.services[service].runs
-    assert len(world.tasks(service)) == attempts
-    assert run.HasField("ended_at") and run.failed == (attempts == 1)
+    assert any(each.id != task.id for each in world.tasks(service)) == repeats
+    assert run.HasField("ended_at") and run.failed != repeats
     if run.failed:
         progress = measure(world.snapshot, world.snapshot.services[service], UpdateStatus(), world.now)
         assert "is not restarted" in progress.message and ("lost with its node" in progress.message) != removed
