@@ -15,7 +15,6 @@ from swarm.clock import seconds_of
 from swarm.task_causes import is_silent
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, NODE_STATE_READY, Cluster, Node
 
-from orchestrator.dispatcher.liveness import is_almost_everybody
 from orchestrator.store import Snapshot
 
 MASS_LOSS_SHARE = 1 / 3  # replacements are limited if this share of all nodes, and more than one node, is down
@@ -26,6 +25,11 @@ LAST_RETURNS = 10.0  # seconds that the other nodes get when most are back
 DOUBT_CHECK_INTERVAL = 1.0  # seconds
 FLAPS = 3  # losses within FLAP_WINDOW from which a node counts as unstable
 FLAP_WINDOW = 3600.0  # seconds
+
+
+def is_almost_everybody(silent: int, nodes: int) -> bool:
+    """Whether so many of all nodes are silent that the leader may be the one that is cut off."""
+    return silent >= 2 and silent > (nodes - 1) / 2
 
 
 def _silent(snapshot: Snapshot) -> list[Node]:

@@ -26,6 +26,8 @@ import math
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 
+from orchestrator.controllers.losses import is_almost_everybody
+
 MINIMUM_PERIOD = 1.0  # seconds
 MAXIMUM_PERIOD = 60.0
 MAXIMUM_BEATS_PER_SECOND = 200.0  # all nodes together
@@ -59,11 +61,6 @@ def heartbeat_period(nodes: int, configured: float = 0.0) -> float:
 def relay_interval(period: float) -> float:
     """Seconds for which a follower collects heartbeats before it relays them. At most 1 s."""
     return min(period, 4.0) / 4
-
-
-def is_almost_everybody(silent: int, nodes: int) -> bool:
-    """Whether so many of all nodes are silent that the leader may be the one that is cut off."""
-    return silent >= 2 and silent > (nodes - 1) / 2
 
 
 @dataclass
