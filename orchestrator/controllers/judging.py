@@ -137,7 +137,7 @@ def trial_of(snapshot: Snapshot, service: Service, now: float) -> Trial | None:
     """None if no task is due. The tasks of an update are judged in their monitor period, those of a canary until it ends."""
     own = ServiceState(snapshot, service, snapshot.revisions[service.revision_id], now)
     state = canary_state(own) or own
-    serving = [task for task in snapshot.tasks.of_service(service.id) if is_serving(task)]
+    serving = [task for task in snapshot.heard_tasks(service.id) if is_serving(task)]
     monitor = monitor_period(service.spec.update)
     ages = {task.id: now - seconds_of(task.status.recorded_at) for task in serving}
     alike = [task for task in snapshot.tasks.of_service(service.id) if task.revision_id == state.revision.id]

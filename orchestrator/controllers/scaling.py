@@ -106,7 +106,7 @@ def _is_in_the_way(snapshot: Snapshot, tasks: Sequence[Task], other: Service) ->
 
 
 def measured_tasks(snapshot: Snapshot, service: Service) -> list[Task]:
-    return [task for task in snapshot.tasks.of_service(service.id) if is_serving(task) and not task.canary]
+    return [task for task in snapshot.heard_tasks(service.id) if is_serving(task) and not task.canary]
 
 
 def wish_of(snapshot: Snapshot, service: Service, load: Load, now: float, at: float) -> Wish:

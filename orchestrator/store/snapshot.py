@@ -16,7 +16,9 @@ from typing import Any, Final, NamedTuple, cast
 from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.errors import AlreadyExists, Conflict
 from swarm.names import PREDEFINED_NETWORKS
+from swarm.task_causes import is_silent
 from swarm.v1.types_pb2 import (
+    NODE_STATE_DOWN,
     TASK_STATE_ORPHANED,
     TASK_STATE_REJECTED,
     Cluster,
@@ -76,6 +78,11 @@ class Snapshot:
         """The specs from which the service gets new tasks: its own, and that of its canary."""
         canary = self.revisions.get(service.canary.revision_id)
         return [service.spec] if canary is None else [service.spec, canary.spec]
+
+    def heard_tasks(self, service_id: str) -> list[Task]:
+        """The tasks of a service, without those on silent nodes. These stay wanted, but their status may be long outdated."""
+        silent = {id_ for id_ in self.nodes.ids_in(NODE_STATE_DOWN) if is_silent(self.nodes[id_])}
+        return [task for task in self.tasks.of_service(service_id) if task.node_id not in silent]
 
     def missing(self, task: TaskSpec) -> str:
         """The first missing object that a stored task spec refers to, for example `secret "key"`. Empty if none is missing."""

@@ -84,7 +84,7 @@ def is_in_use(snapshot: Snapshot, name: str, now: float, ids: IdSource) -> bool:
     if services and history.ever_served_stack().services:
         return True
     entrances = (each for each in services if each.spec.routes or each.spec.ports)
-    return any(is_serving(task) for each in entrances for task in snapshot.tasks.of_service(each.id))
+    return any(is_serving(task) for each in entrances for task in snapshot.heard_tasks(each.id))
 
 
 def lasting_settings(

@@ -180,8 +180,10 @@ def for_clone(snapshot: Snapshot, stack: Stack, name: str, clone: stacks.StackCo
 def _room_for(snapshot: Snapshot, spec: types.ServiceSpec) -> int:
     """If some replicas fit no node in production: how many run. Otherwise 0. A dead host must not fail each rehearsal."""
     service = service_named(snapshot, spec.name) or types.Service()
-    is_short = any(map(is_unplaceable, filter(is_wanted, snapshot.tasks.of_service(service.id))))
-    return snapshot.tasks.running(service.id)[0] if is_short else 0
+    wanted = list(filter(is_wanted, snapshot.heard_tasks(service.id)))
+    return (
+        sum(task.status.state == types.TASK_STATE_RUNNING for task in wanted) if any(map(is_unplaceable, wanted)) else 0
+    )
 
 
 def _jobs(

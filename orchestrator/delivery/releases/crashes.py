@@ -18,6 +18,7 @@ from orchestrator.services.crashes import last_crash
 from orchestrator.services.verdicts import has_crashed
 from orchestrator.stacks.states import has_served
 from orchestrator.store import Snapshot
+from orchestrator.store.states import is_serving
 
 FIRST_MINUTES = 600.0  # seconds
 
@@ -35,8 +36,8 @@ def reassess(history: History, release: stacks.Release, now: float) -> None:
     for entry, service in _running(snapshot, release):
         crash = last_crash(snapshot, service, now)
         if release.is_crashing:
-            _, healthy = snapshot.tasks.running(service.id)
-            if entry.name == release.failed_service and crash is None and healthy:
+            serves = any(map(is_serving, snapshot.heard_tasks(service.id)))
+            if entry.name == release.failed_service and crash is None and serves:
                 changed = history.edit(release)
                 changed.state, changed.is_crashing = stacks.RELEASE_STATE_SERVED, False
                 changed.error = changed.error_kind = changed.failed_service = ""

@@ -42,7 +42,7 @@ def failing_services(
     for service in snapshot.services.routed():
         if service.id not in traffic.services and service.id not in before:
             continue
-        tasks = list(filter(is_serving, snapshot.tasks.of_service(service.id)))
+        tasks = list(filter(is_serving, snapshot.heard_tasks(service.id)))
         revisions = frozenset(task.revision_id for task in tasks)
         counted = traffic.services.get(service.id) or ServiceTraffic()
         answers = {id_: counted.revisions[id_] for id_ in revisions if id_ in counted.revisions}

@@ -488,10 +488,11 @@ class World:
         return sorted(self.snapshot.tasks.of_service(service_id), key=lambda task: (task.slot, task.meta.created_index))
 
     def serving(self, service_id: str) -> list[Task]:
+        heard = {task.id for task in self.snapshot.heard_tasks(service_id)}
         return [
             task
             for task in self.tasks(service_id)
-            if task.status.state == TASK_STATE_RUNNING and task.desired_state == TASK_STATE_RUNNING
+            if task.status.state == TASK_STATE_RUNNING and task.desired_state == TASK_STATE_RUNNING and task.id in heard
         ]
 
     def containers(self) -> dict[str, str]:
