@@ -12,7 +12,7 @@ import re
 from collections.abc import Collection, Iterable, Iterator
 from pathlib import Path
 
-from swarm.clock import timestamp
+from swarm.clock import MAX_SKEW, timestamp
 from swarm.identity.peers import Peer
 from swarm.names import DISK_FILLING, DISK_FULL
 from swarm.reports import FREE_SPACE
@@ -36,7 +36,6 @@ FILLING_BYTES = 20 << 30
 FILLING_FILES = 1_000_000  # instead of the bytes, for its inodes
 WAITING_SHARE = 10.0  # percent of a minute in which all processes waited for memory
 FILLED_SHARE = 0.8  # of a table of the kernel
-MAX_SKEW = 5.0  # seconds
 LATE_SHARE = 0.25  # a certificate that was not renewed is reported if less of its lifetime is left
 HYSTERESIS = 1.2  # a reported problem is gone when its figure is better than the limit by this factor
 _MOUNTED = ("", "images", "volumes", "containers", "manager")  # directories of STATE that may be separate disks

@@ -298,6 +298,6 @@ def status_of(
             with guard(STEP, kinds.SERVICE, service.id):
                 status.running_tasks += counts.of(service).running - missing[service.id]
         status.encryption.CopyFrom(views.encryption(snapshot))
-        status.backups.extend(each for each in backup_ages(snapshot) if sight.sees("stack", each.name))
+        status.backups.extend(each for each in backup_ages(snapshot, now) if sight.sees("stack", each.name))
     status.findings.extend(seen_findings(snapshot, all_findings(snapshot, observed, now), caller, now)[:MAX_FINDINGS])
     return status

@@ -34,6 +34,7 @@ from orchestrator.controllers.volumes.backups import (
     Subject,
     due_at,
     is_state_outdated,
+    next_date,
     obstacle,
     repository,
     repository_of,
@@ -111,7 +112,7 @@ class ScheduledBackups:
     async def _back_up_state(self, snapshot: Snapshot, cluster: Cluster) -> None:
         made, problem = None, ""
         try:
-            made, problem = await self._save_state(repository_of(snapshot, cluster))
+            made, problem = await self._save_state(cluster, repository_of(snapshot, cluster))
         except (SwarmError, OSError) as error:
             problem = str(error)
             log.warning("the backup of %s failed: %s", cluster.spec.name, problem)
@@ -171,11 +172,11 @@ class ScheduledBackups:
             return None
         return listed.backups[-1] if listed.backups else None
 
-    async def _save_state(self, request: BackupRepository) -> tuple[Backup, str]:
+    async def _save_state(self, cluster: Cluster, request: BackupRepository) -> tuple[Backup, str]:
         """Returns the backup, and why it lacks images if it does."""
         restic = Restic(request)
         await restic.prepare()
-        at = self.clock.wall()  # the snapshot has at least all changes until now
+        at = next_date([cluster], self.clock.wall())  # the snapshot has at least all changes until now
         async with self.saved() as path:
             images = Path(f"{path}{SNAPSHOT_IMAGES_SUFFIX}")
             problem = await self._save_images(images) if request.plan.images else ""

@@ -20,7 +20,7 @@ from swarm.v1.types_pb2 import BackupSet, Node, Volume
 
 from orchestrator.api.nodes.agents import AgentChannel, call_agent
 from orchestrator.controllers.volumes.backup_sets import DueSet, has_sets
-from orchestrator.controllers.volumes.backups import repository_of
+from orchestrator.controllers.volumes.backups import next_date, repository_of
 from orchestrator.delivery.releases.contents import captured, drift, stack_of
 from orchestrator.stacks.states import has_run
 from orchestrator.store import Snapshot, Store
@@ -133,8 +133,7 @@ def _repositories(snapshot: Snapshot, due: DueSet, volumes: Sequence[Volume]) ->
 
 
 def _label(snapshot: Snapshot, due: DueSet, now: float) -> BackupSet:
-    after = max(each.backup.contents_at.seconds for each in due.volumes) + 1
-    label = BackupSet(at=timestamp(max(int(now), after)), is_partial=due.is_partial)
+    label = BackupSet(at=timestamp(int(next_date(due.volumes, now))), is_partial=due.is_partial)
     label.volumes.extend(each.spec.name for each in due.volumes)
     if ran := list(filter(has_run, snapshot.releases.of_stack(due.stack))):
         label.release, label.release_id = ran[-1].number, ran[-1].id

@@ -30,7 +30,7 @@ from orchestrator.controllers.service_view import ServiceState
 from orchestrator.queries.pods import main_of
 from orchestrator.queries.update_status import is_automatic_rollback, is_paused
 from orchestrator.store import Snapshot
-from orchestrator.store.states import is_healthy
+from orchestrator.store.states import is_healthy, running_since
 
 HOOK_TIMEOUT = 30.0  # seconds in which no task of a workload becomes ready
 HOOK_POLL = 2.0  # seconds
@@ -75,7 +75,7 @@ def _lets_hook_run(snapshot: Snapshot, workload: Service, now: float) -> bool:
     """It is healthy, or makes no progress. It may need the hook to become ready, and Helm would not wait."""
     if workload.waiting or is_paused(workload) or is_automatic_rollback(workload):
         return False
-    starts = (seconds_of(task.status.running_since) for task in snapshot.tasks.of_service(workload.id))
+    starts = map(running_since, snapshot.tasks.of_service(workload.id))
     progress = max([seconds_of(workload.meta.updated_at), *starts])
     timeout = HOOK_TIMEOUT + seconds_of(workload.spec.task.container.readiness.delay)
     return now >= progress + timeout or _is_met(snapshot, workload, is_healthy, now)

@@ -1,7 +1,8 @@
 """Starts the runs of a job and records when they have finished.
 
 One transaction writes a new run into its service, creates the run's first tasks, and records up to which time the schedule
-has been handled. So no planned run starts twice, even if the leader changes or the managers' clocks differ.
+has been handled. So no planned run starts twice, even if the leader changes or the managers' clocks differ. If a
+clock was ahead, that time goes back, and `planned_times` keeps the runs from starting again.
 
 A planned run starts at its time or as soon as possible after it, at most `catch_up` late. The concurrency policy decides what
 happens if an earlier run has not ended:
@@ -21,7 +22,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from swarm.clock import seconds_of, timestamp
-from swarm.specs.scheduling.schedules import catch_up_of, next_firing
+from swarm.specs.scheduling.schedules import catch_up_of
 from swarm.v1.types_pb2 import (
     CONCURRENCY_POLICY_ALLOW,
     CONCURRENCY_POLICY_REPLACE,
@@ -34,10 +35,11 @@ from swarm.v1.types_pb2 import (
     Task,
 )
 
+from orchestrator.controllers.planned_times import next_planned, note_run
 from orchestrator.controllers.service_view import ServiceState
 from orchestrator.queries.update_status import end_rollback
 from orchestrator.services import revisions
-from orchestrator.store import Snapshot, copy_of, earliest
+from orchestrator.store import Snapshot, copy_of, earliest, features
 from orchestrator.store.states import is_ended
 
 MAX_CONCURRENT_RUNS = 20  # keeps a job that never ends from filling the cluster
@@ -175,24 +177,23 @@ def _follow_schedule(state: ServiceState, service: Service) -> float | None:
     if (status.cron, status.time_zone) != (schedule.cron, schedule.time_zone):
         status.cron, status.time_zone = schedule.cron, schedule.time_zone
         status.decided_until.CopyFrom(timestamp(max(now, seconds_of(status.decided_until))))
-
-    def after(at: float) -> float | None:
-        return next_firing(schedule.cron, schedule.time_zone, at)
-
-    planned = after(seconds_of(status.decided_until))
+        status.ClearField("ran")
+    planned = next_planned(service, seconds_of(status.decided_until))
     too_old = now - catch_up_of(schedule)
     if planned is not None and planned < too_old:
         status.missed.CopyFrom(timestamp(planned))
         status.decided_until.CopyFrom(timestamp(too_old))
-        planned = after(too_old)
+        planned = next_planned(service, too_old)
     if planned is None or planned > now:
         return planned
     active = sum(not run.HasField("ended_at") for run in service.runs)
     replaces = schedule.concurrency == CONCURRENCY_POLICY_REPLACE
     if not replaces and active >= (MAX_CONCURRENT_RUNS if schedule.concurrency == CONCURRENCY_POLICY_ALLOW else 1):
         return None  # the end of a run leads to the next round
-    while replaces and (later := after(planned)) is not None and later <= now:
+    while replaces and (later := next_planned(service, planned)) is not None and later <= now:
         planned = later
     status.decided_until.CopyFrom(timestamp(planned))
+    if features.level_of(state.snapshot.cluster) >= features.CORRECTED_TIMES:
+        note_run(service, planned)
     _start(state.now, service, planned, replaces=replaces)
     return None

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable
 
 from swarm.v1.overview_pb2 import Finding
 
+from orchestrator.findings.cluster.clocks import future_findings
 from orchestrator.findings.cluster.faults import fault_findings, state_findings, unchecked_findings
 from orchestrator.findings.cluster.fitness import fitness_findings
 from orchestrator.findings.cluster.leaderless import leaderless_findings
@@ -96,6 +97,7 @@ def _checks(snapshot: Snapshot, observed: Observed, now: float) -> dict[str, Cal
         "backups": lambda: backup_findings(snapshot, now),
         "backup sets": lambda: set_findings(snapshot),
         "reading backups back": lambda: read_back_findings(snapshot, now),
+        "dates in the future": lambda: future_findings(snapshot, now),
         "restores": lambda: restore_findings(snapshot),
         "limits of teams": lambda: team_limit_findings(snapshot),
         "limits": lambda: limit_findings(snapshot, now),

@@ -9,7 +9,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable, Iterable, Mapping
 
-from swarm.clock import seconds_of, timestamp
+from swarm.clock import is_ahead, seconds_of, timestamp
 from swarm.ids import IdSource
 from swarm.specs.https.proxies import THROWAWAY_ENDING
 from swarm.v1.acme_pb2 import Issued
@@ -17,6 +17,7 @@ from swarm.v1.routes_pb2 import ROUTE_ISSUER_INTERNAL, AcmeSpec, Route
 from swarm.v1.site_certificates_pb2 import SiteCertificate, SiteCertificateSpec
 from swarm.v1.types_pb2 import Secret
 
+from orchestrator.https.internal_ca import VALIDITY
 from orchestrator.https.issuers import INTERNAL, issuer_of, wildcard_of
 from orchestrator.identity.authority import DAY
 from orchestrator.identity.membership import require_cluster
@@ -125,7 +126,10 @@ def dns_secret(snapshot: Snapshot) -> Secret | None:
 def _needs_internal(stored: SiteCertificate | None, issuer: str, now: float) -> bool:
     if stored is None:
         return True
-    return seconds_of(stored.renew_at) <= now if stored.issuer == INTERNAL else issuer == INTERNAL
+    if stored.issuer != INTERNAL:
+        return issuer == INTERNAL
+    signed_at = seconds_of(stored.expires_at) - VALIDITY
+    return seconds_of(stored.renew_at) <= now or is_ahead(signed_at, now)
 
 
 def _settings_digest(snapshot: Snapshot) -> str:

@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import hmac
 import logging
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import KW_ONLY, dataclass
 from typing import Any
 
@@ -52,6 +52,12 @@ MAX_HOSTNAME = 253
 WRONG_SECRET_DELAY = 0.5  # seconds after which a replica normally knows a new token
 RENEWALS = (1 / 5, 10)  # renewals of one node: average per second, and burst
 
+CheckClock = Callable[[], Awaitable[None]]  # raises Unavailable if this manager's clock must not date a certificate
+
+
+async def _trust_clock() -> None:
+    """For a manager that is alone."""
+
 
 @dataclass(eq=False)
 class EnrolmentService(EnrolmentServicer):
@@ -64,6 +70,7 @@ class EnrolmentService(EnrolmentServicer):
     ids: IdSource
     is_current: Callable[[], bool]  # whether the store has caught up with the leader's
     live_managers: Callable[[], Collection[str]] = tuple  # the ids of the reachable members of Raft
+    check_clock: CheckClock = _trust_clock
 
     def __post_init__(self) -> None:
         self._adding = asyncio.Lock()  # each join changes the cluster object, so concurrent ones would only conflict
@@ -128,6 +135,7 @@ class EnrolmentService(EnrolmentServicer):
     async def _sign(
         self, cluster: types_pb2.Cluster, csr_pem: bytes, node_id: str, role: types_pb2.NodeRole.ValueType
     ) -> bytes:
+        await self.check_clock()
         now, validity = self.clock.wall(), node_validity(cluster)
         return await sign(cluster, csr_pem, Subject.node(node_id, role), now=now, validity=validity)
 
@@ -165,7 +173,10 @@ class EnrolmentService(EnrolmentServicer):
 class CertificatesService(CertificatesServicer):
     """Renews the certificates of members. It is served on the cluster port."""
 
-    def __init__(self, store: Store, transactions: Transactions, *, clock: Clock) -> None:
+    def __init__(
+        self, store: Store, transactions: Transactions, *, clock: Clock, check_clock: CheckClock = _trust_clock
+    ) -> None:
+        self._check_clock = check_clock
         self._store = store
         self._transactions = transactions
         self._clock = clock
@@ -181,6 +192,7 @@ class CertificatesService(CertificatesServicer):
     async def Renew(self, request: enrolment_pb2.RenewRequest, context: object) -> enrolment_pb2.RenewResponse:
         caller = current_peer()
         node_id = caller.name
+        await self._check_clock()
         cluster = require_cluster(self._store.snapshot())
         if request.for_agent:
             await self._note_own_certificate(caller)

@@ -13,9 +13,10 @@ from dataclasses import dataclass
 from typing import Any
 
 import grpc
+from swarm.clock import Clock, timestamp
 from swarm.errors import SwarmError, Unavailable, from_rpc
 from swarm.rpc.cancellation import raise_if_cancelled
-from swarm.v1.raft_pb2 import HashStateRequest, StateHashes
+from swarm.v1.raft_pb2 import HashStateRequest, ManagerTime, ManagerTimeRequest, StateHashes
 from swarm.v1.raft_pb2_grpc import ManagerStateServicer, ManagerStateStub
 
 from orchestrator.consensus import Consensus, Member
@@ -40,8 +41,12 @@ class _OtherVersion(Unavailable):
 
 
 class ManagerStateService(ManagerStateServicer):
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: Store, clock: Clock) -> None:
         self._store = store
+        self._clock = clock
+
+    async def GetTime(self, request: ManagerTimeRequest, context: Any) -> ManagerTime:
+        return ManagerTime(now=timestamp(self._clock.wall()))
 
     async def Hash(self, request: HashStateRequest, context: Any) -> StateHashes:
         for _ in range(round(TIMEOUT / 2 / CATCH_UP_POLL)):

@@ -3,6 +3,8 @@
 `LeaderWork.run` follows the leadership. The work begins when this manager leads and has applied all entries of earlier
 terms. First the bootstrap transaction is committed, then the leader's loops run, for example the control loop. They are
 cancelled when the leadership ends. The supervisor restarts a loop that fails.
+
+If the host's clock is set, the work restarts as after an election, because the loops keep wall-clock times in memory.
 """
 
 from __future__ import annotations
@@ -12,8 +14,10 @@ import logging
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 
+from swarm.clock import Clock
 from swarm.rpc.cancellation import cancelled
 from swarm.supervision import Loop, Supervisor
+from swarm.timers import until_clock_is_set
 
 from orchestrator.consensus import Leadership
 from orchestrator.manager.bootstrap import ClusterLost
@@ -29,6 +33,7 @@ class LeaderWork:
     prepare: Callable[[], Awaitable[None]]
     loops: Mapping[str, Loop]
     supervisor: Supervisor
+    clock: Clock
 
     def __post_init__(self) -> None:
         self._changed = asyncio.Event()
@@ -42,13 +47,16 @@ class LeaderWork:
             await self._until(leading=True)
             work = asyncio.create_task(self._work())
             ended = asyncio.create_task(self._until(leading=False))
+            stepped = asyncio.create_task(until_clock_is_set(self.clock))
             try:
-                await asyncio.wait({work, ended}, return_when=asyncio.FIRST_COMPLETED)
+                await asyncio.wait({work, ended, stepped}, return_when=asyncio.FIRST_COMPLETED)
                 if work.done():
                     work.result()
-                await ended
+                await asyncio.wait({ended, stepped}, return_when=asyncio.FIRST_COMPLETED)
+                if stepped.done():
+                    log.warning("this host's clock was set by %+.0f s, so the leader's work restarts", stepped.result())
             finally:
-                await cancelled(work, ended)
+                await cancelled(work, ended, stepped)
 
     async def _work(self) -> None:
         log.info("this manager leads (term %d)", self.leadership().term)

@@ -70,7 +70,7 @@ from orchestrator.backups.release_snapshots import ReleaseSnapshots
 from orchestrator.backups.restores import StackRestores
 from orchestrator.backups.scheduled import ScheduledBackups
 from orchestrator.consensus import Leadership, Member
-from orchestrator.controllers.loop import ControlLoop
+from orchestrator.controllers.loop import BARRIER_TIMEOUT, ControlLoop
 from orchestrator.delivery.clones.keeping import CloneKeeper
 from orchestrator.delivery.requests.approval import conclude
 from orchestrator.delivery.requests.keeping import keep_requests
@@ -91,6 +91,8 @@ from orchestrator.manager.autolock import AutoLock, NotLocked, announce_ready
 from orchestrator.manager.autoscaler import Autoscaler
 from orchestrator.manager.backups import Backups
 from orchestrator.manager.bootstrap import ClusterLost, commit_bootstrap, is_bootstrapping
+from orchestrator.manager.clocks.agreement import ClockAgreement, ask_time
+from orchestrator.manager.clocks.stored_times import correct_times
 from orchestrator.manager.comparison import ManagerStateService, StateComparer, ask_hashes
 from orchestrator.manager.images import AgentImages
 from orchestrator.manager.joining import Joining
@@ -141,10 +143,12 @@ class Manager:
         self._stop = asyncio.Event()
         self._failure: SwarmError | None = None
         self._last_informed = 0.0
+        self._recorded_term = 0
         self.store = Store()
         self.consensus = self._make_consensus()
         self._transactions = Transactions(self.consensus, self.store, proposer=self._node_id, clock=self._clock)
         self._channels = PeerChannels(self._tls, is_barred=self._is_barred)
+        self._clocks = ClockAgreement(self.consensus, self._ask_time, self._clock, self._node_id)
         self._images = AgentImages(options.agent_socket)
         self._observer = Observer(
             self.store,
@@ -181,7 +185,7 @@ class Manager:
             self.consensus,
             lambda: self._dispatcher.hub.session_count,
             self._observer,
-            now=self._clock.wall(),
+            clock=self._clock,
         )
         self._control = self._make_control()
         workspaces = Workspaces(self.store, paths.manager)
@@ -198,6 +202,7 @@ class Manager:
             self._prepare_to_lead,
             self._core_loops() | self._platform_loops(workspaces, agents),
             supervisor,
+            self._clock,
         )
         self.consensus.on_leadership(self._leader_work.leadership_changed)
         self.consensus.on_leadership(self._log_leadership)
@@ -219,6 +224,8 @@ class Manager:
         return {
             "scheduling": self._control_loop,
             "leader event": self._record_leadership,
+            "comparison of clocks": self._clocks.run,
+            "stored times": partial(correct_times, store, transactions, self._clock),
             "roles": RoleKeeper(store, transactions, self.consensus, self._node_id).run,
             "feature level": self._make_feature_keeper().run,
             "comparison of states": StateComparer(store, self.consensus, self._ask_hashes, self._observer.compared).run,
@@ -355,9 +362,12 @@ class Manager:
             clock=self._clock,
             ids=id_source(),
             is_current=self.consensus.is_current,
+            check_clock=self._clocks.check,
             live_managers=lambda: [each.member.node_id for each in self.consensus.status().members if each.reachable],
         )
-        renewing = CertificatesService(self.store, self._transactions, clock=self._clock)
+        renewing = CertificatesService(
+            self.store, self._transactions, clock=self._clock, check_clock=self._clocks.check
+        )
         users = UsersService(self.store, self._transactions, clock=self._clock, ids=id_source())
         logins = LoginService(
             self.store, self._transactions, clock=self._clock, ids=id_source(), cluster_port=self._options.cluster_port
@@ -385,7 +395,7 @@ class Manager:
         self._dispatcher.register(cluster)
         add_SessionReadsServicer_to_server(self._reads, cluster.server)
         self.consensus.register(cluster)
-        add_ManagerStateServicer_to_server(ManagerStateService(self.store), cluster.server)
+        add_ManagerStateServicer_to_server(ManagerStateService(self.store, self._clock), cluster.server)
         add_ManagerLockServicer_to_server(NotLocked(), local.server)
         return cluster, enrolment, local
 
@@ -398,6 +408,9 @@ class Manager:
 
     async def _ask_hashes(self, member: Member, request: HashStateRequest) -> StateHashes:
         return await ask_hashes(self._channels.to(member.address, member.node_id), request)
+
+    async def _ask_time(self, member: Member) -> float:
+        return await ask_time(self._channels.to(member.address, member.node_id))
 
     def _is_revoked(self, peer: Peer) -> bool:
         """Whether the peer is refused. Raises HistoryCut or Unauthenticated if there is a more specific reason."""
@@ -428,8 +441,12 @@ class Manager:
         )
 
     async def _prepare_to_lead(self) -> None:
-        """Commits the first transaction of a new, recovered or restored cluster."""
+        """Checks the clock, and commits the first transaction of a new, recovered or restored cluster."""
         paths = self._options.paths
+        if await self._clocks.hand_over_if_outvoted():
+            await asyncio.Event().wait()  # until the end of the leadership cancels this
+        if self._recorded_term == self.consensus.leadership().term:  # the cancelled work may have left proposals
+            await self._transactions.barrier(timeout=BARRIER_TIMEOUT)
         await commit_bootstrap(paths, self.store, self._transactions)
         if paths.recovery.exists():
             from orchestrator.manager.offline import commit_cut
@@ -437,7 +454,9 @@ class Manager:
             await commit_cut(paths, self.store, self._transactions, self.consensus.members(), self._clock.wall())
 
     async def _record_leadership(self) -> None:
-        await self._events.record(leader_event(self.store.snapshot(), self._node_id, self.consensus.leadership().term))
+        if (term := self.consensus.leadership().term) != self._recorded_term:
+            await self._events.record(leader_event(self.store.snapshot(), self._node_id, term))
+            self._recorded_term = term
 
     async def _control_loop(self) -> None:
         faults = self._observer.control_faults

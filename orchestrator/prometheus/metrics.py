@@ -6,6 +6,7 @@ with the state. `counters` has the rest.
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Sequence
 
@@ -22,6 +23,7 @@ from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.consensus import Consensus
 from orchestrator.controllers.progress import TaskCounts
+from orchestrator.controllers.volumes.backups import backed_up_at
 from orchestrator.controllers.volumes.read_back import progress_of
 from orchestrator.https.state import certificate_states
 from orchestrator.prometheus.counters import TaskCounters
@@ -43,6 +45,7 @@ def manager_page(
     counters: TaskCounters,
     findings: Sequence[Finding] = (),
     *,
+    now: float = math.inf,
     with_reasons: bool = False,
 ) -> bytes:
     """`sessions` is the number of agents with a session at this manager. Reasons may quote the output of containers."""
@@ -58,7 +61,7 @@ def manager_page(
                 page.add(table.SITE_EXPIRY, site.expires_at, site.name, site.issuer)
         for volume in snapshot.table(VOLUME):
             if volume.spec.backups.target:
-                page.add(table.VOLUME_BACKUP, seconds_of(volume.backup.contents_at), volume.spec.name)
+                page.add(table.VOLUME_BACKUP, backed_up_at(volume.backup, now), volume.spec.name)
                 page.add(table.VOLUME_READ_BACK, seconds_of(progress_of(volume).intact_at), volume.spec.name)
             if not volume.home.node_id:
                 continue

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
+from swarm.clock import Clock
 from swarm.http.listener import HttpListener, Page
 from swarm.http.messages import Document
 from swarm.identity.peers import TlsFiles
@@ -20,16 +21,17 @@ from orchestrator.store.threads import in_thread
 
 
 class ManagerMetrics:
-    """`sessions` returns the number of agents with a session at this manager. `now` is the wall clock's time."""
+    """`sessions` returns the number of agents with a session at this manager."""
 
     def __init__(
-        self, store: Store, consensus: Consensus, sessions: Callable[[], int], observer: Observer, *, now: float
+        self, store: Store, consensus: Consensus, sessions: Callable[[], int], observer: Observer, *, clock: Clock
     ) -> None:
         self._store = store
         self._consensus = consensus
         self._sessions = sessions
         self._observer = observer
-        self._counters = TaskCounters(since=now)
+        self._clock = clock
+        self._counters = TaskCounters(since=clock.wall())
 
     async def count(self) -> None:
         """Follows the tasks until cancelled."""
@@ -60,6 +62,7 @@ class ManagerMetrics:
             self._sessions(),
             self._counters,
             findings,
+            now=self._clock.wall(),
             with_reasons=with_reasons,
         )
 

@@ -17,7 +17,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.services.restarts import STABLE_AFTER, exited_by_itself, failures_up_to, restart_at, running_seconds
 from orchestrator.services.verdicts import has_crashed
 from orchestrator.store import Snapshot
-from orchestrator.store.states import is_ended, is_live, is_wanted
+from orchestrator.store.states import is_ended, is_live, is_wanted, running_since
 from orchestrator.store.task_table import SlotKey, slot_key
 
 CRASHES = 3  # in one slot for a loop, and in all slots for `late_crashes`
@@ -148,7 +148,7 @@ def _repeats(first: types.Task, second: types.Task) -> bool:
 def _ran(task: types.Task, now: float) -> float:
     if is_ended(task) or not task.status.HasField("running_since"):
         return running_seconds(task)
-    return now - seconds_of(task.status.running_since)
+    return now - running_since(task)
 
 
 def _exited_at(task: types.Task) -> float:

@@ -51,6 +51,7 @@ CONSTRAINED_TASKS = 8  # a task stays if it meets new constraints: an older lead
 REMEDIES = 9  # `TaskStatus.remedy`: an older leader would keep it when it writes another status
 ATTACHMENT_ERRORS = 9  # `ContainerAttachment.error_kind`
 QUIET_RELAYS = 9  # older managers expect four heartbeats a second from each other
+CORRECTED_TIMES = 10  # an update may move `Meta.created_at` back, and jobs have `ScheduleStatus.ran`
 NAMED_PROXIES = 10  # `Cluster.named_proxies`: an older manager would select proxies by their present names
 GIVEN_VOLUMES = 10  # `Node.given`: an older leader would not keep it up to date
 VOLUME_ROOM = 10  # `NodeDescription.volume_room`

@@ -128,6 +128,7 @@ class Stamp:
 
     index: int
     at: Timestamp
+    corrects_times: bool = True  # False below `features.CORRECTED_TIMES`
 
 
 def apply_changes(
@@ -248,7 +249,11 @@ class _Draft:
         if old is None:
             meta.CopyFrom(self.created)
         else:
+            was_ahead = 0 < meta.created_at.seconds <= stamp.at.seconds < old.meta.created_at.seconds
+            corrected = Meta(created_at=meta.created_at) if was_ahead and stamp.corrects_times else None
             meta.CopyFrom(old.meta)
+            if corrected is not None:
+                meta.created_at.CopyFrom(corrected.created_at)
             meta.version = stamp.index
             meta.updated_at.CopyFrom(stamp.at)
         if isinstance(new, Task):

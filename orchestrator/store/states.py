@@ -6,6 +6,7 @@ agent sets those from ACCEPTED, and the node controller sets ORPHANED.
 
 from __future__ import annotations
 
+from swarm.clock import is_ahead, seconds_of
 from swarm.task_causes import cause_of
 from swarm.v1.types_pb2 import (
     HEALTH_STATE_HEALTHY,
@@ -63,6 +64,12 @@ def has_run(task: Task) -> bool:
     status = task.status
     exited = status.state in (TASK_STATE_COMPLETE, TASK_STATE_FAILED) or status.container.exit_code != 0
     return exited or status.HasField("running_since")
+
+
+def running_since(task: Task) -> float:
+    """0 if it never ran. If its node's clock is ahead, the time at which the leader recorded its state counts."""
+    reported, written = seconds_of(task.status.running_since), seconds_of(task.meta.updated_at)
+    return seconds_of(task.status.recorded_at) if written and is_ahead(reported, written) else reported
 
 
 def is_healthy(task: Task) -> bool:

@@ -111,7 +111,8 @@ class Store:
             return _result(known.index, written=known.written, replayed=True)
         try:
             changes = [from_action(action) for action in entry.actions]
-            snapshot, effects = apply_changes(self._snapshot, changes, Stamp(index, entry.at))
+            stamp = Stamp(index, entry.at, corrects_times=entry.schema >= features.CORRECTED_TIMES)
+            snapshot, effects = apply_changes(self._snapshot, changes, stamp)
             if entry.schema < features.LEADER_CHECKS_QUOTAS:
                 check_level6_quotas(self._snapshot, snapshot, changes)
             features.check_cluster(snapshot.cluster)

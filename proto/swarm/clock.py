@@ -12,6 +12,9 @@ from typing import Protocol
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.timestamp_pb2 import Timestamp
 
+MAX_SKEW = 5.0  # seconds by which two clocks may differ and still agree
+TOLERANCE = 60.0  # seconds; a smaller error of a clock only shifts waits a little, and is not repaired
+
 
 class Clock(Protocol):
     def wall(self) -> float: ...
@@ -25,6 +28,11 @@ class SystemClock:
 
     def monotonic(self) -> float:
         return time.monotonic()
+
+
+def is_ahead(at: float, now: float) -> bool:
+    """Whether the time of an event lies so far in the future that a clock must be wrong, or must have been."""
+    return at > now + TOLERANCE
 
 
 def timestamp(seconds: float) -> Timestamp:

@@ -337,6 +337,17 @@ def test_one_route_chooses_for_its_whole_domain() -> None:
     assert orders.serving(world.snapshot, "own.example.com") is None
 
 
+def test_an_internal_certificate_that_a_wrong_clock_dated_ahead_is_replaced() -> None:
+    world = World()
+    world.route("a", f"{SHOP},issuer=internal")
+    world.run(1)
+    premature = world.serving().chain_pem
+    world.now -= 2 * DAY
+    world.run(1)
+
+    assert world.serving().chain_pem != premature
+
+
 def test_a_wildcard_replaces_the_orders_of_the_domains_that_it_covers() -> None:
     world = World()
     world.route("old", SHOP)

@@ -11,13 +11,13 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from swarm.clock import seconds_of
+from swarm.clock import is_ahead, seconds_of
 from swarm.feature_levels import BACKUP_SETS
 from swarm.names import STACK_LABEL
 from swarm.specs.storage.backups import SCHEDULE
 from swarm.v1.types_pb2 import Volume
 
-from orchestrator.controllers.volumes.backups import due_at, obstacle, planned_at
+from orchestrator.controllers.volumes.backups import backed_up_at, due_at, obstacle, planned_at
 from orchestrator.queries.clones import stack_named
 from orchestrator.queries.restores import is_half_restored
 from orchestrator.scheduler.volumes.placement import users_of
@@ -64,11 +64,14 @@ def groups(snapshot: Snapshot) -> Iterator[tuple[Owner, list[Volume]]]:
     return ((owner, volumes) for (owner, _), volumes in found.items())
 
 
-def last_complete(volumes: Sequence[Volume]) -> float:
+def last_complete(volumes: Sequence[Volume], now: float) -> float:
     """The wall-clock time of the newest set that has all these volumes, or 0. A single volume needs no set."""
     if len(volumes) == 1:
-        return seconds_of(volumes[0].backup.contents_at)
-    return max(set.intersection(*({each.at.seconds for each in volume.backup.sets} for volume in volumes)), default=0)
+        return backed_up_at(volumes[0].backup, now)
+    date = max(set.intersection(*({each.at.seconds for each in volume.backup.sets} for volume in volumes)), default=0)
+    if not is_ahead(date, now):
+        return date
+    return min(backed_up_at(each.backup, now) if each.backup.contents_at.seconds == date else 0.0 for each in volumes)
 
 
 def has_sets(snapshot: Snapshot) -> bool:

@@ -16,13 +16,13 @@ from functools import lru_cache
 from itertools import chain
 
 from swarm.advice import swarmctl
-from swarm.clock import seconds_of
+from swarm.clock import is_ahead, seconds_of
 from swarm.errors import NotFound
 from swarm.feature_levels import BACKUP_SETS, has_defaults
 from swarm.specs.scheduling.schedules import next_firing
 from swarm.specs.storage.backups import MAX_KEPT, SCHEDULE, read_back_of
 from swarm.v1.control_pb2 import BackupRepository
-from swarm.v1.types_pb2 import BackupPlan, Cluster, Config, Secret, ServiceRevision, Volume
+from swarm.v1.types_pb2 import BackupPlan, BackupStatus, Cluster, Config, Secret, ServiceRevision, Volume
 
 from orchestrator.images import catalog
 from orchestrator.queries.restores import are_backups_read
@@ -71,7 +71,7 @@ def _unplanned_at(snapshot: Snapshot, subject: Subject) -> float:
         return 0.0 if has_other_contents else last + RETRY
     if isinstance(subject, Volume) or not has_defaults(subject, BACKUP_SETS):
         return math.inf
-    began, served = seconds_of(status.contents_at), max(_served_at(snapshot), default=0.0)
+    began, served = _begun_at(status), max(_served_at(snapshot), default=0.0)
     return max(math.ceil(served), last + REST_FACTOR * (last - began)) if served > began else math.inf
 
 
@@ -88,7 +88,27 @@ def is_state_outdated(snapshot: Snapshot, cluster: Cluster) -> bool:
     specs: Iterable[ServiceRevision | Secret | Config]
     specs = chain(snapshot.revisions, snapshot.table(kinds.SECRET), snapshot.table(kinds.CONFIG))
     times = chain(_served_at(snapshot), (seconds_of(each.meta.created_at) for each in specs))
-    return bool(cluster.spec.backups.target) and max(times, default=0.0) > seconds_of(cluster.backup.contents_at)
+    return bool(cluster.spec.backups.target) and max(times, default=0.0) > _begun_at(cluster.backup)
+
+
+def _begun_at(status: BackupStatus) -> float:
+    """When the newest backup began at the latest. Its own date may be ahead, see `next_date`."""
+    return min(seconds_of(status.contents_at), seconds_of(status.attempted_at))
+
+
+def next_date(subjects: Iterable[Subject], now: float) -> float:
+    """The date for a backup that begins now. It follows the newest one in the repositories, even if a wrong clock has put that
+    into the future. Otherwise a restore would take that older backup for the latest."""
+    here = (each.backup for each in subjects if each.backup.stored_in in ("", each.spec.backups.target))
+    return max([now, *(status.contents_at.seconds + 1 for status in here)])
+
+
+def backed_up_at(status: BackupStatus, now: float) -> float:
+    """The time of the newest backup, for its age. 0 if there is none, or if its date is wrong and its age is unknown."""
+    date, attempt = seconds_of(status.contents_at), seconds_of(status.attempted_at)
+    if not is_ahead(date, now):
+        return date
+    return 0.0 if status.problem or is_ahead(attempt, now) else attempt
 
 
 @lru_cache(maxsize=4096)

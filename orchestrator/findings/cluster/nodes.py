@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 
 from swarm.advice import swarmctl
-from swarm.clock import seconds_of
+from swarm.clock import is_ahead, seconds_of
 from swarm.feature_levels import FIREWALL, level_of_node
 from swarm.names import DISK_FULL, MEMORY_RAN_OUT, NO_MEMORY_RESERVE
 from swarm.task_causes import has_left, has_only_lost_tunnels, is_out_of_service
@@ -29,7 +29,9 @@ def losses(history: History, now: float) -> Counter[str]:
     return Counter(
         event.id
         for event in history.of("node", "update", since=now - FLAP_WINDOW)
-        if event.attributes.get("state.new") == "down" and "cause" not in event.attributes
+        if event.attributes.get("state.new") == "down"
+        and "cause" not in event.attributes
+        and not is_ahead(event.at.seconds, now)
     )
 
 

@@ -16,7 +16,7 @@ from swarm.v1.stacks_pb2 import StackRestore
 from swarm.v1.types_pb2 import Volume
 
 from orchestrator.controllers.volumes.backup_sets import groups, has_sets, last_complete
-from orchestrator.controllers.volumes.backups import due_at, obstacle, subjects
+from orchestrator.controllers.volumes.backups import backed_up_at, due_at, obstacle, subjects
 from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, Kind, finding
 from orchestrator.queries.restores import is_half_restored, is_running
 from orchestrator.queries.standby import is_on_standby
@@ -88,12 +88,12 @@ def restore_findings(snapshot: Snapshot) -> Iterator[Finding]:
             )
 
 
-def backup_ages(snapshot: Snapshot) -> list[BackupAge]:
+def backup_ages(snapshot: Snapshot, now: float) -> list[BackupAge]:
     """The oldest first, and then the swarm's state. A stack with several schedules counts with its oldest set."""
     times: dict[str, float] = {}
     for owner, volumes in groups(snapshot) if has_sets(snapshot) else ():
-        times[owner.name] = min(times.get(owner.name, math.inf), last_complete(volumes))
+        times[owner.name] = min(times.get(owner.name, math.inf), last_complete(volumes, now))
     found = sorted(times.items(), key=lambda pair: pair[1])
     if snapshot.cluster is not None and snapshot.cluster.spec.backups.target:
-        found.append(("", seconds_of(snapshot.cluster.backup.contents_at)))
+        found.append(("", backed_up_at(snapshot.cluster.backup, now)))
     return [BackupAge(name=name, at=timestamp(at) if at else None) for name, at in found]

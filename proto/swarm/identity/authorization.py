@@ -150,6 +150,7 @@ ALLOWED: dict[str, frozenset[Role]] = {
     "/swarm.v1.DispatcherRelay/Relay": _MANAGER,
     "/swarm.v1.SessionReads/Read": _MANAGER,
     "/swarm.v1.ManagerState/Hash": _MANAGER,
+    "/swarm.v1.ManagerState/GetTime": _MANAGER,
     "/swarm.v1.Certificates/Renew": _NODE,
     **{"/swarm.v1.Raft/" + method: _MANAGER for method in ("Exchange", "InstallSnapshot")},
     **{"/swarm.v1.RaftMembership/" + method: _MANAGER for method in ("Join", "Leave", "List")},

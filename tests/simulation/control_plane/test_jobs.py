@@ -10,7 +10,7 @@ from swarm.clock import duration, seconds_of
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.controllers import runs
+from orchestrator.controllers import planned_times, runs
 from orchestrator.controllers.modes import jobs
 from orchestrator.controllers.preview import Preview, preview
 from orchestrator.controllers.progress import TaskCounts, measure
@@ -359,6 +359,7 @@ def test_a_leader_that_does_not_store_what_it_decided_is_found(monkeypatch: pyte
         service, wake_at = right(state, *rest)
         return runs.Runs(_forgetful(state.snapshot, service), wake_at)
 
+    monkeypatch.setattr(planned_times, "ran_until", lambda *_: 0.0)  # that record alone would hide the defect
     monkeypatch.setattr(jobs, "bring_up_to_date", wrong)
     with pytest.raises(AssertionError, match="fired twice"):
         test_each_planned_time_leads_to_one_run(0, ALLOW)

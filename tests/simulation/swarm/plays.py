@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from functools import partial
 
-from tests.simulation.swarm import forge, gaps, growth, moves, rules
+from tests.simulation.swarm import clocks, forge, gaps, growth, moves, rules
 from tests.simulation.swarm.faults import NoSuchCommit
 from tests.simulation.swarm.scenario import Scenario, simulate
 from tests.simulation.swarm.shop import Traits
@@ -99,4 +99,5 @@ PLAYS = {
     "failover": moves.failovers,
     "short-gaps": gaps.short_gaps,
     "any-gaps": gaps.any_gaps,
+    "clocks": clocks.clock_steps,
 }

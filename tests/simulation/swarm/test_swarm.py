@@ -81,6 +81,11 @@ def test_two_holders_of_a_lease_never_overlap_in_gaps_and_elections():
     assert_passes("--play", "any-gaps", 0, 4)
 
 
+@pytest.mark.parametrize("seed", range(8))
+def test_a_clock_step_costs_no_more_than_without_it(seed):
+    assert_passes("--play", "clocks", seed)
+
+
 def test_nothing_grows_in_a_long_run():
     assert_passes("--play", "long", 0)
 

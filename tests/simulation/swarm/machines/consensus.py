@@ -30,7 +30,7 @@ class Log:
     def __init__(self, network, rng):
         self.network, self.loop, self.rng = network, network.loop, rng
         self.entries, self.members, self.replicas = [], [], []
-        self.term, self.leader = 0, None
+        self.term, self.leader, self._successor = 0, None, None
         self.snapshot = Store().snapshot()  # after the last entry
         self.at_commit = self.on_commit = lambda *_: None
         self._changed = asyncio.Event()
@@ -47,8 +47,9 @@ class Log:
             self.leader = None
         self._changed.set()
 
-    def depose(self):
-        self.leader = None
+    def depose(self, successor=None):
+        """`successor` is the node id of the manager that wins the election, if it can."""
+        self.leader, self._successor = None, successor
         self._changed.set()
 
     async def hold_elections(self):
@@ -66,7 +67,8 @@ class Log:
             replica.follow(None)
         await asyncio.sleep(self.rng.uniform(*ROUND_TRIP))
         if candidates := self.majority():
-            self.term, self.leader = self.term + 1, self.rng.choice(candidates)
+            chosen, self._successor = [each for each in candidates if each.member.node_id == self._successor], None
+            self.term, self.leader = self.term + 1, self.rng.choice(chosen or candidates)
             self.leader.announce(Leadership(self.term, self.leader.member.node_id, is_leader=True, ready=False))
             await asyncio.sleep(self.rng.uniform(*ROUND_TRIP))
 
@@ -175,6 +177,11 @@ class Replica:
             await asyncio.sleep(2 * ELECTION_TIMEOUT)
             raise NotLeader("no majority confirms that this manager leads")
         return self._applied
+
+    async def transfer_leadership(self, node_id, *, timeout):
+        self._check_leading()
+        self._log.depose(node_id)
+        self.follow(None)
 
     def _check_leading(self):
         if not self._leadership.ready or self._log.loop.is_killed(self.process):

@@ -48,6 +48,7 @@ class Processes(VirtualLoop):
         self._turns, self._process_numbers, self._serials = 0, itertools.count(1), itertools.count(1)
         self._tasks = defaultdict(dict)  # by process; a dict keeps their order
         self._killed = set()
+        self.clock_errors = defaultdict(float)  # seconds by which the wall clock of each host is ahead
         super().__init__()
 
     def time(self):
@@ -57,6 +58,11 @@ class Processes(VirtualLoop):
 
     def wall(self):
         return self.time() + EPOCH
+
+    def host_wall(self):
+        """What the clock of the current process's host shows."""
+        process = getattr(threading.current_thread(), "process", None) or PROCESS.get()
+        return self.wall() + self.clock_errors[host_of(process)]
 
     def _run_once(self):
         self._turns += 1
@@ -123,6 +129,7 @@ class BlockingProgram(threading.Thread):
 
     async def finished(self):
         """Returns the result of `main`. If this is cancelled, the program is killed."""
+        self.process = PROCESS.get()
         self.start()
         try:
             while awaited := self._resume():

@@ -88,7 +88,7 @@ def _time(loop):
 
     # A module that is imported during the run may keep these functions.
     def wall():
-        return real_time() if loop.is_closed() else loop.wall()
+        return real_time() if loop.is_closed() else loop.host_wall()
 
     def monotonic():
         return real_monotonic() if loop.is_closed() else loop.time()

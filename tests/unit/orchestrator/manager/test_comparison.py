@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 
 import pytest
+from swarm.clock import SystemClock
 from swarm.errors import Unavailable
 from swarm.v1.raft_pb2 import HashStateRequest, StateHashes
 
@@ -47,7 +48,7 @@ class Managers(World):
         if member.node_id in self.answers:
             return self.answers[member.node_id]
         await self.meanwhile()
-        hashes = await ManagerStateService(self.stores[member.node_id]).Hash(request, None)
+        hashes = await ManagerStateService(self.stores[member.node_id], SystemClock()).Hash(request, None)
         await self.meanwhile()
         return hashes
 

@@ -6,12 +6,14 @@ import asyncio
 import random
 
 import pytest
-from swarm.clock import SystemClock
+from swarm.clock import Clock, SystemClock
 from swarm.errors import Unavailable
+from swarm.rpc.cancellation import cancelled
 from swarm.supervision import Supervisor
 
 from orchestrator.manager.bootstrap import ClusterLost
 from orchestrator.manager.leadership import LeaderWork
+from tests.support.clock import ManualClock
 from tests.support.waiting import idle, until
 from tests.unit.orchestrator.dispatcher.worlds import World
 
@@ -47,12 +49,13 @@ class Recorder:
             self.say("end")
 
 
-def work_of(world: World, recorder: Recorder) -> LeaderWork:
+def work_of(world: World, recorder: Recorder, clock: Clock | None = None) -> LeaderWork:
     work = LeaderWork(
         world.log.leadership,
         recorder.prepare,
         {"task": recorder.task},
         Supervisor("manager", SystemClock(), random.Random(1)),
+        clock or SystemClock(),
     )
     world.log.on_leadership(work.leadership_changed)
     return work
@@ -108,3 +111,14 @@ async def test_a_lost_cluster_ends_the_manager() -> None:
     recorder.prepare_failures = [ClusterLost("the state directory was damaged")]
     with pytest.raises(ClusterLost):
         await asyncio.wait_for(work_of(world, recorder).run(), DEADLINE)
+
+
+@pytest.mark.parametrize(("step", "restarts"), [(30, False), (7200, True), (-7200, True)])
+async def test_the_work_restarts_if_the_clock_is_set(step: float, restarts: bool) -> None:
+    recorder, clock = Recorder(), ManualClock()
+    running = asyncio.create_task(work_of(World(), recorder, clock).run())
+    await idle()
+    clock.wall = lambda: clock.now + step
+    await asyncio.sleep(10)
+    assert recorder.events == ["prepare", "begin", *["end", "prepare", "begin"] * restarts]
+    await cancelled(running)
