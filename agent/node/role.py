@@ -12,13 +12,15 @@ import shutil
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeVar
 
-from swarm.addresses import join_address
+from swarm.addresses import join_address, split_address
 from swarm.clock import timestamp
 from swarm.enrolment.renewal import Renewal
 from swarm.errors import SwarmError, Unauthenticated, Unavailable
 from swarm.identity.peers import Peer, Role, TlsFiles
-from swarm.names import CLUSTER_PORT
+from swarm.names import CLUSTER_PORT, ENROLMENT_PORT
+from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.rpc.retry import Backoff, keep_trying
+from swarm.timers import sleep_about
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
@@ -32,6 +34,7 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 
 EXPIRED = "this node's certificate has expired; if the clock is right, run `swarmctl swarm rejoin`"
+DATE_CHECK_INTERVAL = 30.0  # seconds
 _REFUSED = Backoff(first=1.0, maximum=300.0)  # used after a manager said that this node is no member
 
 
@@ -69,7 +72,13 @@ class NodeRole:
             return False
 
     async def run(self) -> None:
-        await self._parts.supervisor.run({"certificate renewal": self._keep_certificate, "role": self._keep_manager})
+        await self._parts.supervisor.run(
+            {
+                "certificate renewal": self._keep_certificate,
+                "certificate date": self._keep_date,
+                "role": self._keep_manager,
+            }
+        )
 
     # ------------------------------------------------------------------------------------------- what managers want
 
@@ -142,6 +151,22 @@ class NodeRole:
             on=(Unauthenticated,),
             sleep=self._parts.sleep,
         )
+
+    async def _keep_date(self) -> None:
+        """Replaces a certificate that a leader has dated in the future. On a manager, the manager process does that."""
+        while True:
+            await sleep_about(DATE_CHECK_INTERVAL)
+            for address in self._managers():
+                try:
+                    if self.current is Role.MANAGER or not self._tls.read().peer.is_premature(self._parts.clock.wall()):
+                        break
+                    from swarm.enrolment.rejoining import redate  # few nodes ever need it
+
+                    await redate(join_address(split_address(address)[0], ENROLMENT_PORT), self._tls)
+                    await self._renewed(self._tls.read().peer)
+                except SwarmError as error:
+                    raise_if_cancelled()
+                    log.info("the date of the certificate was not corrected: %s", error)
 
     # ------------------------------------------------------------------------------------------------------ manager
 

@@ -42,7 +42,7 @@ from orchestrator.identity.membership import (
     split_advertised,
     with_role,
 )
-from orchestrator.identity.rejoins import returning_node
+from orchestrator.identity.rejoins import redated_node, returning_node
 from orchestrator.identity.signing import sign
 from orchestrator.store import Change, Snapshot, Store, Transactions, Update, copy_of, features
 
@@ -78,12 +78,18 @@ class EnrolmentService(EnrolmentServicer):
     async def admit(self, request: enrolment_pb2.JoinRequest | enrolment_pb2.RejoinRequest) -> None:
         """Raises Unauthenticated if the secret is wrong. A manager that is catching up leaves the check to the leader."""
         try:
-            role_of_secret(require_cluster(self.store.snapshot()), request.secret)
+            self._authenticate(request)
         except (Unauthenticated, FailedPrecondition):
             # The token may be newer than this replica. The delay also slows down guessing.
             await asyncio.sleep(WRONG_SECRET_DELAY)
             if self.is_current():
-                role_of_secret(require_cluster(self.store.snapshot()), request.secret)
+                self._authenticate(request)
+
+    def _authenticate(self, request: enrolment_pb2.JoinRequest | enrolment_pb2.RejoinRequest) -> None:
+        if isinstance(request, enrolment_pb2.RejoinRequest) and not request.secret:
+            redated_node(self.store.snapshot(), request, self.clock.wall())
+        else:
+            role_of_secret(require_cluster(self.store.snapshot()), request.secret)
 
     async def GetSource(self, request: enrolment_pb2.SourceRequest, context: Any) -> enrolment_pb2.SourceResponse:
         return enrolment_pb2.SourceResponse(address=caller_address(context))
@@ -109,6 +115,8 @@ class EnrolmentService(EnrolmentServicer):
         return self._response(cluster, node.id, role, chain)
 
     async def Rejoin(self, request: enrolment_pb2.RejoinRequest, context: object) -> enrolment_pb2.JoinResponse:
+        if not request.secret:
+            return await self._redate(request)
         snapshot = self.store.snapshot()
         cluster = require_cluster(snapshot)
         token_role = role_of_secret(cluster, request.secret)
@@ -118,6 +126,18 @@ class EnrolmentService(EnrolmentServicer):
         await self.transactions.record(AuditRecord(type=ACCESS, action="node rejoin", target=node_id, detail=detail))
         log.info("node %s rejoined with a token", node_id)
         return self._response(cluster, node_id, role, chain)
+
+    async def _redate(self, request: enrolment_pb2.RejoinRequest) -> enrolment_pb2.JoinResponse:
+        """The expiry stays, because this manager's clock may be the wrong one."""
+        await self.check_clock()
+        snapshot, now = self.store.snapshot(), self.clock.wall()
+        cluster, (old, role) = require_cluster(snapshot), redated_node(snapshot, request, now)
+        chain = await sign(
+            cluster, request.csr_pem, Subject.node(old.name, role), now=now, validity=old.expires_at - now
+        )
+        detail = "with a certificate that was not valid yet"
+        await self.transactions.record(AuditRecord(type=ACCESS, action="node rejoin", target=old.name, detail=detail))
+        return self._response(cluster, old.name, role, chain)
 
     def _response(
         self, cluster: types_pb2.Cluster, node_id: str, role: types_pb2.NodeRole.ValueType, chain: bytes

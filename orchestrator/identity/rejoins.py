@@ -3,6 +3,9 @@
 A current join token lets the host in. The old certificate only says what node it is, because a discarded disk has one too.
 The managers' token gives all rights anyway, so it needs no proof. The workers' token must not lead to the secrets of another
 node, so it needs that worker's newest key. No token gets the identity of a node that is alive.
+
+A certificate that is not valid yet needs no token, only its key: a clock was ahead when it was signed, and TLS would accept it
+later anyway.
 """
 
 from __future__ import annotations
@@ -57,6 +60,19 @@ def returning_node(
         )
     # The agent of a locked manager must keep a worker's certificate. A promotion follows with the next renewal.
     return node.id, node.role if peer.role is Role.MANAGER else NODE_ROLE_WORKER
+
+
+def redated_node(snapshot: Snapshot, request: RejoinRequest, now: float) -> tuple[Peer, NodeRole.ValueType]:
+    """For a request without a token: the old certificate, and the role for the new one. Raises Unauthenticated."""
+    peer, ca_pem = peer_from_certificate(request.certificate_pem), require_cluster(snapshot).ca.certificate_pem
+    node = snapshot.nodes.get(peer.name)
+    if (
+        node is None
+        or not (peer.is_node and peer.is_premature(now))
+        or not is_signed_by_holder(request.csr_pem, request.signature, request.certificate_pem, ca_pem)
+    ):
+        raise Unauthenticated("without a join token, only a member whose certificate is not valid yet gets a new one")
+    return peer, node.role if peer.role is Role.MANAGER else NODE_ROLE_WORKER
 
 
 def _has_session(node: Node, peer: Peer, now: float) -> bool:

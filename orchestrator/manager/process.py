@@ -92,6 +92,7 @@ from orchestrator.manager.autoscaler import Autoscaler
 from orchestrator.manager.backups import Backups
 from orchestrator.manager.bootstrap import ClusterLost, commit_bootstrap, is_bootstrapping
 from orchestrator.manager.clocks.agreement import ClockAgreement, ask_time
+from orchestrator.manager.clocks.certificate import keep_valid
 from orchestrator.manager.clocks.stored_times import correct_times
 from orchestrator.manager.comparison import ManagerStateService, StateComparer, ask_hashes
 from orchestrator.manager.images import AgentImages
@@ -515,6 +516,9 @@ class Manager:
             "garbage collection": footprint.keep_small,
             "leader alerts": partial(self._notifier.watch_leader, self._node_id),
             "autolock": AutoLock(self._keys, self.store, self._manager_addresses, clock=self._clock, rng=self._rng).run,
+            "certificate date": partial(
+                keep_valid, self._keys, self._options.paths.certificates, self.store, self._clock
+            ),
             "failure reports": partial(publish_problems, self._supervisor, self._options.paths.run / MANAGER_PROBLEMS),
             "task counters": self._metrics.count,
             "monitoring port": self._make_monitoring_port().run,

@@ -14,11 +14,10 @@ from typing import Any
 from swarm.enrolment import rejoining
 from swarm.enrolment.renewal import Files
 from swarm.errors import FailedPrecondition, PermissionDenied
-from swarm.identity.keys import new_key_and_request
 from swarm.v1.types_pb2 import Cluster
 
-from orchestrator.identity.authority import RootAuthority, Subject
 from orchestrator.identity.membership import node_validity
+from orchestrator.manager.clocks.certificate import sign_again
 from orchestrator.manager.keys import has_log
 from orchestrator.manager.offline import keys_of
 from orchestrator.manager.options import OfflineOptions
@@ -56,8 +55,4 @@ def rejoin(options: OfflineOptions, now: float) -> dict[str, Any]:
 def _extend(files: Files, cluster: Cluster, now: float) -> None:
     """The certificate keeps its date of issue. Managers trust a new one for a minute even if they do not know its node,
     which would let a removed manager in. It is also past half of its life, so the leader replaces it at once."""
-    peer, authority = files.read().peer, RootAuthority.from_cluster(cluster)
-    keys, until = new_key_and_request(peer.name), now + node_validity(cluster) / 2
-    subject = Subject(peer.name, peer.role)
-    chain = authority.issue(keys.csr_pem, subject, now=peer.issued_at, validity=until - peer.issued_at)
-    files.write(keys.key_pem, chain, authority.certificate_pem)
+    sign_again(files, cluster, files.read().peer.issued_at, now + node_validity(cluster) / 2)

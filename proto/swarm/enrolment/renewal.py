@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 import random
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Protocol
@@ -94,7 +95,7 @@ class Renewal:
         self._call = call
         self._longest_sleep = longest_sleep
         self._now = asyncio.Event()
-        self._not_before = 0.0  # wall-clock time before which requests are not served
+        self._not_before = -math.inf  # monotonic time before which requests are not served
         self.failed: SwarmError | None = None
 
     def request(self) -> None:
@@ -105,11 +106,11 @@ class Renewal:
     async def run(self) -> None:
         """Runs until cancelled. Raises Unauthenticated if the cluster says that this node is no longer a member."""
         failures = _BACKOFF.delays(self._rng)
-        due = self._clock.wall()  # if the certificate cannot be read, renew at once: that reports the error
+        due = rests_until = -math.inf  # if the certificate cannot be read, renew at once: that reports the error
         with contextlib.suppress(SwarmError):
             due = renewal_time(self._files.read().peer, self._rng.random())
         while True:
-            await self._wait_until(due)
+            await self._wait_until(due, rests_until)
             self._now.clear()
             try:
                 peer = await self.renew()
@@ -120,10 +121,12 @@ class Renewal:
                 raise_if_cancelled()
                 self.failed = error
                 log.warning("the certificate was not renewed and will be tried again: %s", error)
-                due = self._clock.wall() + next(failures)
+                due, rests_until = -math.inf, self._clock.monotonic() + next(failures)
                 continue
             self.failed = None
-            self._not_before = self._clock.wall() + REQUEST_INTERVAL
+            self._not_before = self._clock.monotonic() + REQUEST_INTERVAL
+            # If this host's clock is far ahead, the new certificate is due at once too.
+            rests_until = self._clock.monotonic() + min(LONGEST_SLEEP, (peer.expires_at - peer.issued_at) / 4)
             failures = _BACKOFF.delays(self._rng)
             due = renewal_time(peer, self._rng.random())
             await self._on_renewed(peer)
@@ -150,11 +153,15 @@ class Renewal:
                 unreachable.append(str(error))
         raise Unavailable("; ".join(unreachable) or "no manager's address is known")
 
-    async def _wait_until(self, due: float) -> None:
-        """Waits until the wall clock reaches `due`, or until `request` is called and REQUEST_INTERVAL has passed."""
+    async def _wait_until(self, due: float, rests_until: float) -> None:
+        """Waits until the wall clock has reached `due`, and the monotonic one `rests_until`.
+
+        After a `request`, it waits only until REQUEST_INTERVAL has passed."""
         while True:
             asked = self._now.is_set()
-            left = (min(due, self._not_before) if asked else due) - self._clock.wall()
+            left = max(due - self._clock.wall(), rests_until - self._clock.monotonic())
+            if asked:
+                left = min(left, self._not_before - self._clock.monotonic())
             if left <= 0:
                 return
             with contextlib.suppress(TimeoutError):

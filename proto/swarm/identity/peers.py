@@ -80,6 +80,10 @@ class Peer:
     def is_node(self) -> bool:
         return self.role in (Role.MANAGER, Role.WORKER)
 
+    def is_premature(self, now: float) -> bool:
+        """Whether TLS refuses the certificate because it is not valid yet."""
+        return now < self.issued_at - BACKDATED_SECONDS
+
 
 LOCAL_PEER = Peer("local", Role.LOCAL, "")
 ANONYMOUS_PEER = Peer("anonymous", Role.ANONYMOUS, "")

@@ -659,6 +659,17 @@ async def test_the_loop_renews_when_it_is_time(tmp_path: Path) -> None:
         running_loop.cancel()
 
 
+@pytest.mark.virtual_time
+async def test_a_host_whose_clock_is_far_ahead_does_not_renew_again_and_again(tmp_path: Path) -> None:
+    authority = RootAuthority.create("c1", time.time())
+    calls, clock = _Calls(authority), ManualClock(time.time() + 86400)
+    files, renewed = member_files(authority, tmp_path), asyncio.Queue[Peer](5)
+    loop = Renewal(files, lambda: ["a:1"], clock=clock, rng=random.Random(1), on_renewed=renewed.put, call=calls)
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(loop.run(), 60)
+    assert len(calls.asked) == 1
+
+
 async def test_a_certificate_of_another_ca_is_not_taken(tmp_path: Path) -> None:
     authority = RootAuthority.create("c1", time.time())
     files = member_files(authority, tmp_path)

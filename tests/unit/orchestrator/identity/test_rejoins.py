@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from swarm.audit.calls import AuditedCall
 from swarm.clock import timestamp
-from swarm.enrolment.rejoining import rejoin
+from swarm.enrolment.rejoining import redate, rejoin
 from swarm.enrolment.renewal import renewal_time
 from swarm.errors import PermissionDenied, SwarmError, Unauthenticated
 from swarm.identity.keys import check_issued, new_key_and_request
@@ -28,6 +28,7 @@ from orchestrator.identity.authority import DAY, RootAuthority, Subject, join_to
 from orchestrator.identity.rejoins import returning_node
 from orchestrator.identity.revocation import is_revoked
 from orchestrator.manager import rejoining
+from orchestrator.manager.clocks.certificate import needs_earlier_date, sign_again
 from orchestrator.manager.options import ManagerPaths, OfflineOptions
 from orchestrator.raft import membership, recovery
 from orchestrator.store import Remove, Update, copy_of, features, kinds
@@ -43,9 +44,10 @@ class Host:
     node_id: str
     files: TlsFiles
 
-    def expire(self, name: str, role: Role, authority: RootAuthority | None = None) -> None:
+    def expire(self, name: str, role: Role, authority: RootAuthority | None = None, days: int = -400) -> None:
+        """Gives it a certificate that was issued so many `days` from now."""
         keys, authority = new_key_and_request("host"), authority or self.cluster.authority
-        chain = authority.issue(keys.csr_pem, Subject(name, role), now=time.time() - 400 * DAY, validity=90 * DAY)
+        chain = authority.issue(keys.csr_pem, Subject(name, role), now=time.time() + days * DAY, validity=90 * DAY)
         self.files.write(keys.key_pem, chain, authority.certificate_pem)
 
     async def change(self, node_id: str, **fields: object) -> None:
@@ -182,3 +184,40 @@ def test_status_names_expired_certificates() -> None:
         late.description.certificate_expires_at.CopyFrom(timestamp(NOW - 1))
     found = all_findings(swarm(*nodes), managers("m1", "m2", "m3", lost=["m3"]), NOW)
     assert [each.name for each in found if "swarm rejoin" in each.advice] == ["m3", "w1"]
+
+
+@pytest.mark.parametrize("role", [Role.WORKER, Role.MANAGER])  # the node is a worker in both cases
+async def test_a_certificate_from_the_future_is_replaced_without_a_token(host: Host, role: Role) -> None:
+    host.expire(host.node_id, role, days=60)
+    before = host.files.read().peer
+    await redate(host.address, host.files)
+    after = host.files.read().peer
+    assert before.is_premature(time.time()) and not after.is_premature(time.time())
+    assert (after.name, after.role, after.expires_at) == (host.node_id, Role.WORKER, before.expires_at)
+
+
+@pytest.mark.parametrize("flaw", ["expired", "valid", "another CA", "another key", "no member", "a user"])
+async def test_no_other_certificate_is_replaced_without_a_token(
+    host: Host, flaw: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(enrolment, "WRONG_SECRET_DELAY", 0)
+    host.expire(
+        {"no member": "gone", "a user": "m1"}.get(flaw, host.node_id),
+        Role.ADMIN if flaw == "a user" else Role.WORKER,
+        RootAuthority.create(host.cluster.cluster_id, time.time()) if flaw == "another CA" else None,
+        days={"expired": -400, "valid": 0}.get(flaw, 60),
+    )
+    old = host.files.read()
+    key = new_key_and_request("other").key_pem if flaw == "another key" else old.key
+    host.files.write(key, old.certificate, host.cluster.authority.certificate_pem)
+    with pytest.raises(Unauthenticated, match="without a join token"):
+        await redate(host.address, host.files)
+
+
+async def test_a_manager_dates_its_own_certificate_back(host: Host) -> None:
+    host.expire("m1", Role.MANAGER, days=60)
+    cluster, before, now = host.cluster.store.snapshot().cluster, host.files.read().peer, time.time()
+    assert needs_earlier_date(host.files, cluster, now)
+    assert not needs_earlier_date(host.files, cluster, now - DAY)  # the swarm did not exist then
+    sign_again(host.files, cluster, now, before.expires_at)
+    assert not needs_earlier_date(host.files, cluster, now) and host.files.read().peer.role is Role.MANAGER
