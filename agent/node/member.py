@@ -26,6 +26,7 @@ from swarm.rpc.cancellation import carried_through
 from swarm.rpc.channels import PATIENT, open_channel
 from swarm.rpc.retry import keep_trying
 from swarm.rpc.servers import RpcServer
+from swarm.rpc.silence import examine
 from swarm.specs.https.console import ConsoleSettings
 from swarm.specs.https.proxies import PROXY_PORTS
 from swarm.specs.networking.ports import PortKey, conflict_messages
@@ -59,6 +60,7 @@ from agent.node.paths import PathWatch, Port, neighbour_ports
 from agent.node.record import NodeFile, NodeRecord, is_unknown_manager
 from agent.node.role import NodeRole
 from agent.node.routing import Routing
+from agent.node.silence import SilenceWatch
 from agent.plugins.keeper import PluginKeeper
 from agent.proxy.console import ConsoleProcess
 from agent.proxy.proxy import PROXY_DIRECTORY
@@ -115,6 +117,9 @@ class Member:
             read_handlers=parts.read_handlers,
         )
         self.role = NodeRole(parts, self.tls, lambda: self.record, self.session)
+        self.silence = SilenceWatch(
+            lambda: self.record.managers, lambda: bool(self.session.connected_to), self.tls, self.clock
+        )
         self.data_plane = parts.data_plane
         self.firewall = parts.firewall
         self._addresses = PeerAddresses(lambda peer: peer.address)
@@ -264,6 +269,7 @@ class Member:
         }
         if self._parts.probes is not None:
             loops["path probes"] = partial(self._parts.probes.run, self._paths, self._neighbours)
+            loops["causes of silence"] = partial(self.silence.run, partial(examine, clock=self.clock))
             loops["fitness"] = partial(self._fitness.run, self._options.state, self._parts.probes.ingress_bridge)
         return loops
 

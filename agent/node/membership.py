@@ -155,6 +155,7 @@ class Membership:
         state.certificate_expired = member.role.has_expired
         state.message = (
             self.problem
+            or "; ".join(member.silence.cause or ())
             or (EXPIRED if state.certificate_expired else "")
             or member.problem
             or (f"the certificate was not renewed: {refused}" if isinstance(refused, Unauthenticated) else "")

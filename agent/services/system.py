@@ -67,6 +67,8 @@ class SystemService(NodeSystemServicer):
             findings.append(finding(problem.kind.partition("-")[0], problem.problem, problem.advice))
         if member.problem:
             findings.append(finding("swarmd", member.problem, "its log says more"))
+        if cause := member.silence.cause:
+            findings.append(finding("managers", *cause))
         plane = member.data_plane
         findings += port_findings(await plane.port_conflicts(), await plane.silenced_programs())
         for difference in await plane.verify(repair=request.fix):

@@ -8,6 +8,7 @@ from typing import Literal, NamedTuple, NewType
 
 from swarm.advice import without_arrow
 from swarm.clock import timestamp
+from swarm.rpc.silence import Silence
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.site_certificates_pb2 import SiteProblem
 from swarm.v1.system_pb2 import Running
@@ -80,6 +81,7 @@ class Observed:
     stale_records: Mapping[str, SiteProblem] = field(default_factory=dict)  # by a name of `--proxy-dns`
     failing: Mapping[str, Failing] = field(default_factory=dict)  # by service id
     reached_at: Mapping[str, float] = field(default_factory=dict)  # node id → when that manager was last reachable
+    silences: Mapping[str, Silence] = field(default_factory=dict, kw_only=True)  # by the id of a silent node
     answers: Answers = field(default_factory=dict)  # only without a leader
     # Of this manager, by its node id. Its agent reports them too, but a failed loop may keep that report from the store.
     problems: Mapping[str, Sequence[HostProblem]] = field(default_factory=dict)

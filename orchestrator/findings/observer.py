@@ -9,18 +9,23 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 
 from swarm.clock import Clock
+from swarm.feature_levels import EXAMINED_SILENCE, has_defaults
+from swarm.rpc.silence import Examine, Silence
 from swarm.timers import sleep_about
 from swarm.traffic import WINDOW
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.site_certificates_pb2 import SiteProblem
 from swarm.v1.traffic_pb2 import Traffic
-from swarm.v1.types_pb2 import HostProblem
+from swarm.v1.types_pb2 import NODE_STATE_DOWN, HostProblem
 
 from orchestrator.consensus import Consensus, Member
 from orchestrator.findings import Observed, all_findings
+from orchestrator.findings.cluster.managers import lost_managers
 from orchestrator.findings.cluster.nodes import losses
+from orchestrator.findings.cluster.silence import address_to_examine, is_silent
 from orchestrator.findings.finding import Compared, Failing
 from orchestrator.findings.routes.traffic import SHORT_WINDOW, failing_services, has_errors, newest_sufficient
+from orchestrator.queries.standby import may_serve_original
 from orchestrator.store import Snapshot, Store
 from orchestrator.store.faults import STRICT, Faults
 from orchestrator.store.threads import in_thread
@@ -28,6 +33,8 @@ from orchestrator.store.threads import in_thread
 TRAFFIC_INTERVAL = 5.0  # seconds between two questions to the proxies
 FOLLOWER_ROUNDS = 6  # a follower asks only once in so many intervals while no service fails
 MANAGERS_INTERVAL = 2.0  # seconds between two looks at the other managers
+SILENCE_INTERVAL = 5.0  # seconds between two rounds
+MAX_EXAMINED = 10  # silent nodes in one round
 
 
 class Observer:
@@ -56,6 +63,7 @@ class Observer:
         self.compared: dict[Member, Compared] = {}
         self._failing: dict[str, Failing] = {}
         self._reached_at: dict[str, float] = {}
+        self._silences: dict[str, Silence] = {}  # by node id; the node that was examined last comes last
 
     def observed(self) -> Observed:
         lost = losses(self._store.history, self._clock.wall())
@@ -67,6 +75,7 @@ class Observer:
             stale_records=dict(self.stale_records),
             failing=self._failing,
             reached_at=self._reached_at,
+            silences=dict(self._silences),
             problems=self._problems(),
             faults=(*self.control_faults.found, *self.assignment_faults.found),
             own_faults=self._faults.fork(),
@@ -94,6 +103,31 @@ class Observer:
                 for each in self._consensus.status().members
             }
             await sleep_about(MANAGERS_INTERVAL)
+
+    async def watch_silent_nodes(self, examine: Examine) -> None:
+        """Finds out why nodes are silent. If there are many, they take turns."""
+        while True:
+            await sleep_about(SILENCE_INTERVAL)
+            addresses = self._silent_nodes()
+            self._silences = {id_: found for id_, found in self._silences.items() if id_ in addresses}
+            chosen = [*sorted(addresses.keys() - self._silences.keys()), *self._silences][:MAX_EXAMINED]
+            for id_, found in zip(
+                chosen, await asyncio.gather(*(examine(addresses[id_]) for id_ in chosen)), strict=True
+            ):
+                self._silences.pop(id_, None)
+                self._silences[id_] = found
+
+    def _silent_nodes(self) -> dict[str, str]:
+        """Their addresses by their ids. None on a follower, because its leader answers `status`."""
+        snapshot, leadership = self._store.snapshot(), self._consensus.leadership()
+        if (leadership.leader_id and not leadership.is_leader) or not has_defaults(snapshot.cluster, EXAMINED_SILENCE):
+            return {}
+        lost = lost_managers(self._consensus.status())
+        nodes = filter(None, map(snapshot.nodes.get, {*snapshot.nodes.ids_in(NODE_STATE_DOWN), *lost}))
+        silent = (
+            node for node in nodes if (node.id in lost or is_silent(node)) and not may_serve_original(snapshot, node)
+        )
+        return {node.id: address for node in silent if (address := address_to_examine(node))}
 
     async def findings(self) -> list[Finding]:
         """The most urgent first."""

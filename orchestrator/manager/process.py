@@ -35,6 +35,7 @@ from swarm.monitoring.service import MetricsService
 from swarm.names import MANAGER_PROBLEMS, MONITORING_PORT
 from swarm.rpc.probe import Probe
 from swarm.rpc.servers import RpcServer
+from swarm.rpc.silence import examine
 from swarm.supervision import Loop, Supervisor
 from swarm.v1.audit_pb2 import AuditRecord
 from swarm.v1.control_pb2_grpc import add_ManagerLockServicer_to_server
@@ -134,6 +135,7 @@ class Manager:
         self._options = options
         self._supervisor = supervisor
         self._clock = SystemClock()
+        self._examine = partial(examine, clock=self._clock)
         self._rng = random.Random()
         self._keys = self._tls = keys
         me = self._tls().peer
@@ -355,7 +357,12 @@ class Manager:
         to_self = partial(channels.to, self._member.address, self._node_id)  # its forwarder finds the leader
         node_calls = NodeCalls(self.store.snapshot, channels.to_agent, partial(permitted, to_self))
         system = SystemService(
-            self.store, channels.to_agent, clock=self._clock, ids=id_source(), sessions=self._reads.ask
+            self.store,
+            channels.to_agent,
+            clock=self._clock,
+            ids=id_source(),
+            sessions=self._reads.ask,
+            examine=self._examine,
         )
         joining = EnrolmentService(
             self.store,
@@ -513,6 +520,7 @@ class Manager:
                 lambda snapshot, seconds: read_traffic(snapshot, self._channels.to_agent, seconds),
             ),
             "other managers": self._observer.watch_managers,
+            "causes of silence": partial(self._observer.watch_silent_nodes, self._examine),
             "garbage collection": footprint.keep_small,
             "leader alerts": partial(self._notifier.watch_leader, self._node_id),
             "autolock": AutoLock(self._keys, self.store, self._manager_addresses, clock=self._clock, rng=self._rng).run,

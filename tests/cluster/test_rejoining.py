@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from orchestrator.lab import hosts
+from tests.support.faketime import faked_clock
 from tests.support.lab import temporary_lab
 from tests.support.waiting import eventually
 
@@ -19,24 +18,9 @@ SERVE = ("base", "/bin/busybox", "sh", "-c", "echo served > /index.html; exec /b
 @pytest.fixture
 def past(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[dict[str, str]]:
     """The variables that new daemons get."""
-    [library] = Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1")
-    variables = {"LD_PRELOAD": str(library), "FAKETIME": "-400d", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
-    # libfaketime 0.9.10 breaks the system call of `time.sleep`.
-    (tmp_path / "sitecustomize.py").write_text(
-        "import select, time; time.sleep = lambda s: select.select([], [], [], s)"
-    )
-    variables["PYTHONPATH"] = str(tmp_path)
-    spawn, started = hosts.spawn, []
-
-    def spawn_then(arguments: list[str], *, environment: dict[str, str], **options: Any) -> subprocess.Popen[bytes]:
-        started.append(spawn(arguments, environment=environment | variables, **options))
-        return started[-1]
-
-    monkeypatch.setattr(hosts, "spawn", spawn_then)
-    yield variables
-    for process in started:
-        for left in Path("/dev/shm").glob(f"*faketime_*_{process.pid}"):
-            left.unlink()
+    with faked_clock(monkeypatch, tmp_path) as variables:
+        variables["FAKETIME"] = "-400d"
+        yield variables
 
 
 def test_one_command_brings_all_nodes_back_but_the_removed_one(past: dict[str, str]) -> None:

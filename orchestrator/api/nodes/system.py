@@ -20,6 +20,7 @@ from swarm.mesh import SMALLEST_PATH_MTU, TUNNELS, WIREGUARD_OVERHEAD, address_i
 from swarm.names import AGENT_PORT
 from swarm.rpc import reads
 from swarm.rpc.reads import RequestT, ResponseT
+from swarm.rpc.silence import Examine, Silence
 from swarm.task_causes import has_left, has_only_lost_tunnels, takes_calls
 from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2
@@ -41,10 +42,12 @@ from orchestrator.api.nodes.paths import closed_paths
 from orchestrator.api.nodes.reads import AgentReader, AskSessions, no_sessions
 from orchestrator.findings.cluster.fitness import unfit_finding
 from orchestrator.findings.cluster.managers import has_expired, way_back
+from orchestrator.findings.cluster.silence import address_to_examine, advice_for
 from orchestrator.findings.network.encryption import inability
 from orchestrator.findings.network.paths import MESH_PORTS, path_findings
 from orchestrator.queries.advice import reported_advice
 from orchestrator.queries.lookup import find_node
+from orchestrator.queries.standby import may_serve_original
 from orchestrator.queries.tunnels import has_ipv6_tunnel, has_keys, tunnel_address
 from orchestrator.store import Snapshot, Store
 from orchestrator.store.tables import node_name
@@ -69,7 +72,9 @@ class SystemService(SystemServicer):
         clock: Clock,
         ids: IdSource,
         sessions: AskSessions = no_sessions,
+        examine: Examine = lambda _: asyncio.sleep(0, Silence()),
     ) -> None:
+        self._examine_silence = examine
         self._store = store
         self._clock = clock
         self._ids = ids
@@ -177,6 +182,8 @@ class SystemService(SystemServicer):
         advice = f"start swarmd there, or let all nodes reach {address} (TCP)"
         if has_left(node):
             advice = swarmctl("node rm {}", node.id)
+        elif answered.missing and (silence := await self._why_silent(node)):
+            advice = advice_for(silence)
         elif has_expired(node, asked):
             advice = way_back(node, asked)
         elif node.behind_nat:
@@ -191,6 +198,10 @@ class SystemService(SystemServicer):
         for finding in findings:
             finding.name = without_arrow(node_name(node))
         return findings
+
+    async def _why_silent(self, node: types_pb2.Node) -> Silence:
+        address = "" if may_serve_original(self._store.snapshot(), node) else address_to_examine(node)
+        return await self._examine_silence(address) if address else Silence()
 
     async def _connect(
         self, snapshot: Snapshot, chosen: Collection[str], peers: Mapping[str, Sequence[str]]

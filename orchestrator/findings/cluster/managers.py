@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 
 from swarm.advice import quotation, swarmctl
 from swarm.clock import seconds_of
+from swarm.rpc.silence import Silence
 from swarm.task_causes import why_unfit
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.consensus import ConsensusStatus
+from orchestrator.findings.cluster.silence import advice_for
 from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, Observed, finding
 from orchestrator.queries.advice import reference
 from orchestrator.store import Snapshot
@@ -32,7 +34,7 @@ def manager_findings(snapshot: Snapshot, observed: Observed, now: float) -> Iter
         problem = "The managers have no leader, so the swarm cannot be changed and replaces no tasks"
         advice = "if this lasts, see on their hosts why: /var/lib/swarm/logs/manager.log"
         yield finding("manager", "", "no-leader", problem, advice, severity=CRITICAL)
-    yield from _lost(snapshot, consensus, observed.reached_at, now)
+    yield from _lost(snapshot, observed, now)
     yield from _without_vote(snapshot, consensus, now)
     yield from _too_few(snapshot, consensus)
 
@@ -52,8 +54,10 @@ def has_expired(node: types.Node, now: float) -> bool:
     return 0 < seconds_of(node.description.certificate_expires_at) <= now
 
 
-def way_back(node: types.Node | None, now: float) -> str:
+def way_back(node: types.Node | None, now: float, silence: Silence | None = None) -> str:
     """The advice for a node that does not answer."""
+    if silence:
+        return advice_for(silence)
     if node is not None and has_expired(node, now):
         return f"its certificate has expired: start swarmd there, and run `{swarmctl('swarm rejoin')}`"
     if node is not None and why_unfit(node):
@@ -66,9 +70,8 @@ def to_give_up(node: str) -> str:
     return f"{swarmctl('node replace {} HOST', node)}; or: {swarmctl('node rm --force {}', node)}"
 
 
-def _lost(
-    snapshot: Snapshot, consensus: ConsensusStatus, reached_at: Mapping[str, float], now: float
-) -> Iterator[Finding]:
+def _lost(snapshot: Snapshot, observed: Observed, now: float) -> Iterator[Finding]:
+    consensus = observed.consensus
     count, lost = len(voters(consensus)), lost_managers(consensus)
     needed, left = count // 2 + 1, count - len(lost)
     remaining = f"{left} of {count} managers {'is' if left == 1 else 'are'} left, and {needed} are needed"
@@ -78,9 +81,9 @@ def _lost(
         remaining += "; if another manager fails, the swarm cannot be changed"
     for node_id in sorted(lost, key=snapshot.nodes.name_of):
         name, node = snapshot.nodes.name_of(node_id), snapshot.nodes.get(node_id)
-        since = reached_at.get(node_id, 0.0)
+        since, silence = observed.reached_at.get(node_id, 0.0), observed.silences.get(node_id)
         # If its agent responds, its host is up. Only a leader checks this.
-        if consensus.leader_id and node is not None and node.status.state == types.NODE_STATE_READY:
+        if consensus.leader_id and node is not None and node.status.state == types.NODE_STATE_READY and not silence:
             if snapshot.cluster is not None and snapshot.cluster.spec.autolock:
                 advice = "it may wait for the unlock key. Run there: " + swarmctl("swarm unlock")
             else:
@@ -91,7 +94,7 @@ def _lost(
                 if left >= needed
                 else f"{swarmctl('swarm recover')}, on a manager that is left"
             )
-            advice = f"{way_back(node, now)}. If the host is lost: {final}"
+            advice = f"{way_back(node, now, silence)}. If the host is lost: {final}"
             if not since and node is not None and node.status.state == types.NODE_STATE_DOWN:
                 since = seconds_of(node.status.since)
         yield finding(

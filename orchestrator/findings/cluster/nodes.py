@@ -9,6 +9,7 @@ from swarm.advice import swarmctl
 from swarm.clock import is_ahead, seconds_of
 from swarm.feature_levels import FIREWALL, level_of_node
 from swarm.names import DISK_FULL, MEMORY_RAN_OUT, NO_MEMORY_RESERVE
+from swarm.rpc.silence import Silence
 from swarm.task_causes import has_left, has_only_lost_tunnels, is_out_of_service
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
@@ -39,7 +40,7 @@ def node_findings(snapshot: Snapshot, observed: Observed, now: float) -> Iterato
     lost = lost_managers(observed.consensus)
     for node in sorted(snapshot.nodes, key=node_name):
         with observed.own_faults.guard(STEP, kinds.NODE, node.id):
-            if node.id not in lost and (state := node_state(snapshot, node, now)) is not None:
+            if node.id not in lost and (state := node_state(snapshot, node, now, observed.silences.get(node.id))):
                 yield state
             yield from _of_node(snapshot, observed, node)
 
@@ -76,7 +77,7 @@ def _of_node(snapshot: Snapshot, observed: Observed, node: types.Node) -> Iterat
         )
 
 
-def node_state(snapshot: Snapshot, node: types.Node, now: float) -> Finding | None:
+def node_state(snapshot: Snapshot, node: types.Node, now: float, silence: Silence | None = None) -> Finding | None:
     """Whether the node is down, has left, has not connected yet, or is cloned."""
     name, message = node_name(node), node.status.message
     severity, since = WARNING, seconds_of(node.status.since)
@@ -93,7 +94,7 @@ def node_state(snapshot: Snapshot, node: types.Node, now: float) -> Finding | No
             kind, problem, advice, severity = "left", "left the swarm", swarmctl("node rm {}", node.id), NOTE
         case types.NODE_STATE_DOWN:
             kind, problem = "down", f"is down: {message}" if message else "is down"
-            advice = f"{way_back(node, now)}. If the host is lost: {to_give_up(reference(snapshot, node))}"
+            advice = f"{way_back(node, now, silence)}. If the host is lost: {to_give_up(reference(snapshot, node))}"
         case _:
             since = seconds_of(node.meta.created_at)
             kind, problem, advice = "unconnected", "has not connected yet", "check that swarmd runs there"

@@ -28,7 +28,7 @@ from swarm.addresses import split_address
 from swarm.errors import ResourceExhausted
 from swarm.host import restic
 from swarm.ids import id_source
-from swarm.rpc import probe
+from swarm.rpc import probe, silence
 from swarm.rpc.servers import RpcServer
 
 from agent.containers import host_files, listeners, traffic
@@ -137,6 +137,7 @@ def _connections(net):
             raise failover.NoListener(f"{endpoint.address}: {error}") from error
 
     yield probe.Probe, partial(network.Probe, net)
+    yield silence.examine, lambda address, clock: asyncio.sleep(0, silence.Silence())
     yield caller._probe, partial(block, check_listener)
 
 

@@ -71,6 +71,7 @@ class Node:
             record=SimpleNamespace(managers=(), address="", data_path_address="", node_id="w1"),
             problem="",
             versions=SimpleNamespace(check=lambda: asyncio.sleep(0)),
+            silence=SimpleNamespace(cause=None),
             check_host_health=lambda: [
                 types.HostProblem(kind="disk-full", problem="has a full disk", advice="free some")
             ],
