@@ -81,6 +81,7 @@ class ConsensusStatus:
     commit_index: int
     applied_index: int
     members: tuple[MemberStatus, ...]
+    moved_to: str = ""  # this member's address, until the log has committed it
 
 
 class Consensus(Protocol):

@@ -12,6 +12,7 @@ import json
 import logging
 import os
 import random
+import signal
 import sys
 from collections.abc import Sequence
 from dataclasses import replace
@@ -77,6 +78,7 @@ def _offline(options: OfflineOptions) -> None:
 def _run(options: RunOptions) -> None:
     from orchestrator.manager.pidfile import locked
 
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # until it is unlocked; it then reads its addresses anyway
     with locked(options.paths.pid_file):
         loop.run(_manager(options))
 

@@ -3,6 +3,9 @@
 It asks to be added until the log lists it with its current address and log id. It also asks if it has had no leader for a
 while. It may have been removed without noticing: its node was demoted, and promoted again before the agent stopped it.
 If it is still a member, the request changes nothing.
+
+If all managers have moved, one of them must get the new addresses from its agent. Those that it asks learn its address,
+and ask it in turn. That is enough for an election, after which the leader records each address as usual.
 """
 
 from __future__ import annotations
@@ -13,11 +16,15 @@ import logging
 import random
 from collections.abc import Callable, Sequence
 from dataclasses import KW_ONLY, dataclass
+from pathlib import Path
 
+from swarm.addresses import join_address, split_address
 from swarm.errors import SwarmError
 from swarm.identity.peers import TlsMaterial
-from swarm.rpc.cancellation import raise_if_cancelled
+from swarm.pulse import Pulse
+from swarm.rpc.cancellation import cancelled, first_failure, raise_if_cancelled
 from swarm.rpc.retry import Backoff
+from swarm.v1.node_pb2 import LocalState
 
 from orchestrator.raft import RaftNode
 from orchestrator.raft.admission import join_cluster
@@ -32,30 +39,62 @@ _JOIN_BACKOFF = Backoff(first=0.5, maximum=10.0)
 
 @dataclass(eq=False)
 class Joining:
-    """`others` are addresses of managers to ask besides the members that the log names."""
+    """`others` are addresses of managers to ask besides the members that the log names. The agent's `file` replaces them,
+    and has this manager's own address."""
 
     consensus: RaftNode
     others: Sequence[str]
     tls: Callable[[], TlsMaterial]
     rng: random.Random
     _: KW_ONLY
+    file: Path | None = None
     leaderless_timeout: float = LEADERLESS_TIMEOUT
 
     def __post_init__(self) -> None:
-        self._changed = asyncio.Event()
-        self.consensus.on_leadership(lambda _: self._changed.set())
-        self.consensus.on_members(lambda _: self._changed.set())
+        self._changed = Pulse()
+        self._is_urgent = False  # ask even if the log names this manager; after a move, that entry may be uncommitted
+        self._was_named = False
+        self.consensus.on_leadership(lambda _: self._changed.beat())
+        self.consensus.on_members(lambda _: self._changed.beat())
+
+    def reload(self) -> None:
+        """Reads the file, if the agent has written one."""
+        if self.file is None or not self.file.exists():
+            return
+        told, own = LocalState.FromString(self.file.read_bytes()), self.consensus.member.address
+        self.others = tuple(told.managers)
+        if (address := join_address(told.address, split_address(own)[1])) != own:
+            log.warning("this manager moves from %s to %s", own, address)
+            self.consensus.move(address)
+            self._is_urgent = True
+        self._changed.beat()
 
     async def run(self) -> None:
         """Runs until cancelled."""
-        delays = _JOIN_BACKOFF.delays(self.rng)
-        named = False
+        self.reload()
         while True:
-            self._changed.clear()
-            before, named = named, self.consensus.member in self.consensus.members()
-            if named:
-                if not before:
-                    log.info("this manager is a member of the log, at %s", self.consensus.member.address)
+            async with first_failure() as group:
+                staying = group.create_task(self._stay_member())
+                await self._until_news()
+                await cancelled(staying)
+
+    async def _until_news(self) -> None:
+        """Waits until there is a better way to ask than the one that a request in progress has."""
+        consensus = self.consensus
+        member, known, led = consensus.member, set(self._addresses()), consensus.leadership().ready
+
+        def has_new_address() -> bool:
+            return not consensus.leadership().leader_id and not known.issuperset(self._addresses())
+
+        await self._changed.wait_until(
+            lambda: consensus.member != member or consensus.leadership().ready != led or has_new_address()
+        )
+        self._is_urgent |= has_new_address()
+
+    async def _stay_member(self) -> None:
+        delays = _JOIN_BACKOFF.delays(self.rng)
+        while True:
+            if self._is_named() and not self._is_urgent:
                 delays = _JOIN_BACKOFF.delays(self.rng)
                 leaderless = not self.consensus.leadership().leader_id
                 with contextlib.suppress(TimeoutError):
@@ -64,16 +103,29 @@ class Joining:
                     continue
             try:
                 await self._ask()
+                self._is_urgent = False
             except SwarmError as error:
                 raise_if_cancelled()
                 log.warning("cannot join the Raft cluster; will retry: %s", error)
             await asyncio.sleep(next(delays))
 
+    def _is_named(self) -> bool:
+        before, self._was_named = self._was_named, self.consensus.member in self.consensus.members()
+        if self._was_named and not before:
+            log.info("this manager is a member of the log, at %s", self.consensus.member.address)
+        return self._was_named
+
+    def _addresses(self) -> list[str]:
+        """Of the other managers, the most recent first."""
+        own = self.consensus.member
+        logged = (each.address for each in self.consensus.members() if each.node_id != own.node_id)
+        found = dict.fromkeys((*self.consensus.heard.values(), *self.others, *logged))
+        return [address for address in found if address != own.address]
+
     async def _ask(self) -> None:
         """Adds this manager to the log, or updates its address and its log there."""
-        member, others = self.consensus.member, [*(each.address for each in self.consensus.members()), *self.others]
-        others = [address for address in dict.fromkeys(others) if address != member.address]
+        member = self.consensus.member
         if self.consensus.leadership().ready:
             await self.consensus.add_member(member, timeout=JOIN_TIMEOUT)
-        elif others:
+        elif others := self._addresses():
             await join_cluster(others, self.tls(), member, JOIN_TIMEOUT, feature_level=features.SUPPORTED)

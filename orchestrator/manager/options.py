@@ -12,6 +12,7 @@ from swarm.names import (
     CLUSTER_PORT,
     CONTROL_SOCKET,
     ENROLMENT_PORT,
+    MANAGER_ADDRESSES,
     MANAGER_METRICS_PORT,
     NODE_SOCKET,
     RUN_DIRECTORY,
@@ -61,6 +62,11 @@ class ManagerPaths:
     @property
     def control_socket(self) -> Path:
         return self.run / CONTROL_SOCKET
+
+    @property
+    def addresses(self) -> Path:
+        """This node's address and those of the managers, as the agent knows them now."""
+        return self.run / MANAGER_ADDRESSES
 
     @property
     def pid_file(self) -> Path:

@@ -22,7 +22,7 @@ from collections.abc import Iterable
 from functools import partial
 
 import grpc
-from swarm.addresses import join_address
+from swarm.addresses import join_address, split_address
 from swarm.audit.queue import LAST_SEND_TIMEOUT, AuditQueue
 from swarm.clock import SystemClock
 from swarm.errors import FailedPrecondition, HistoryCut, SwarmError
@@ -150,6 +150,7 @@ class Manager:
         self.store = Store()
         self.consensus = self._make_consensus()
         self._transactions = Transactions(self.consensus, self.store, proposer=self._node_id, clock=self._clock)
+        self._joining = Joining(self.consensus, options.join, self._tls, self._rng, file=options.paths.addresses)
         self._channels = PeerChannels(self._tls, is_barred=self._is_barred)
         self._clocks = ClockAgreement(self.consensus, self._ask_time, self._clock, self._node_id)
         self._images = AgentImages(options.agent_socket)
@@ -197,7 +198,7 @@ class Manager:
             self._transactions,
             self._clock,
             id_source(),
-            ConfinedWorkers(self.store, self._clock, (options.advertise, options.cluster_port)),
+            ConfinedWorkers(self.store, self._clock, lambda: split_address(self.consensus.member.address)),
             workspaces,
         )
         self._leader_work = LeaderWork(
@@ -354,8 +355,7 @@ class Manager:
             agent_sessions=self._reads.ask,
         )
         inside = InsideService(self.store, self.consensus, channels.to_agent, self._events.record, self._reads.ask)
-        to_self = partial(channels.to, self._member.address, self._node_id)  # its forwarder finds the leader
-        node_calls = NodeCalls(self.store.snapshot, channels.to_agent, partial(permitted, to_self))
+        node_calls = NodeCalls(self.store.snapshot, channels.to_agent, partial(permitted, self._to_self))
         system = SystemService(
             self.store,
             channels.to_agent,
@@ -406,6 +406,10 @@ class Manager:
         add_ManagerStateServicer_to_server(ManagerStateService(self.store, self._clock), cluster.server)
         add_ManagerLockServicer_to_server(NotLocked(), local.server)
         return cluster, enrolment, local
+
+    def _to_self(self) -> grpc.aio.Channel:
+        """Its forwarder finds the leader."""
+        return self._channels.to(self.consensus.member.address, self._node_id)
 
     def _is_barred(self, node: Node) -> bool:
         return may_serve_original(self.store.snapshot(), node)
@@ -487,7 +491,7 @@ class Manager:
         loop = asyncio.get_running_loop()
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, self._stop.set)
-        loop.add_signal_handler(signal.SIGHUP, lambda: None)  # keep running if the parent process exits
+        loop.add_signal_handler(signal.SIGHUP, self._joining.reload)
         options = self._options
         self._cluster.listen_tls(join_address(options.listen, options.cluster_port), self._tls)
         self._enrolment.listen_tls(join_address(options.listen, options.enrolment_port), self._tls)
@@ -511,7 +515,7 @@ class Manager:
         loops: dict[str, Loop] = {
             **self._dispatcher.hub.loops(),
             "leadership": self._leader_work.run,
-            "Raft membership": Joining(self.consensus, self._options.join, self._tls, self._rng).run,
+            "Raft membership": self._joining.run,
             "audit log": self._audit.run,
             "health samples": partial(self._health.watch, self.store, self._clock),
             "health history": self._health.keep,
@@ -539,7 +543,7 @@ class Manager:
 
     def _manager_addresses(self) -> list[str]:
         """The addresses of all managers, with this one first."""
-        return list(dict.fromkeys([self._member.address, *(member.address for member in self.consensus.members())]))
+        return list(dict.fromkeys(member.address for member in (self.consensus.member, *self.consensus.members())))
 
     async def _until_stopped(self, tasks: list[asyncio.Task[None]]) -> None:
         """Waits for a signal, or until the log or a task fails. Raises the failure."""
@@ -588,7 +592,7 @@ class Manager:
                 while self.store.snapshot().cluster is None:
                     await watch.next()
         announce_ready(self._options.ready_fd)
-        log.info("manager %s serves at %s", self._node_id, self._member.address)
+        log.info("manager %s serves at %s", self._node_id, self.consensus.member.address)
 
     def _make_monitoring_port(self) -> MonitoringPort:
         return MonitoringPort(

@@ -4,6 +4,8 @@ A new manager proves its identity with its certificate (role manager) and sends 
 followers respond with the leader's address. The leader adds the manager as a learner, brings it up to date, promotes it to a
 voter, and then responds. A manager may repeat the request safely: the leader then only updates its address. If it has started
 a new log, the leader first removes the member with the old one.
+
+Whoever gets the request also tries the address in it, so that managers find each other without a leader.
 """
 
 from __future__ import annotations
@@ -134,6 +136,8 @@ class Admitting(Protocol):
 
     def members(self) -> Sequence[Member]: ...
 
+    def heard_from(self, member: Member) -> None: ...
+
     async def add_member(self, member: Member, *, timeout: float) -> None: ...
 
     async def remove_member(self, node_id: str, *, timeout: float) -> None: ...
@@ -157,6 +161,7 @@ class MembershipService(rpc.RaftMembershipServicer):
                 f"the swarm is at feature level {required}, this manager supports up to {supported}; update it"
             )
         member = Member(_caller(context), request.address, request.log_id)
+        self._node.heard_from(member)
         return await self._on_leader(lambda: self._node.add_member(member, timeout=_CHANGE_TIMEOUT))
 
     async def Leave(

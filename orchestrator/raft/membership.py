@@ -61,6 +61,12 @@ def names(configuration: pb.RaftConfiguration, node_id: str, log_id: str) -> boo
     return present is not None and is_same_log(present.log_id, log_id)
 
 
+def has_moved(configuration: pb.RaftConfiguration, one: Member) -> bool:
+    """Whether it is a member with another address."""
+    present = member(configuration, one.node_id)
+    return present is not None and present.address != one.address
+
+
 def with_learner(configuration: pb.RaftConfiguration, new: Member) -> pb.RaftConfiguration:
     """Adds `new` as a learner, or updates the address and the log id of an existing member.
 

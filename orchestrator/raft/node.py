@@ -73,6 +73,7 @@ class RaftNode(Consensus):
     def __init__(self, config: RaftConfig, machine: StateMachine) -> None:
         self.config = config
         self.member = config.member  # `start` adds the id of its log
+        self.heard: dict[str, str] = {}  # by node id: where members say they are, if the log has another address
         self._machine = machine
         self._links = GrpcLinks(config.member.node_id, config.tls, config.clock, config.rng)
         self._presence = Presence(self._links.transmit, config.timings.heartbeat, config.clock.monotonic)
@@ -115,7 +116,7 @@ class RaftNode(Consensus):
         sealer = sealer_from(config.data_key)
         spare = min(config.spare_bytes, shutil.disk_usage(directory.path).total // 20)  # it must not fill a tiny disk
         journal = Journal(directory, membership.initial(config.initial_members), sealer=sealer, spare_bytes=spare)
-        self.member = replace(config.member, log_id=log_id(directory, config.ids, created=journal.created))
+        self.member = replace(self.member, log_id=log_id(directory, config.ids, created=journal.created))
         self._links.log_id = self.member.log_id
         snapshots = self._links.snapshots = SnapshotStore(directory, sealer, yield_cpu=_yield_cpu)
         return Core(
@@ -239,7 +240,10 @@ class RaftNode(Consensus):
             callback(leadership)
 
     def _set_configuration(self, configuration: pb.RaftConfiguration) -> None:
-        self._configuration = configuration
+        self._configuration, self.heard = configuration, {}
+        self._members_changed()
+
+    def _members_changed(self) -> None:
         self._announce()
         for callback in list(self._on_members):
             callback(self.members())
@@ -346,8 +350,20 @@ class RaftNode(Consensus):
         return tuple(member_of(m) for m in self._configuration.members)
 
     def on_members(self, callback: Callable[[tuple[Member, ...]], None]) -> None:
-        """Calls `callback` at each change of `members()`."""
+        """Calls `callback` at each change of `members()` or `heard`."""
         self._on_members.append(callback)
+
+    def move(self, address: str) -> None:
+        """Gives this member another address. The log has it only after `add_member` or `join_cluster`."""
+        self.member = replace(self.member, address=address)
+        self._links.post(self._links.reconnect)
+
+    def heard_from(self, member: Member) -> None:
+        """Tries the address that a member has named. Without it, there may be no majority to record it in the log."""
+        if membership.has_moved(self._configuration, member):
+            self._links.post(self._links.try_address, member.node_id, member.address)
+            self.heard[member.node_id] = member.address
+            self._members_changed()
 
     def is_voter(self, node_id: str) -> bool:
         return node_id in membership.voters(self._configuration)
@@ -403,7 +419,9 @@ class RaftNode(Consensus):
     def status(self) -> ConsensusStatus:
         if self._core is None:
             return ConsensusStatus("follower", 0, "", 0, 0, ())
-        return status_of(self._core, self._configuration, self._leadership)
+        committed = self._core.history.at(self._core.commit_index)
+        moved_to = self.member.address if membership.has_moved(committed, self.member) else ""
+        return replace(status_of(self._core, self._configuration, self._leadership), moved_to=moved_to)
 
 
 def _yield_cpu() -> None:

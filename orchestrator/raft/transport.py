@@ -56,6 +56,8 @@ class _Link:
         self._call: Any = None
         self._channel: grpc.Channel | None = None
         self._tls: TlsMaterial | None = None
+        self.address = node.address  # of the current attempt
+        self._next_address = ""  # for one attempt; the others use the address in the log
         self.up = False
         self.probe = Probe(node.address, transport.clock.monotonic)
         self._thread = threading.Thread(target=self._run, name=f"raft-link-{node.id[:8]}", daemon=True)
@@ -73,6 +75,11 @@ class _Link:
     def stop(self) -> None:
         self._stopping.set()
         self.probe.close()
+        self._hang_up()
+
+    def redial(self, address: str) -> None:
+        """Opens a new connection, to `address`."""
+        self._next_address = address
         self._hang_up()
 
     def _hang_up(self) -> None:
@@ -99,7 +106,7 @@ class _Link:
                 self.up = False
                 self._transport.post_down(self)
             if error_text != last_error:
-                log.info("the link to manager %s at %s: %s", self.node.id, self.node.address, error_text or "closed")
+                log.info("the link to manager %s at %s: %s", self.node.id, self.address, error_text or "closed")
                 last_error = error_text
             if was_up:
                 waits = _REDIAL.delays(self._transport.rng)
@@ -141,10 +148,12 @@ class _Link:
             raise
 
     def _channel_with(self, tls: TlsMaterial) -> grpc.Channel:
-        """The channel to the peer. gRPC reconnects it by itself; only a renewed certificate needs a new one."""
-        if self._channel is None or tls != self._tls:
+        """The channel to the peer. gRPC reconnects it by itself; only another certificate or address needs a new one."""
+        chosen, self._next_address = self._next_address, ""
+        if self._channel is None or tls != self._tls or chosen or self.address != self.node.address:
             self._close_channel()
-            self._tls, self._channel = tls, open_blocking_channel(self.node.address, tls, self.node.id)
+            self.address = chosen or self.node.address
+            self._tls, self._channel = tls, open_blocking_channel(self.address, tls, self.node.id)
         return self._channel
 
     def _close_channel(self) -> None:
@@ -236,6 +245,17 @@ class GrpcLinks(Links):
         if link is not None:
             link.stop()
 
+    def reconnect(self) -> None:
+        """Replaces all connections, because they began at an address that this host has lost."""
+        for link in self._links.values():
+            link.redial(link.address)
+
+    def try_address(self, node_id: str, address: str) -> None:
+        """Looks for a member at `address`, unless its link works. Only its certificate is accepted there."""
+        link = self._links.get(node_id)
+        if link is not None and not link.up and link.address != address:
+            link.redial(address)
+
     def transmit(self, node_id: str, message: pb.RaftMessage) -> bool:
         if message.WhichOneof("kind") in RESPONSE_KINDS:
             session = self._sessions.get(node_id)
@@ -252,7 +272,8 @@ class GrpcLinks(Links):
         if link is None or self.snapshots is None:
             return False
         name = f"raft-snapshot-{node_id[:8]}"
-        sending = threading.Thread(target=self._send_snapshot, args=(link.node, snapshot, term), name=name, daemon=True)
+        node = MemberNode(node_id, link.address, link.node.log_id)
+        sending = threading.Thread(target=self._send_snapshot, args=(node, snapshot, term), name=name, daemon=True)
         try:
             sending.start()
         except RuntimeError as error:  # no thread left

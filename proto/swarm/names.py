@@ -34,6 +34,7 @@ NEXT_ADDRESS_DELAY = 0.25  # seconds after which a host's next address is tried 
 
 STATE_DIRECTORY = Path("/var/lib/swarm")
 RUN_DIRECTORY = Path("/run/swarm")
+MANAGER_ADDRESSES = "manager.addresses"  # in the run directory: a LocalState, from the agent for its manager
 MANAGER_PROBLEMS = "manager.problems"  # in the run directory: a NodeDescription, from the manager for its agent
 CONTROL_SOCKET = "control.sock"  # of the manager, in the run directory
 NODE_SOCKET = "swarmd.sock"  # of the agent, in the run directory
@@ -70,6 +71,7 @@ HOST_SHUT_DOWN = "its host was shut down"  # status message of a node that annou
 NODE_LEFT = "the node left the swarm"  # status message of a node that is down because it left
 NO_PROXY = "cannot run its proxy"  # begins a node's problem; managers before level 10 read these words
 DISK_FILLING = "disk-filling"  # kind of the `HostProblem` that precedes the next one
+ADDRESS_LOST = "address-lost"  # kind of the `HostProblem` of a node that others no longer reach at its address
 DISK_FULL = "disk-full"  # kind of the `HostProblem` that keeps new tasks away from a node
 MEMORY_RAN_OUT = "memory-ran-out"  # kind of a `HostProblem` that is only a note
 NO_MEMORY_RESERVE = "no-memory-reserve"  # the same

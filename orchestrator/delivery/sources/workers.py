@@ -42,17 +42,17 @@ class Workers(Protocol):
 
 @dataclass
 class ConfinedWorkers:
-    """`cluster_port` is this manager's own address."""
+    """`cluster_port` returns this manager's own address."""
 
     store: Store
     clock: Clock
-    cluster_port: tuple[str, int]
+    cluster_port: Callable[[], tuple[str, int]]
 
     async def poll(self, source: Source, known_commit: str, workspace: Workspace | None) -> Polled:
         return await poll(self.store.snapshot(), source, known_commit, workspace)
 
     async def deploy(self, source: Source, deployment_id: str, workspace: Workspace, on_log: OnLog) -> tuple[int, str]:
-        address, port = self.cluster_port
+        address, port = self.cluster_port()
         sandbox = Sandbox("127.0.0.1", port, [address], Mounted(await workspace.provide(), ONLY_FILES))
         job = {
             "manager": f"{sandbox.host}:{port}",
