@@ -55,6 +55,7 @@ from agent.metrics import AgentMetrics
 from agent.network import drift
 from agent.network.bridge.networks import StandaloneNetworks
 from agent.network.firewall.keeper import Firewall
+from agent.network.host.addresses import HostAddresses
 from agent.network.host.notifications import Change
 from agent.network.plane import LinuxDataPlane
 from agent.node import children, shutdown, updates
@@ -189,6 +190,7 @@ class Daemon:
             supervisor=supervisor,
             peers=peers,
             follow_routes=self._routes.follow,
+            addresses=HostAddresses(),
             memory=memory,
             probes=PathProbes(data_plane.overlays),
             counters=self._metrics.tasks,

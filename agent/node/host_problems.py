@@ -14,7 +14,7 @@ from pathlib import Path
 
 from swarm.clock import MAX_SKEW, timestamp
 from swarm.identity.peers import Peer
-from swarm.names import DISK_FILLING, DISK_FULL
+from swarm.names import ADDRESS_LOST, DISK_FILLING, DISK_FULL
 from swarm.reports import FREE_SPACE
 from swarm.v1.types_pb2 import HostProblem
 
@@ -153,5 +153,5 @@ class HostProblems:
             self._found[problem.kind] = problem
         # The texts of these kinds say what is wrong. Those of other problems only have new figures.
         return before.keys() != self._found.keys() or any(
-            before.get(kind) != self._found.get(kind) for kind in (FIREWALL, PROXY, FLOATING)
+            before.get(kind) != self._found.get(kind) for kind in (FIREWALL, PROXY, FLOATING, ADDRESS_LOST)
         )

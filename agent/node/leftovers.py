@@ -20,7 +20,7 @@ from agent.volumes import guard
 log = logging.getLogger(__name__)
 
 # Remove node.json first. If the daemon is killed halfway, the next one does not resume an incomplete membership.
-_FILES = ("node.json", "manager", "certificates", "tasks", "containers", "assignments", "network")
+_FILES = ("node.json", "manager", "certificates", "tasks", "containers", "assignments", "network", "addresses")
 
 
 async def kill_containers(parts: NodeParts) -> None:

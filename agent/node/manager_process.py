@@ -3,6 +3,8 @@
 The manager is a separate process, so that it and the agent cannot stall each other. It keeps running when the daemon
 exits, and a new daemon adopts it. While it runs, it holds a lock on RUN/manager.pid. Its output goes to
 STATE/logs/manager.log.
+
+It gets new addresses without a restart, which would lock a manager with autolock: SIGHUP makes it read RUN/manager.addresses.
 """
 
 from __future__ import annotations
@@ -12,14 +14,17 @@ import contextlib
 import fcntl
 import logging
 import random
+import signal
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from itertools import pairwise
 from pathlib import Path
 
 from swarm.errors import InternalError, SwarmError
-from swarm.names import CONTROL_SOCKET, MANAGER_PROBLEMS
+from swarm.host.durable import write_atomically
+from swarm.names import CONTROL_SOCKET, MANAGER_ADDRESSES, MANAGER_PROBLEMS
 from swarm.rpc.retry import Backoff
+from swarm.v1.node_pb2 import LocalState
 from swarm.v1.types_pb2 import HostProblem, NodeDescription
 
 from agent.host import processes
@@ -32,11 +37,12 @@ READY_TIMEOUT = 240.0  # seconds until a started manager has opened its sockets,
 STOP_TIMEOUT = 10.0
 BACKOFF_RESET_AFTER = 60.0  # seconds of running after which the restart delay is reset
 BACKOFF = Backoff(first=0.2, maximum=15.0)
+_FOR_THE_START = ("--advertise", "--join", "--ready-fd")
 
 
 def _settings(command: Sequence[str]) -> set[tuple[str, str]]:
     """The options in a command line, except those that only matter during the start."""
-    return {pair for pair in pairwise(command) if pair[0].startswith("--") and pair[0] not in ("--join", "--ready-fd")}
+    return {pair for pair in pairwise(command) if pair[0].startswith("--") and pair[0] not in _FOR_THE_START}
 
 
 class ManagerProcess:
@@ -49,11 +55,14 @@ class ManagerProcess:
         rng: random.Random,
         *,
         program: Sequence[str],
+        addresses: Callable[[], LocalState] = LocalState,
         ready_timeout: float = READY_TIMEOUT,
     ) -> None:
         self._ready_timeout = ready_timeout
         self._options = options
         self._arguments = arguments
+        self._addresses = addresses
+        self._started_with: set[tuple[str, str]] = set()  # the settings of the process
         self._rng = rng
         self._program = tuple(program)
         self._process: processes.Handle | None = None
@@ -90,6 +99,7 @@ class ManagerProcess:
                 async with self._files:
                     if self._stopping:
                         return
+                    self._started_with = self._wanted_settings()
                     process = await self._adopt_if_current() or await self._start()
                 how = await self._watch(process)
                 self.problem = f"{how}, its last log line: {self._last_log_line()}" if how else self._last_log_line()
@@ -97,7 +107,8 @@ class ManagerProcess:
                 self.problem = str(error)
             if self._stopping:
                 return
-            if self._files.locked():  # `stopped` stopped it, so it did not fail
+            if self._files.locked() or self._is_outdated():  # we stopped it, so it did not fail
+                self.problem = ""
                 continue
             self.restarts += 1
             if time.monotonic() - began > BACKOFF_RESET_AFTER:
@@ -112,10 +123,39 @@ class ManagerProcess:
             self._process, self.problem = process, ""
             self.ready.set()
             try:
+                self._send_addresses(process)  # they may have changed during its start
                 return await process.exited()
             finally:
                 self._process = None
                 self.ready.clear()
+
+    async def follow(self) -> None:
+        """Gives the running process the current addresses. It is restarted if it must listen at another one."""
+        async with self._files:  # waits for a start in progress
+            if self._process is None:
+                return
+            self._send_addresses(self._process)
+        if self._is_outdated():
+            log.warning("the manager is restarted, because it listens at an address that has changed")
+            await self._terminate()
+
+    def _is_outdated(self) -> bool:
+        return self._started_with != self._wanted_settings()
+
+    def _wanted_settings(self) -> set[tuple[str, str]]:
+        return _settings([*self._program, *self._arguments()])
+
+    def _send_addresses(self, process: processes.Handle) -> None:
+        if self._write_addresses():
+            process.send(signal.SIGHUP)
+
+    def _write_addresses(self) -> bool:
+        """Returns whether they have changed."""
+        path, data = self._options.run / MANAGER_ADDRESSES, self._addresses().SerializeToString()
+        if data == (path.read_bytes() if path.exists() else b""):
+            return False
+        write_atomically(path, data, synced=False)
+        return True
 
     async def stop(self) -> None:
         """Stops the process and `run`. Waits for a start in progress, because the process cannot be found before it
@@ -165,7 +205,7 @@ class ManagerProcess:
         process = self._adopt()
         if process is None:
             return None
-        changed = _settings(processes.command_line(process.pid)) ^ _settings([*self._program, *self._arguments()])
+        changed = _settings(processes.command_line(process.pid)) ^ self._started_with
         if not changed:
             return process
         log.warning("the manager is restarted, because options have changed: %s", ", ".join(sorted(dict(changed))))
@@ -175,6 +215,7 @@ class ManagerProcess:
     async def _start(self) -> processes.Handle:
         """Starts the process. Raises OSError, or SwarmError if it exits or times out before it is ready."""
         self._options.run.mkdir(parents=True, exist_ok=True)
+        self._write_addresses()
         program = [*self._program, *self._arguments()]
         try:
             process = await processes.start(program, self.log_path, timeout=self._ready_timeout)

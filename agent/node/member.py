@@ -15,6 +15,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 
 from swarm.addresses import join_address, split_address, with_default_port
+from swarm.advice import swarmctl
 from swarm.clock import timestamp
 from swarm.errors import NodeRemoved, ResourceExhausted, SwarmError
 from swarm.feature_levels import PRODUCTION_FIRST
@@ -22,6 +23,7 @@ from swarm.host.logs import one_line
 from swarm.identity.peers import TlsFiles
 from swarm.mesh import HOSTS, address_in, agent_host
 from swarm.names import AGENT_PORT, ENROLMENT_PORT
+from swarm.pulse import Pulse
 from swarm.rpc.cancellation import carried_through
 from swarm.rpc.channels import PATIENT, open_channel
 from swarm.rpc.retry import keep_trying
@@ -42,6 +44,7 @@ from agent.images.keeping import ImageKeeper
 from agent.logs.last_line import last_line
 from agent.network.firewall.addresses import PeerAddresses
 from agent.network.firewall.keeper import Members
+from agent.node.addresses.watch import AddressWatch
 from agent.node.description import describe, is_own
 from agent.node.fitness.watch import FitnessWatch
 from agent.node.host_problems import (
@@ -185,7 +188,7 @@ class Member:
             parent_of=self._cgroup_parent,
         )
 
-        self.problem = ""
+        self._step_problem = self._port_problem = ""
         self.recovered = asyncio.Event()  # the tasks of an earlier agent process are adopted
         self.is_shutting_down = False
         self.is_shutdown_confirmed = False  # the managers have stored `is_shutting_down`, and replace the tasks
@@ -194,6 +197,12 @@ class Member:
         self.defaults_level = 0
         self._restart: asyncio.Event | None = None  # while one is announced; it is set when a manager confirms it
         self._routing = Routing()
+        self._own_addresses = parts.addresses and AddressWatch(
+            self._options, parts.addresses, lambda: self.record, self.change_record
+        )
+        self._moved = Pulse()
+        self._announced = record.address  # in the last session
+        self._writing = asyncio.Lock()  # the record
         self._paths = PathWatch(self.session.describe)
         self._fitness = FitnessWatch(self.record.node_id, self.session, self.assigned, self.proxy)
         self._closed_ports = ClosedPorts(
@@ -206,14 +215,19 @@ class Member:
 
     # ------------------------------------------------------------------------------------------------------- running
 
+    @property
+    def problem(self) -> str:
+        return self._step_problem or self._port_problem
+
     async def run(self) -> None:
         """Raises NodeRemoved if the managers say that this node is no longer a member."""
         self._parts.use_registry(self.record.default_registry)  # first: on a full disk the next step waits
-        await self._retry_step(self._write_boot, ResourceExhausted)
+        await self._retry_step(self._write_record, ResourceExhausted)  # the boot counter, before any session
         self._parts.images.logins.expect()
+        if self._own_addresses:
+            await self._retry_step(self._own_addresses.check, OSError)
         await self._retry_step(self._read_routes, SwarmError)
         await self.volumes.copies.recover()
-        server = self._listen(self.record.listen_address)
         hooks = SwarmHooks(
             node_id=self.record.node_id,
             epoch=lambda: self.assigned.mirror.epoch,
@@ -228,8 +242,7 @@ class Member:
         exchanging = peers.in_swarm(lambda: self.session.connected_to) if peers else contextlib.nullcontext()
         try:
             async with self.volumes.in_swarm(hooks), exchanging, asyncio.TaskGroup() as group:
-                if server is not None:
-                    group.create_task(self._serve(server))
+                group.create_task(self._serve_agent_port())
                 if not ipaddress.ip_address(self.record.listen_address).is_unspecified:
                     group.create_task(supervisor.supervise("agent port in the mesh", self._serve_in_mesh))
                 group.create_task(supervisor.supervise("firewall", partial(self.firewall.run, self._members)))
@@ -240,8 +253,6 @@ class Member:
             await self.tasks.close()
             await self._leases.tidy()
             await self.assigned.written()
-            if server is not None:
-                await server.stop()
 
     def _loops(self) -> dict[str, Loop]:
         """The loops that start after the recovery."""
@@ -271,6 +282,8 @@ class Member:
             loops["path probes"] = partial(self._parts.probes.run, self._paths, self._neighbours)
             loops["causes of silence"] = partial(self.silence.run, partial(examine, clock=self.clock))
             loops["fitness"] = partial(self._fitness.run, self._options.state, self._parts.probes.ingress_bridge)
+        if self._own_addresses:
+            loops["addresses"] = self._own_addresses.run
         return loops
 
     async def _report_failed_loops(self) -> None:
@@ -286,19 +299,48 @@ class Member:
 
     async def _retry_step(self, step: Callable[[], Awaitable[None]], *errors: type[Exception]) -> None:
         """Repeats a step of the start until it succeeds. Meanwhile the node's state shows the problem."""
-        before = self.problem
 
         def failed(error: Exception) -> None:
-            self.problem = str(error)
+            self._step_problem = str(error)
             log.error("this node cannot run tasks yet: %s", error)
 
         await keep_trying(step, failed, rng=self._parts.rng, on=errors, sleep=self._parts.sleep)
-        self.problem = before
+        self._step_problem = ""
 
-    async def _write_boot(self) -> None:
-        """Stores the boot counter, which must be on disk before a session begins. The write always completes, even
-        if this is cancelled. Otherwise it could recreate the file after the node has left."""
-        await carried_through(asyncio.to_thread(self._file.write, self.record))
+    async def _write_record(self) -> None:
+        """The write always completes, even if this is cancelled. Otherwise it could recreate the file after the node
+        has left."""
+        async with self._writing:
+            await carried_through(asyncio.to_thread(self._file.write, self.record))
+
+    async def change_record(self, record: NodeRecord) -> None:
+        """The change applies even if the disk is full. The next start finds it out again."""
+        before, self.record = self.record, record
+        if record == before:
+            return
+        self._parts.use_registry(record.default_registry)
+        self.firewall.changed()
+        if (record.address, record.data_path_address) != (before.address, before.data_path_address):
+            self.assigned.moved()
+            self.session.reopen()  # the connection is dead, and the next hello has the new address
+            self._moved.beat()
+        self.role.record_changed()
+        try:
+            await self._write_record()
+        except ResourceExhausted as error:
+            log.error("%s; continuing without saving the settings", error)
+
+    def address_problem(self) -> str:
+        """Why an address keeps this node from working, and the remedy. Empty if none does."""
+        for lost in self._own_addresses.problems if self._own_addresses else ():
+            return f"this node {lost.problem}: {lost.advice}"
+        record = self.record
+        if record.behind_nat or record.address == self._announced:
+            return ""
+        moved = f"this node has moved from {self._announced} to {record.address}, and has no session yet"
+        allow = swarmctl("swarm update --allow-from {}", record.address)
+        remedies = [f"run `{allow}` on a manager"] if self.firewall.is_enabled else []
+        return "; ".join(filter(None, (moved, self.session.problem, *remedies)))
 
     async def _read_routes(self) -> None:
         self._routing = await self._parts.follow_routes(self.record.address)
@@ -333,25 +375,34 @@ class Member:
         try:
             server.listen_tls(address, self.tls.read)
         except SwarmError as error:
-            self.problem = f"managers cannot reach this node's logs and images: {error}"
-            log.error("%s", self.problem)
+            self._port_problem = f"managers cannot reach this node's logs and images: {error}"
+            log.error("%s", self._port_problem)
             return None
         return server
 
-    async def _serve(self, server: RpcServer) -> None:
-        await self._parts.until_serving()
-        await carried_through(server.start())
+    async def _serve(self, host: str, until: Callable[[], object] = lambda: False) -> None:
+        """Keeps the agent port open at `host`. Checks `until` after each move."""
+        server = self._listen(host)
+        try:
+            if server is not None:
+                await self._parts.until_serving()
+                await carried_through(server.start())
+            await self._moved.wait_until(until)
+        finally:
+            if server is not None:
+                await carried_through(server.stop())
+
+    async def _serve_agent_port(self) -> None:
+        while True:
+            host = self.record.listen_address
+            await self._serve(host, until=lambda: self.record.listen_address != host)  # noqa: B023 – it is awaited here
+            self._port_problem = ""
 
     async def _serve_in_mesh(self) -> None:
         """Opens the agent port also at this host's address in the mesh, once it has one. Nodes behind NAT call it there."""
         while not (self.assigned.mirror.meshes and is_own(host := address_in(HOSTS, self.record.number))):
             await self._parts.sleep(HOST_CHECK_INTERVAL)
-        if (server := self._listen(host)) is not None:
-            try:
-                await self._serve(server)
-                await asyncio.Event().wait()
-            finally:
-                await server.stop()
+        await self._serve(host)
 
     # ---------------------------------------------------------------------------------------------- session handler
 
@@ -490,6 +541,7 @@ class Member:
         known = self._host_problems.kinds
         found = [*disk_problems(self._options.state, known), *memory_problems(known=known), *self._routing.problems]
         found += [*manager_problems(self.role.manager), *self.firewall.problems, *self.versions.problems]
+        found += self._own_addresses.problems if self._own_addresses else ()
         found += kernel_table_problems(kernel_limits.tables(), known)
         if self.role.renewal.failed is not None:
             with contextlib.suppress(SwarmError):
@@ -497,14 +549,9 @@ class Member:
         return found
 
     async def settings(self, settings: dispatcher.SessionSettings) -> None:
-        before = self.record
-        self.record = before.with_settings(settings)
-        if self.record != before:
-            self._parts.use_registry(self.record.default_registry)
-            try:
-                await carried_through(asyncio.to_thread(self._file.write, self.record))
-            except ResourceExhausted as error:  # the settings apply anyway, and the next session sends them again
-                log.error("%s; continuing without saving the settings", error)
+        if not self.session.connected_to:  # a session begins
+            self._announced = self.record.address
+        await self.change_record(self.record.with_settings(settings))
         await self._parts.images.verifier.use(settings.trust)
         self._parts.images.logins.use(settings.logins)
         self.defaults_level = settings.defaults_level

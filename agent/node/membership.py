@@ -35,7 +35,7 @@ from agent.node.manager_process import ManagerProcess
 from agent.node.member import Member
 from agent.node.parts import NodeParts
 from agent.node.record import NodeFile, NodeRecord
-from agent.node.role import EXPIRED, cluster_address
+from agent.node.role import EXPIRED
 
 log = logging.getLogger(__name__)
 
@@ -69,7 +69,8 @@ class Membership:
         record = self._file.load()
         if record is None:
             return
-        if self.options.advertise_address:
+        # If the host lacks the address that the node already has, the node starts and reports that.
+        if self.options.advertise_address and self.options.fixed_address != record.address:
             address = advertised_address(self.options.advertise_address)
             if address != record.address:
                 log.warning("this node moves from %s to %s", record.address, address)
@@ -157,6 +158,7 @@ class Membership:
             self.problem
             or "; ".join(member.silence.cause or ())
             or (EXPIRED if state.certificate_expired else "")
+            or member.address_problem()
             or member.problem
             or (f"the certificate was not renewed: {refused}" if isinstance(refused, Unauthenticated) else "")
             or (manager.problem if manager is not None else "")  # more precise than "no manager answers"
@@ -280,12 +282,10 @@ class Membership:
 
 def moved(record: NodeRecord, address: str) -> NodeRecord:
     """The same membership at another address."""
-    before = record.address
-    managers = (cluster_address(address) if each == cluster_address(before) else each for each in record.managers)
-    listen = address if record.listen_address == before else record.listen_address
+    record = record.moved(record.address, address)
     if address_behind(address):  # other nodes and the node itself then arrive at different addresses
-        listen = NodeRecord.listen_address
-    return replace(record, address=address, listen_address=listen, managers=tuple(managers))
+        return replace(record, listen_address=NodeRecord.listen_address)
+    return record
 
 
 def advertised_address(text: str) -> str:

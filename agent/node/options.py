@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import ipaddress
 import os
 import socket
 from collections.abc import Sequence
@@ -23,6 +24,7 @@ from swarm.version import VERSION
 
 from agent.logs.retention import Retention
 from agent.node import ipv6_ports
+from agent.node.description import split_advertised
 
 DOCKER_SOCKET = "/var/run/docker.sock"
 PLUGIN_DIRECTORIES = tuple(Path(top, "docker/plugins") for top in ("/run", "/etc", "/usr/lib"))
@@ -44,7 +46,7 @@ class Options:
     log_level: str = "info"
     log_file: Path | None = None
     labels: dict[str, str] = field(default_factory=dict)
-    advertise_address: str = ""  # empty: keep the address from joining
+    advertise_address: str = ""  # an IP address or an interface; empty: the stored address
     generic_resources: tuple[types.GenericResource, ...] = ()
     docker_socket: Path | None = None  # for Docker's clients; None: off
     docker_address: str = ""  # HOST:PORT for Docker's clients on other hosts, with TLS; empty: off
@@ -65,6 +67,14 @@ class Options:
     @property
     def certificates(self) -> Path:
         return self.state / "certificates"
+
+    @property
+    def fixed_address(self) -> str:
+        """The IP address that the node keeps even if its host loses it. Empty if the options name none."""
+        try:
+            return str(ipaddress.ip_address(split_advertised(self.advertise_address)[0].strip("[]")))
+        except ValueError:
+            return ""
 
 
 def parse(arguments: Sequence[str] | None = None) -> Options:
@@ -98,7 +108,10 @@ def parse(arguments: Sequence[str] | None = None) -> Options:
     parser.add_argument(
         "--labels", action="append", default=[], metavar="KEY=VALUE", help="engine label of this node; may be repeated"
     )
-    parser.add_argument("--advertise-addr", default="", metavar="IP", help="this node's new address, if it has changed")
+    parser.add_argument(
+        "--advertise-addr", default="", metavar="IP",
+        help="move this node to the address, and keep it there (the node follows its host to a new address)",
+    )  # fmt: skip
     parser.add_argument(
         "--generic-resources", "--node-generic-resource", action="append", default=[], metavar="KIND=COUNT|KIND=ID,ID…",
         help="other resources of this node that services can reserve: gpu=2, or gpu=UUID1,UUID2; may be repeated",

@@ -16,6 +16,7 @@ from agent.containers.engine import Engine
 from agent.images.interface import ImageStore
 from agent.images.peers.peers import Peers
 from agent.network.firewall.keeper import Firewall
+from agent.network.host.addresses import HostAddresses
 from agent.network.interface import DataPlane
 from agent.node.memory.keeper import MemoryKeeper
 from agent.node.options import Options
@@ -56,6 +57,7 @@ class NodeParts:
     supervisor: Supervisor
     peers: Peers | None = None  # without it, the node exchanges no images with others
     probes: PathProbes | None = None  # without it, the node does not check the paths to others
+    addresses: HostAddresses | None = None  # without it, the node keeps its address
     memory: MemoryKeeper | None = None  # without it, the host keeps no reserve and no order
     follow_routes: Callable[[str], Awaitable[Routing]] = lambda _: asyncio.sleep(0, Routing())
     counters: TaskCounters = field(default_factory=TaskCounters)

@@ -9,10 +9,12 @@ anyway.
 from __future__ import annotations
 
 import json
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from dataclasses import asdict, dataclass, fields, replace
+from itertools import zip_longest
 from pathlib import Path
 
+from swarm.addresses import join_address, split_address
 from swarm.errors import FailedPrecondition, ResourceExhausted
 from swarm.host import durable
 from swarm.identity.peers import Peer, Role
@@ -49,14 +51,42 @@ class NodeRecord:
 
     def with_settings(self, settings: dispatcher.SessionSettings) -> NodeRecord:
         """The record with the managers' new settings. Ignores an empty list of managers, because the node could not
-        reconnect without one."""
+        reconnect without one. They may still list this node at an address that it has left."""
+        managers = (
+            _at(each.address, self.address) if each.node_id == self.node_id else each.address
+            for each in settings.managers
+        )
         return replace(
             self,
             number=settings.node.number or self.number,
-            managers=tuple(manager.address for manager in settings.managers) or self.managers,
+            managers=tuple(managers) or self.managers,
             manager_ids=tuple(manager.node_id for manager in settings.managers) or self.manager_ids,
             default_registry=settings.default_registry,
         )
+
+    def with_managers(self, addresses: Sequence[str]) -> NodeRecord:
+        """Puts addresses before the known ones, which stay in case of a typing error. Their ids are not known."""
+        known = dict(zip_longest(self.managers, self.manager_ids, fillvalue=""))
+        managers = tuple(dict.fromkeys((*addresses, *self.managers)))
+        return replace(self, managers=managers, manager_ids=tuple(known.get(each, "") for each in managers))
+
+    def moved(self, old: str, new: str) -> NodeRecord:
+        """The same membership, after the host's address `old` has become `new`."""
+        address, listen, data_path = (
+            new if each == old else each for each in (self.address, self.listen_address, self.data_path_address)
+        )
+        return replace(
+            self,
+            address=address,
+            listen_address=listen,
+            data_path_address="" if data_path == address else data_path,
+            managers=tuple(_at(each, new) if split_address(each)[0] == old else each for each in self.managers),
+        )
+
+
+def _at(endpoint: str, host: str) -> str:
+    """HOST:PORT with another host."""
+    return join_address(host, split_address(endpoint)[1])
 
 
 class NodeFile:

@@ -1,4 +1,4 @@
-"""Recovers a swarm that lost its quorum, restores one from a snapshot, or replaces expired certificates: the daemon's part.
+"""Recovers a swarm that lost its quorum, restores one from a snapshot, or brings a host back: the daemon's part.
 
 The manager program works on the manager's files (`orchestrator.manager recover | restore | rejoin`). The daemon stops the
 manager before that, and starts it afterwards. It refuses to recover or restore if the swarm still has a leader, because that
@@ -9,16 +9,18 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import ipaddress
 import logging
+from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import grpc
-from swarm.addresses import join_address, split_address
+from swarm.addresses import join_address, split_address, with_default_port
 from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, ManagerLocked, from_rpc
 from swarm.identity.tokens import parse_token
-from swarm.names import ENROLMENT_PORT
+from swarm.names import CLUSTER_PORT, ENROLMENT_PORT
 from swarm.rpc.channels import open_local
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
@@ -36,6 +38,7 @@ log = logging.getLogger(__name__)
 
 READY_TIMEOUT = 60.0  # seconds until the manager serves again
 CALL_TIMEOUT = 3.0
+LOOKUP_TIMEOUT = 15.0  # seconds for DNS
 QUORUM_TIME = 2.0  # seconds until a leader without a quorum steps down and its followers notice
 
 
@@ -100,11 +103,16 @@ async def restore(membership: Membership, request: node.RestoreRequest) -> node.
 
 
 async def rejoin(membership: Membership, request: node.LocalRejoinRequest) -> None:
-    """Replaces this host's certificates, unless they work. Raises InvalidArgument, FailedPrecondition, ManagerLocked."""
+    """Replaces this host's certificates, unless they work. With addresses and no token, it only notes where the managers are.
+
+    Raises InvalidArgument, FailedPrecondition, ManagerLocked."""
     token = str(parse_token(request.token)) if request.token else ""
     async with membership.change("rejoining the swarm"):
         if (member := membership.member) is None:
             raise FailedPrecondition("this node is not part of a swarm; `swarmctl swarm join` adds it to one")
+        if request.addresses and not token:
+            await _look_for_managers(member, request.addresses)
+            return
         # With autolock, the manager has a certificate of its own, which only the unlock key shows.
         manager, is_locked = member.role.manager, member.tls.locked_manager.exists()
         is_cut_off = member.role.has_expired or (token and not member.session.connected_to)
@@ -122,6 +130,29 @@ async def rejoin(membership: Membership, request: node.LocalRejoinRequest) -> No
         member.role.renewal.request()
         if manager is not None and is_locked:
             await _unlock(manager, request.unlock_key)
+
+
+async def _look_for_managers(member: Member, addresses: Sequence[str]) -> None:
+    """Only a certificate of the swarm counts at these addresses, so a wrong one does no harm."""
+    found = [cluster_address(await _ip_of(each)) for each in addresses]
+    if not member.session.connected_to:  # or it knows them better
+        await member.change_record(member.record.with_managers(found))
+
+
+async def _ip_of(address: str) -> str:
+    """Of HOST[:PORT]. The firewall's rules need IP addresses."""
+    host, port = split_address(with_default_port(address, ENROLMENT_PORT))
+    if port not in (ENROLMENT_PORT, CLUSTER_PORT):
+        raise InvalidArgument(f"{address}: managers have fixed ports; leave the port out of the address")
+    try:
+        async with asyncio.timeout(LOOKUP_TIMEOUT):
+            found = await asyncio.get_running_loop().getaddrinfo(host, None)
+    except (OSError, UnicodeError) as error:
+        raise InvalidArgument(f"this host cannot resolve {host!r}; give the manager's IP address") from error
+    ip = ipaddress.ip_address(found[0][4][0])
+    if ip.is_unspecified or ip.is_multicast or ip.is_link_local:
+        raise InvalidArgument(f"{address} cannot be the address of a manager; `swarmctl info` shows it on its host")
+    return str(ip)
 
 
 async def _knows_leader(manager: ManagerProcess) -> bool:

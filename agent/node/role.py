@@ -23,6 +23,7 @@ from swarm.rpc.retry import Backoff, keep_trying
 from swarm.timers import sleep_about
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
+from swarm.v1.node_pb2 import LocalState
 
 from agent.node.manager_process import ManagerProcess
 from agent.node.parts import NodeParts
@@ -185,6 +186,7 @@ class NodeRole:
             while await self._is_manager():
                 await self._changed.wait()
                 self._changed.clear()
+                await self._keep_trying(manager.follow, "the manager cannot get its new addresses; trying again: %s")
             await self._stop(manager)
             await asyncio.to_thread(shutil.rmtree, self._parts.options.state / "manager", True)
         finally:
@@ -208,6 +210,9 @@ class NodeRole:
             operation, lambda error: log.error(message, error), rng=self._parts.rng, sleep=self._parts.sleep
         )
 
+    def record_changed(self) -> None:
+        self._changed.set()
+
     def hold_manager(self, held: bool = True) -> None:
         """Prevents a leaving node from starting a manager. The swarm would lose that manager at once, and maybe its
         quorum."""
@@ -221,7 +226,13 @@ class NodeRole:
 
     def _new_manager(self) -> ManagerProcess:
         parts = self._parts
-        return ManagerProcess(parts.options, self._arguments, parts.new_rng(), program=parts.manager_program)
+        return ManagerProcess(
+            parts.options, self._arguments, parts.new_rng(), program=parts.manager_program, addresses=self._addresses
+        )
+
+    def _addresses(self) -> LocalState:
+        record = self._record()
+        return LocalState(address=record.address, managers=record.managers)
 
     def _arguments(self) -> list[str]:
         """The options for `orchestrator.manager run` on this node."""

@@ -116,6 +116,12 @@ class Assigned:
             self.networks.hurry()
         self._networks_applied(self.networks.applied_index)
 
+    def moved(self) -> None:
+        """Applies the networks again, because this node has another address."""
+        if self.mirror.index and not self.refusing:
+            self.mirror.revision += 1
+            self._submit_networks()
+
     def session_over(self) -> None:
         if self._source is Source.SESSION:
             self._source = Source.EARLIER_SESSION
@@ -161,11 +167,15 @@ class Assigned:
         mirror = self.mirror
         if self._source is not Source.DISK:  # the disk has no routes, and the proxy must keep its own
             self.proxy.submit(mirror)
-        self.networks.submit(mirror.revision, mirror.index, lambda: mirror.network_view(self._me()))
+        self._submit_networks()
         self.interest.update(mirror.large, routed_large_services(mirror))
         self.objects.update(mirror, complete=self._source is not Source.DISK)
         if not self._is_unwritten:
             self._apply_tasks(mirror)
+
+    def _submit_networks(self) -> None:
+        mirror = self.mirror
+        self.networks.submit(mirror.revision, mirror.index, lambda: mirror.network_view(self._me()))
 
     def _networks_applied(self, index: int) -> None:
         if self._source is Source.SESSION:

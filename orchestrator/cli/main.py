@@ -264,7 +264,9 @@ GROUPS: dict[str, Group] = {
             "init": Entry(".swarm.membership:init", "Initialize a swarm on this host, or on servers over ssh"),
             "join": Entry(".swarm.membership:join", "Join this host to a swarm"),
             "join-token": Entry(".swarm.membership:join_token", "Show or rotate join tokens"),
-            "rejoin": Entry(".swarm.rejoin:rejoin", "Bring back hosts whose certificates have expired"),
+            "rejoin": Entry(
+                ".swarm.rejoin:rejoin", "Bring back hosts with expired certificates, or whose managers moved"
+            ),
             "leave": Entry(".swarm.membership:leave", "Remove this host from its swarm"),
             "unlock": Entry(".swarm.unlock:unlock", "Unlock this host's manager after it restarted"),
             "unlock-key": Entry(".swarm.unlock:unlock_key", "Show or rotate the key that unlocks managers"),

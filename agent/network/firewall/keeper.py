@@ -75,6 +75,10 @@ class Firewall:
         self._chains: list[BaseChain] | None = None  # None: they must be read and opened
         self.problems: list[HostProblem] = []
 
+    @property
+    def is_enabled(self) -> bool:
+        return self._settings.enabled
+
     def use(self, settings: FirewallSettings) -> None:
         """Takes the settings from a manager."""
         self._settings = FirewallSettings.FromString(settings.SerializeToString())  # frees the rest of the message

@@ -25,7 +25,7 @@ MAX_READS = 10_000  # of one socket in one call
 
 # From linux/rtnetlink.h, linux/netfilter/nfnetlink.h and nf_tables.h
 _LINKS_AND_ADDRESSES, _NFTABLES = 0x1 | 0x10, 1 << 6
-_ROUTES = 0x40
+_ROUTES, _ALL_ADDRESSES = 0x40, 0x10 | 0x100
 _SO_RCVBUFFORCE = 33
 _NEW_GENERATION = 10 << 8 | 15  # the last message of a transaction
 _TABLE_NAME, _PROCESS_NAME = 1, 3
@@ -92,6 +92,16 @@ class Notifications:
 def subscribe_to_routes() -> socket.socket:
     """A socket that gets a message if an interface, an IPv4 address or an IPv4 route changes. Raises OSError."""
     return _subscribe(NETLINK_ROUTE, _LINKS_AND_ADDRESSES | _ROUTES, buffer_bytes=0)
+
+
+def subscribe_to_addresses() -> socket.socket:
+    """A socket that gets a message if an IPv4 or IPv6 address changes. Raises OSError."""
+    return _subscribe(NETLINK_ROUTE, _ALL_ADDRESSES, buffer_bytes=0)
+
+
+def discard_unread(source: socket.socket) -> None:
+    for _ in _unread(source):
+        pass
 
 
 def has_unread(*sources: socket.socket) -> bool:

@@ -45,6 +45,8 @@ NTF_SELF, NTF_MASTER, NTF_STICKY = 0x02, 0x04, 0x40
 
 IFA_ADDRESS, IFA_LOCAL, IFA_FLAGS, IFA_F_NOPREFIXROUTE = 1, 2, 8, 0x200
 IFA_F_NODAD = 2  # an IPv6 address works at once, without a search for duplicates
+IFA_F_TEMPORARY, IFA_F_PERMANENT = 0x01, 0x80  # in IPv4, the first means a secondary address
+IFA_F_DADFAILED, IFA_F_DEPRECATED, IFA_F_TENTATIVE = 0x08, 0x20, 0x40
 RTA_DST, RTA_OIF, RTA_GATEWAY, RTA_PRIORITY, RTA_PREFSRC, RTA_TABLE = 1, 4, 5, 6, 7, 15
 RT_TABLE_MAIN, RTPROT_STATIC, RTN_UNICAST = 254, 4, 1
 FRA_PRIORITY, FRA_FWMARK, FRA_TABLE, FRA_FWMASK = 6, 10, 15, 16
@@ -71,6 +73,14 @@ class Link:
     local: str = ""  # source address of a VXLAN device's tunnels
     learning: bool = False  # whether a VXLAN device learns tunnel ends
     group: int = 0
+
+
+@dataclass(frozen=True)
+class Address:
+    index: int  # of its interface
+    cidr: str
+    is_leased: bool  # it has a lifetime
+    is_usable: bool  # its scope is global, and it is neither unconfirmed nor about to expire
 
 
 @dataclass(frozen=True)
@@ -271,13 +281,21 @@ def decode_link(body: bytes) -> Link:
 
 def list_addresses(netlink: NetlinkSocket) -> list[tuple[int, str]]:
     """All IPv4 addresses as (interface index, CIDR)."""
+    return [(one.index, one.cidr) for one in list_all_addresses(netlink, socket.AF_INET)]
+
+
+def list_all_addresses(netlink: NetlinkSocket, wanted: int = socket.AF_UNSPEC) -> list[Address]:
+    """Those of one family, or of IPv4 and IPv6."""
     found = []
-    for body in netlink.dump(RTM_GETADDR, _IFADDR.pack(socket.AF_INET, 0, 0, 0, 0)):
-        family, length, _, _, index = _IFADDR.unpack_from(body)
+    for body in netlink.dump(RTM_GETADDR, _IFADDR.pack(wanted, 0, 0, 0, 0)):
+        family, length, flags, scope, index = _IFADDR.unpack_from(body)
         values = attributes(body[_IFADDR.size :])
         local = values.get(IFA_LOCAL) or values.get(IFA_ADDRESS)
-        if family == socket.AF_INET and local:
-            found.append((index, f"{socket.inet_ntoa(local)}/{length}"))
+        if family in (socket.AF_INET, socket.AF_INET6) and local:
+            unusable = IFA_F_DADFAILED | IFA_F_DEPRECATED | IFA_F_TENTATIVE
+            unusable |= IFA_F_TEMPORARY if family == socket.AF_INET6 else 0
+            cidr = f"{ipaddress.ip_address(local)}/{length}"
+            found.append(Address(index, cidr, not flags & IFA_F_PERMANENT, not scope and not flags & unusable))
     return found
 
 

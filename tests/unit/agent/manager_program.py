@@ -6,6 +6,7 @@ from agent.host import processes
 
 LOCKED_MANAGER = """
 import fcntl, os, signal, sys, time
+signal.signal(signal.SIGHUP, signal.SIG_IGN)
 file = open(sys.argv[1], "a+")
 fcntl.flock(file, fcntl.LOCK_EX)
 file.truncate(0); file.write(str(os.getpid())); file.flush()

@@ -1,4 +1,4 @@
-"""`swarmctl swarm rejoin`: brings back hosts whose certificates expired while they were off."""
+"""`swarmctl swarm rejoin`: brings back hosts whose certificates expired while they were off, or whose managers have moved."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import Annotated, NamedTuple
 
 import typer
 from swarm.advice import swarmctl
-from swarm.errors import FailedPrecondition, InvalidArgument, ManagerLocked, SwarmError, Unavailable
+from swarm.errors import FailedPrecondition, ManagerLocked, SwarmError, Unavailable
 from swarm.names import some_of
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
@@ -34,20 +34,22 @@ POLL_INTERVAL = 0.5  # seconds
 def rejoin(
     context: typer.Context,
     addresses: Annotated[
-        list[str] | None, typer.Argument(metavar="[HOST…]", help="Managers, if they have changed")
+        list[str] | None, typer.Argument(metavar="[HOST…]", help="The managers' addresses, if they have changed")
     ] = None,
     token: Annotated[str, typer.Option("--token", metavar="TOKEN", help="Join token for one host, or @FILE")] = "",
 ) -> None:
-    """Renew the expired certificates of this host, or of all hosts of a context or lab."""
-    if addresses and not token:
-        raise InvalidArgument("the addresses of managers need --token; `swarmctl swarm join-token` prints both")
+    """Bring back this host, or all hosts of a context or lab: renew expired certificates, and find managers that have moved.
+
+    Example: swarmctl swarm rejoin 192.168.1.23"""
     target: Target = context.find_root().obj
     known = contexts.read(target.context_name)
     if token or not (run := _all_hosts(target, known)):
-        request = node.LocalRejoinRequest(token=read_token(token), addresses=addresses)
+        if not token:
+            _name_managers(session(context), addresses or ())
+        request = node.LocalRejoinRequest(token=read_token(token), addresses=addresses if token else None)
         _renew("This host", session(context), request, may_unlock=True)
         _wait("This host", session(context), time.monotonic() + CONNECT_TIMEOUT)
-    elif failures := run.rejoin():
+    elif failures := run.rejoin(addresses or ()):
         lines = (f"  {name}: {error}" for name, error in failures.items())
         raise FailedPrecondition("\n".join(("these hosts are not back; you can repeat the command", *lines)))
 
@@ -89,10 +91,10 @@ class _Hosts:
         self._answer: _Answer | None = None
         self._addresses: Sequence[str] = ()
 
-    def rejoin(self) -> dict[str, SwarmError]:
+    def rejoin(self, managers: Sequence[str]) -> dict[str, SwarmError]:
         """The managers go first, because they have the workers' token. Returns the failures."""
         with ExitStack() as sessions:
-            self._each(self.hosts, partial(self._begin, sessions))
+            self._each(self.hosts, partial(self._begin, sessions, managers))
             if self._locked:
                 self._ask()  # if the managers still work, they know better than the context who may have the key
             self._each([name for name in self._locked if name in self.trusted], self._unlock)
@@ -111,7 +113,7 @@ class _Hosts:
             except SwarmError as error:
                 self._failures[name] = error
 
-    def _begin(self, sessions: ExitStack, name: str) -> None:
+    def _begin(self, sessions: ExitStack, managers: Sequence[str], name: str) -> None:
         host = self._sessions[name] = sessions.enter_context(closing(Session(self.hosts[name].find())))
         state = _state(host)
         node_id = self.node_ids.setdefault(name, state.node_id)
@@ -119,6 +121,7 @@ class _Hosts:
             raise FailedPrecondition(state.message or "this node is not part of a swarm")
         if state.node_id != node_id or self.swarm_id not in ("", state.cluster_id):
             raise FailedPrecondition(f"it is not node {node_id} of this swarm, as the context has it")
+        _name_managers(host, managers)
         if state.role != NODE_ROLE_MANAGER:
             self._workers.append(name)
             return
@@ -169,6 +172,12 @@ class _Hosts:
         _wait(name, self._sessions[name], time.monotonic() + CONNECT_TIMEOUT)
 
 
+def _name_managers(host: Session, addresses: Sequence[str]) -> None:
+    if addresses:
+        request = node.LocalRejoinRequest(addresses=addresses)
+        host.local().call(lambda stub: stub.Rejoin, request, timeout=RECOVERY_TIMEOUT)
+
+
 def _renew(name: str, host: Session, request: node.LocalRejoinRequest, *, may_unlock: bool) -> None:
     try:
         host.local().call(lambda stub: stub.Rejoin, request, timeout=RECOVERY_TIMEOUT)
@@ -193,7 +202,8 @@ def _wait(name: str, host: Session, deadline: float) -> None:
         if time.monotonic() > deadline:
             raise Unavailable(
                 f"the certificate is current, but no manager serves this node yet ({state.message}); "
-                "run this command on the other managers, or give --token if the swarm has a leader"
+                "run this command on the other managers, add their addresses if they have moved, "
+                "or give --token if the swarm has a leader"
             )
         time.sleep(POLL_INTERVAL)
     output.line(f"{name} is in the swarm, as node {state.node_id}.")

@@ -14,6 +14,7 @@ from swarm.errors import FailedPrecondition, InternalError
 from swarm.rpc.cancellation import cancelled
 from swarm.v1.types_pb2 import TASK_STATE_SHUTDOWN, Network
 
+from agent.network.host.addresses import HostAddresses
 from agent.node.docker_socket import KEEPER, DockerSocket
 from agent.node.member import Member
 from agent.node.options import Options
@@ -40,7 +41,7 @@ def reported(member: Member) -> str:
 async def test_each_loop_of_a_member_restarts_alone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("agent.node.paths.TunnelEcho.serve", lambda _: asyncio.Event().wait())
     supervisor = FaultySupervisor("swarmd", brief={"leftovers of tasks"})
-    node = Node(tmp_path, supervisor=supervisor, probes=PathProbes(list))
+    node = Node(tmp_path, supervisor=supervisor, probes=PathProbes(list), addresses=HostAddresses())
     node.certify(MANAGER)
     member, _ = await node.running("t1")
     try:

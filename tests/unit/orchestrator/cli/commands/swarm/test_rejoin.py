@@ -30,9 +30,11 @@ class Host:
     token: str = "of workers"
     is_locked: bool = False
     secrets: list[str] = field(default_factory=list)
+    managers: list[str] = field(default_factory=list)
 
     def call(self, _: object, request: object, **__: object) -> LocalState:
         if isinstance(request, LocalRejoinRequest):
+            self.managers += request.addresses
             self.secrets += filter(None, (request.token, request.unlock_key))
             if self.is_locked and not request.unlock_key:
                 raise ManagerLocked("it is locked")
@@ -63,12 +65,12 @@ def hosts(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> dict[str, Host]:
     return found
 
 
-def run(hosts: dict[str, Host], managers: str = "m1,m2", *more: str) -> str:
+def run(hosts: dict[str, Host], managers: str = "m1,m2", *more: str, addresses: list[str] | None = None) -> str:
     """Returns the error."""
     host = ",".join(f"ssh://{name}" for name in managers.split(","))
     contexts.write("shop", contexts.Context(host=host, swarm="ours", nodes={name: name for name in (*more, *hosts)}))
     try:
-        rejoin.rejoin(Mock(find_root=lambda: Mock(obj=Target(context="shop"))))
+        rejoin.rejoin(Mock(find_root=lambda: Mock(obj=Target(context="shop"))), addresses)
     except FailedPrecondition as error:
         return str(error)
     return ""
@@ -82,6 +84,11 @@ def test_only_workers_of_the_swarm_see_the_token_and_a_dead_host_stops_nothing(h
     hosts["removed"] = Host("removed", WORKER)
     assert "dead: no route\n  removed: its node was removed" in run(hosts, "m1,m2", "dead")
     assert secrets(hosts) == {"w1": {"of workers"}, "w2": {"of workers"}}
+
+
+def test_all_hosts_get_the_new_addresses_of_the_managers(hosts: dict[str, Host]) -> None:
+    assert not run(hosts, addresses=["192.0.2.1", "192.0.2.2"])
+    assert all(host.managers == ["192.0.2.1", "192.0.2.2"] for host in hosts.values())
 
 
 def test_a_worker_that_calls_itself_a_manager_supplies_no_token(hosts: dict[str, Host]) -> None:
