@@ -102,6 +102,7 @@ class Address:
     interface: str  # empty for the public address behind 1:1 NAT
     networks: tuple[IPv4Network | IPv6Network, ...]  # its subnet, and those with a route through its interface
     default: bool = False  # its interface has the default route
+    leased: bool = False  # from DHCP, or from a router's advertisement
 
 
 @dataclass(frozen=True)
@@ -236,7 +237,9 @@ def _addresses(family: str, lines: Sequence[str], routes: Sequence[str]) -> list
             name, own = found[1], ip_interface(found[2])
             routed = (ip_network(target) for target in targets[name] if target != "default")
             networks = dict.fromkeys(network for network in (own.network, *routed) if own.ip in network)
-            addresses.append(Address(own.ip, name, tuple(networks), "default" in targets[name]))
+            addresses.append(
+                Address(own.ip, name, tuple(networks), "default" in targets[name], "dynamic" in line.split())
+            )
     return addresses
 
 

@@ -69,6 +69,15 @@ def warnings(host: Facts) -> Iterator[str]:
         yield "cloud-init has not finished, and may still change the host; see `cloud-init status --long` there"
 
 
+def manager_warnings(host: Facts, address: str) -> Iterator[str]:
+    """What the user should know about a host that becomes a manager at `address`."""
+    if any(one.leased and str(one.ip) == address for one in host.addresses):
+        yield (
+            f"its address {address} is leased; reserve it in the DHCP server, unless your provider keeps it fixed. "
+            "If all managers get new addresses at once, the nodes need `swarmctl swarm rejoin ADDRESS…`"
+        )
+
+
 def network_warnings(host: Facts, wish: Wish, address: str, swarm: Swarm) -> Iterator[str]:
     """What the user should know about a host that joins a running swarm at `address`."""
     managers = [node.description.address for node in swarm.nodes if node.role == types.NODE_ROLE_MANAGER]

@@ -36,7 +36,7 @@ from orchestrator.servers import hosts
 from orchestrator.servers.package.choice import Packages
 from orchestrator.servers.remote import Server, connected, each, fail
 from orchestrator.servers.setup import ports, steps
-from orchestrator.servers.setup.checks import Swarm, network_warnings, warnings
+from orchestrator.servers.setup.checks import Swarm, manager_warnings, network_warnings, warnings
 from orchestrator.servers.setup.choices import choose_pool
 from orchestrator.servers.setup.plan import Plan, first_manager, plan
 from orchestrator.servers.setup.probes import peers_of, probe
@@ -221,7 +221,10 @@ class Setup:
         for server, one in self.plans.items():
             if not one.joins:
                 continue
-            for warning in (*warnings(one.facts), *network_warnings(one.facts, one.wish, one.address, swarm)):
+            notes = [*warnings(one.facts), *network_warnings(one.facts, one.wish, one.address, swarm)]
+            if one.role == MANAGER:
+                notes += manager_warnings(one.facts, one.address)
+            for warning in notes:
                 output.note(f"Warning: {server.name}: {warning}")
         self._try_ports(swarm)
         if dry_run:

@@ -6,6 +6,7 @@ import random
 from ipaddress import IPv4Address, IPv4Network
 
 from orchestrator.servers.hosts import Address, parse_facts
+from orchestrator.servers.setup.checks import manager_warnings
 
 PRINTED = r"""time 1000
 system debian 13
@@ -36,10 +37,16 @@ def test_the_facts_of_a_cloud_server() -> None:
     assert host.free_bytes == 2000 * 1024
     assert host.ports == {"4789/udp": "the kernel", "2377/tcp": "dockerd", "22/tcp": "sshd"}
     assert host.addresses == [
-        Address(IPv4Address("8.0.0.7"), "eth0", (IPv4Network("8.0.0.7/32"),), default=True),
+        Address(IPv4Address("8.0.0.7"), "eth0", (IPv4Network("8.0.0.7/32"),), default=True, leased=True),
         Address(IPv4Address("10.0.0.2"), "ens10", (IPv4Network("10.0.0.2/32"), IPv4Network("10.0.0.0/16"))),
     ]
     assert (host.package, host.version, host.state, host.role) == ("", "26.1.1", "inactive", "")
+
+
+def test_setup_warns_of_a_managers_leased_address() -> None:
+    host = parse_facts(PRINTED, 999.0, 1003.0)
+    assert "8.0.0.7 is leased" in next(manager_warnings(host, "8.0.0.7"))
+    assert not list(manager_warnings(host, "10.0.0.2"))
 
 
 def test_a_slow_answer_is_no_wrong_clock() -> None:
