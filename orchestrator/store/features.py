@@ -55,6 +55,7 @@ CORRECTED_TIMES = 10  # an update may move `Meta.created_at` back, and jobs have
 NAMED_PROXIES = 10  # `Cluster.named_proxies`: an older manager would select proxies by their present names
 GIVEN_VOLUMES = 10  # `Node.given`: an older leader would not keep it up to date
 VOLUME_ROOM = 10  # `NodeDescription.volume_room`
+MOVES = 10  # `NodeStatus.moved_at`
 SUPPORTED = 10  # the highest level that this program reads and writes
 
 

@@ -124,7 +124,8 @@ SHARDS = (
     Shard(
         "nodes",
         "cluster/test_managers.py cluster/test_consensus.py cluster/test_autolock.py cluster/test_certificates.py "
-        "cluster/test_leaving.py cluster/test_*join* cluster/test_large_swarm.py cluster/test_session*",
+        "cluster/test_leaving.py cluster/test_*join* cluster/test_large_swarm.py cluster/test_session* "
+        "cluster/test_new_addresses.py",
         _NODES,
     ),
     Shard(

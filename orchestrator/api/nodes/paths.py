@@ -14,6 +14,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.api.nodes.agents import call_agents
 from orchestrator.findings.network.paths import PROXY, PUBLISHED, Path
+from orchestrator.queries.addresses import lost_address
 from orchestrator.queries.routes import all_routed
 from orchestrator.store import Snapshot
 
@@ -47,7 +48,8 @@ async def closed_paths(
 
 def _paths(snapshot: Snapshot, chosen: Collection[str], partners: Mapping[str, Sequence[str]]) -> Iterator[Path]:
     nodes = snapshot.nodes
-    managers = [node for node in nodes if node.manager.address and node.status.state == types.NODE_STATE_READY]
+    ready = (node for node in nodes if node.status.state == types.NODE_STATE_READY)
+    managers = [node for node in ready if node.manager.address and not lost_address(node)]
     serving = (service for service in snapshot.services if snapshot.tasks.serving(service.id))
     ingress = [port for one in serving for port in one.published_ports if port.mode != types.PUBLISH_MODE_HOST]
     cluster = snapshot.cluster or types.Cluster()

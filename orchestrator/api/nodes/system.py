@@ -40,11 +40,13 @@ from orchestrator.api.nodes.diagnosis import (
 from orchestrator.api.nodes.parts import Part, Question
 from orchestrator.api.nodes.paths import closed_paths
 from orchestrator.api.nodes.reads import AgentReader, AskSessions, no_sessions
+from orchestrator.findings.cluster.addresses import if_moved, to_regain_address
 from orchestrator.findings.cluster.fitness import unfit_finding
 from orchestrator.findings.cluster.managers import has_expired, way_back
 from orchestrator.findings.cluster.silence import address_to_examine, advice_for
 from orchestrator.findings.network.encryption import inability
 from orchestrator.findings.network.paths import MESH_PORTS, path_findings
+from orchestrator.queries.addresses import lost_address
 from orchestrator.queries.advice import reported_advice
 from orchestrator.queries.lookup import find_node
 from orchestrator.queries.standby import may_serve_original
@@ -150,6 +152,7 @@ class SystemService(SystemServicer):
         chosen = {node.id for node in nodes}
         unfit = (node.id for node in snapshot.nodes if has_only_lost_tunnels(node))
         ready = sorted((*snapshot.nodes.ids_in(types_pb2.NODE_STATE_READY), *unfit))
+        ready = [id_ for id_ in ready if not lost_address(snapshot.nodes[id_])]
         peers = partners(ready, chosen)  # ids are random, so each group has nodes of all racks
         of_network: list[Finding] = []
 
@@ -180,12 +183,16 @@ class SystemService(SystemServicer):
         answered = await Question([node], partial(call_each, [node], diagnose)).whole()
         address = join_address(node.description.address, node.description.agent_port or AGENT_PORT)
         advice = f"start swarmd there, or let all nodes reach {address} (TCP)"
+        if not takes_calls(node):
+            advice += if_moved(self._store.snapshot(), node)
         if has_left(node):
             advice = swarmctl("node rm {}", node.id)
         elif answered.missing and (silence := await self._why_silent(node)):
             advice = advice_for(silence)
         elif has_expired(node, asked):
             advice = way_back(node, asked)
+        elif remedy := to_regain_address(self._store.snapshot(), node):
+            advice = f"its host has lost its address: {remedy}"
         elif node.behind_nat:
             advice = f"start swarmd there, or let it reach {MESH_PORTS} of the other hosts"
         findings = [Finding(type="swarmd", problem=each, advice=advice) for each in answered.missing]

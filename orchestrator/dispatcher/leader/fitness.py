@@ -21,6 +21,7 @@ from swarm.feature_levels import has_defaults, level_of_node
 from swarm.task_causes import is_out_of_service
 from swarm.v1.types_pb2 import NODE_STATE_READY, HostFault, Node, Unfitness
 
+from orchestrator.queries.addresses import lost_address
 from orchestrator.queries.floating import exclusion_of
 from orchestrator.queries.proxies import cannot_run_proxy, proxy_nodes
 from orchestrator.queries.tunnels import SETTLED, has_ipv6_tunnel, has_keys
@@ -165,4 +166,5 @@ def _witnesses(snapshot: Snapshot, node: Node, now: float) -> Sequence[Node]:
     if not has_tunnels(node):
         return ()
     silent = filter(None, map(snapshot.nodes.get, node.description.fault.silent_node_ids))
-    return [each for each in silent if has_tunnels(each) and not (each.behind_nat and node.behind_nat)]
+    able = (each for each in silent if has_tunnels(each) and not lost_address(each))
+    return [each for each in able if not (each.behind_nat and node.behind_nat)]

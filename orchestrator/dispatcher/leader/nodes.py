@@ -16,7 +16,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.identity.membership import use_mesh_address
 from orchestrator.scheduler.volumes.given import after_report
 from orchestrator.store import Snapshot, Update, copy_of
-from orchestrator.store.features import VOLUME_ROOM, level_of, writes_causes
+from orchestrator.store.features import MOVES, VOLUME_ROOM, level_of, writes_causes
 
 
 @dataclass(frozen=True)
@@ -112,6 +112,8 @@ class NodeIntents:
                 if level_of(cluster) < VOLUME_ROOM:
                     wanted.description.ClearField("volume_room")
                 use_mesh_address(wanted)
+                if node.description.address not in ("", wanted.description.address) and level_of(cluster) >= MOVES:
+                    wanted.status.moved_at.CopyFrom(timestamp(now))
             case Down(message, cause):
                 if cause == types.NODE_CAUSE_LEFT:  # its standalone containers are detached from the swarm's networks
                     wanted.description.ClearField("attachments")

@@ -11,6 +11,7 @@ from swarm.task_causes import is_out_of_service, why_unfit
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import NODE_STATE_READY, Cluster, HostFault, Node, Unfitness
 
+from orchestrator.findings.cluster.addresses import to_regain_address
 from orchestrator.findings.finding import CRITICAL, WARNING, Kind, finding
 from orchestrator.findings.network.paths import MESH_PORTS
 from orchestrator.store import Snapshot
@@ -35,7 +36,7 @@ def unfit_finding(snapshot: Snapshot, node: Node) -> Finding | None:
     if not node.status.HasField("unfit") or not (node.status.state == NODE_STATE_READY or is_out_of_service(node)):
         return None
     unfit, name = node.status.unfit, node_name(node)
-    problem, advice = f"is unfit: {why_unfit(node)}", _repair(snapshot, unfit.fault)
+    problem, advice = f"is unfit: {why_unfit(node)}", _repair(snapshot, node)
     if unfit.spared:
         problem += f". It stays in service, because {_SPARED[unfit.spared]}"
         if unfit.spared == Unfitness.SPARED_OLD_DEFAULTS:
@@ -49,9 +50,11 @@ def unfit_finding(snapshot: Snapshot, node: Node) -> Finding | None:
     return finding("node", name, UNFIT, problem, advice, severity=severity, since=seconds_of(unfit.since))
 
 
-def _repair(snapshot: Snapshot, fault: HostFault) -> str:
-    if fault.kind != HostFault.KIND_TUNNELS:
+def _repair(snapshot: Snapshot, node: Node) -> str:
+    if node.status.unfit.fault.kind != HostFault.KIND_TUNNELS:
         return "see `dmesg` on that host, repair its disk, and reboot it"
+    if remedy := to_regain_address(snapshot, node):
+        return remedy
     ingress, port = snapshot.networks.ingress(), (snapshot.cluster or Cluster()).spec.data_path_port or VXLAN_PORT
     ports = MESH_PORTS if ingress is not None and ingress.encrypted else f"UDP port {port}"
     return (

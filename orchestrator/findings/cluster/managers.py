@@ -12,6 +12,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.consensus import ConsensusStatus
+from orchestrator.findings.cluster.addresses import if_moved, to_find_managers, to_regain_address
 from orchestrator.findings.cluster.silence import advice_for
 from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, Observed, finding
 from orchestrator.queries.advice import reference
@@ -82,8 +83,10 @@ def _lost(snapshot: Snapshot, observed: Observed, now: float) -> Iterator[Findin
     for node_id in sorted(lost, key=snapshot.nodes.name_of):
         name, node = snapshot.nodes.name_of(node_id), snapshot.nodes.get(node_id)
         since, silence = observed.reached_at.get(node_id, 0.0), observed.silences.get(node_id)
+        if consensus.leader_id and node is not None and (remedy := to_regain_address(snapshot, node)):
+            advice = f"its host has lost its address: {remedy}"
         # If its agent responds, its host is up. Only a leader checks this.
-        if consensus.leader_id and node is not None and node.status.state == types.NODE_STATE_READY and not silence:
+        elif consensus.leader_id and node is not None and node.status.state == types.NODE_STATE_READY and not silence:
             if snapshot.cluster is not None and snapshot.cluster.spec.autolock:
                 advice = "it may wait for the unlock key. Run there: " + swarmctl("swarm unlock")
             else:
@@ -94,7 +97,10 @@ def _lost(snapshot: Snapshot, observed: Observed, now: float) -> Iterator[Findin
                 if left >= needed
                 else f"{swarmctl('swarm recover')}, on a manager that is left"
             )
-            advice = f"{way_back(node, now, silence)}. If the host is lost: {final}"
+            moved = if_moved(snapshot, node) if node is not None and consensus.leader_id else ""
+            advice = f"{way_back(node, now, silence)}{moved}. If the host is lost: {final}"
+            if consensus.moved_to:
+                advice = f"{to_find_managers(snapshot, consensus.moved_to)}. Otherwise {advice}"
             if not since and node is not None and node.status.state == types.NODE_STATE_DOWN:
                 since = seconds_of(node.status.since)
         yield finding(

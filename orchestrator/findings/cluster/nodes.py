@@ -15,6 +15,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.controllers.losses import FLAP_WINDOW, FLAPS
+from orchestrator.findings.cluster.addresses import if_moved
 from orchestrator.findings.cluster.managers import lost_managers, to_give_up, way_back
 from orchestrator.findings.finding import CRITICAL, NOTE, STEP, WARNING, Kind, Observed, OpenKind, finding
 from orchestrator.queries.advice import reference, reported_advice
@@ -94,7 +95,8 @@ def node_state(snapshot: Snapshot, node: types.Node, now: float, silence: Silenc
             kind, problem, advice, severity = "left", "left the swarm", swarmctl("node rm {}", node.id), NOTE
         case types.NODE_STATE_DOWN:
             kind, problem = "down", f"is down: {message}" if message else "is down"
-            advice = f"{way_back(node, now, silence)}. If the host is lost: {to_give_up(reference(snapshot, node))}"
+            advice = way_back(node, now, silence) + if_moved(snapshot, node)
+            advice += f". If the host is lost: {to_give_up(reference(snapshot, node))}"
         case _:
             since = seconds_of(node.meta.created_at)
             kind, problem, advice = "unconnected", "has not connected yet", "check that swarmd runs there"

@@ -16,6 +16,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.findings.finding import OpenKind, finding
+from orchestrator.queries.addresses import lost_address
 from orchestrator.queries.tunnels import SETTLED, has_ipv6_tunnel, has_keys, tunnel_address
 from orchestrator.store import Snapshot, features
 from orchestrator.store.tables import node_name
@@ -65,11 +66,14 @@ class Path(NamedTuple):
 
 
 def reported_paths(snapshot: Snapshot, now: float) -> dict[Path, str]:
-    """The closed paths that agents report, with their errors. Leaves out nodes that are down or have just returned.
+    """The closed paths that agents report, with their errors. Leaves out nodes that are down, have just returned, or
+    have lost their address.
 
     Only the swarm's own ports count, because the advice is to open them."""
 
     def is_settled(node: types.Node) -> bool:
+        if lost_address(node):
+            return False
         if has_only_lost_tunnels(node):  # the paths say which port is closed
             return True
         return node.status.state == types.NODE_STATE_READY and now - seconds_of(node.status.since) >= SETTLED
