@@ -22,7 +22,7 @@ from orchestrator.consensus import Consensus, Member
 from orchestrator.findings import Observed, all_findings
 from orchestrator.findings.cluster.managers import lost_managers
 from orchestrator.findings.cluster.nodes import losses
-from orchestrator.findings.cluster.silence import address_to_examine, is_silent
+from orchestrator.findings.cluster.silence import address_to_examine, is_unheard
 from orchestrator.findings.finding import Compared, Failing
 from orchestrator.findings.routes.traffic import SHORT_WINDOW, failing_services, has_errors, newest_sufficient
 from orchestrator.queries.standby import may_serve_original
@@ -125,7 +125,7 @@ class Observer:
         lost = lost_managers(self._consensus.status())
         nodes = filter(None, map(snapshot.nodes.get, {*snapshot.nodes.ids_in(NODE_STATE_DOWN), *lost}))
         silent = (
-            node for node in nodes if (node.id in lost or is_silent(node)) and not may_serve_original(snapshot, node)
+            node for node in nodes if (node.id in lost or is_unheard(node)) and not may_serve_original(snapshot, node)
         )
         return {node.id: address for node in silent if (address := address_to_examine(node))}
 

@@ -16,7 +16,8 @@ def address_to_examine(node: Node) -> str:
     return join_address(node.description.address, node.description.agent_port or AGENT_PORT)
 
 
-def is_silent(node: Node) -> bool:
+def is_unheard(node: Node) -> bool:
+    """Also after a shutdown, because the host may have booted with a wrong date."""
     return node.status.state == NODE_STATE_DOWN and not is_out_of_service(node)
 
 
