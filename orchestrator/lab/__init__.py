@@ -5,7 +5,8 @@
 * `wiring`: namespaces, links, mounts and cgroups. `hosts`: the daemons. `registry`: the image registry.
 * `outside`: lets the lab reach what its machine reaches.
 * `disks`: disks that forget unsynced writes. `forwarder`: ports of 127.0.0.1 that lead to the hosts.
-* `faults`: hosts that half work. `memory`: the memory of a host. `requirements`: what the machine must have.
+* `faults`: hosts that half work. `links`: bad network links. `amounts`: how bad.
+* `memory`: the memory of a host. `requirements`: what the machine must have.
 
 The lab uses `swarmd` as an operator of real hosts would. It imports only `swarm` and `orchestrator.client`.
 """

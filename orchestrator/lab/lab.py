@@ -242,7 +242,7 @@ async def add(name: str, host_name: str, say: Say, *, join: bool = True, memory_
         try:
             await start(layout, host)
         except SwarmError:
-            await _destroy(host)
+            await _destroy(layout, host)
             before.save()
             raise
         await forwarder.follow_hosts(layout)
@@ -257,7 +257,7 @@ async def remove(layout: LabLayout, host: LabHost) -> None:
     require_root()
     async with _exclusively():
         smaller = _existing(layout.name).without_host(host.name)  # `layout` may have hosts that are gone
-        await _destroy(host)
+        await _destroy(layout, host)
         smaller.save()
         await forwarder.follow_hosts(smaller)
 
@@ -281,7 +281,8 @@ def _existing(name: str) -> LabLayout:
     return layout
 
 
-async def _destroy(host: LabHost) -> None:
+async def _destroy(layout: LabLayout, host: LabHost) -> None:
+    await faults.mend_link(layout, host)
     await hosts.power_off(host)
     Disk(host.state_directory).delete()
     if host.state_directory.exists():
@@ -321,19 +322,37 @@ async def cut(layout: LabLayout, host: LabHost) -> None:
     await wiring.set_link(layout, host, up=False)
 
 
-async def break_host(layout: LabLayout, host: LabHost, fault: Fault) -> None:
-    """Gives the host a fault, which lasts until `heal`."""
+async def break_host(layout: LabLayout, host: LabHost, fault: Fault, amount: float = 0) -> None:
+    """Gives the host a fault, which lasts until `heal`. A gap also ends by itself. `amount`: see `amounts`.
+
+    After a new address, `layout` is out of date."""
     _require_powered(host)
-    await faults.begin(layout, host, fault)
+    if fault == Fault.NEW_ADDRESS:
+        await _change_address(layout.name, host.name)
+    else:
+        await faults.begin(layout, host, fault, amount)
+
+
+async def _change_address(name: str, host_name: str, address: str = "") -> None:
+    """Without `address`, the host gets a free one."""
+    async with _exclusively():
+        before = _existing(name)
+        address = address or before.free_address()
+        layout = before.with_address(host_name, address)
+        await wiring.change_address(before, before.host(host_name), address)
+        layout.save()
+        await forwarder.follow_hosts(layout)
 
 
 async def heal(layout: LabLayout, host: LabHost) -> None:
     """Connects the host's network link again, and ends its faults. A host with a read-only disk reboots."""
     _require_powered(host)
-    await faults.end(host)
+    await faults.end(layout, host)
     if Fault.READ_ONLY_DISK in faults.current(host):
         await kill(layout, host)
         await start(layout, host)
+    if host.first_address:
+        await _change_address(layout.name, host.name, host.first_address)
     await wiring.set_link(layout, host, up=True)
 
 
@@ -341,6 +360,7 @@ async def kill(layout: LabLayout, host: LabHost) -> None:
     """Simulates a power loss of the host."""
     _require_powered(host)
     disk = Disk(host.state_directory) if layout.options.disks else None
+    await faults.mend_link(layout, host)
     await hosts.power_off(host, disk)
     if disk is not None:
         await disk.mount()  # so that users can read its files and logs

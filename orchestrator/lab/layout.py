@@ -58,6 +58,11 @@ class Fault(StrEnum):
     FULL_DISK = "full-disk"
     READ_ONLY_DISK = "read-only-disk"
     LOW_MEMORY = "low-memory"
+    GAP = "gap"
+    LOSS = "loss"
+    THIN_LINK = "thin-link"
+    SMALL_MTU = "small-mtu"
+    NEW_ADDRESS = "new-address"
 
 
 @dataclass(frozen=True)
@@ -87,6 +92,7 @@ class LabHost:
     address: str
     outer_address: str = ""  # of its router on the switch, if the host is behind NAT
     memory: int = 0  # bytes for its containers; 0 for all that the machine has
+    first_address: str = ""  # on the switch, while `lab break new-address` has given it another one
 
     @property
     def behind_nat(self) -> bool:
@@ -99,6 +105,16 @@ class LabHost:
     @property
     def router_namespace(self) -> str:
         return f"{self.namespace}-router"
+
+    @property
+    def switch_address(self) -> str:
+        """The address that the switch sees."""
+        return self.outer_address or self.address
+
+    @property
+    def plugged_namespace(self) -> str:
+        """The namespace whose `eth0` leads to the switch."""
+        return self.router_namespace if self.behind_nat else self.namespace
 
     @property
     def namespace_path(self) -> Path:
@@ -222,15 +238,27 @@ class LabLayout:
             raise AlreadyExists(f"lab {self.name!r} already has a host {name!r}; choose another number")
         if 0 < memory < MIN_MEMORY:
             raise InvalidArgument(f"--memory: {memory} bytes are too few for a host; give at least {MIN_MEMORY >> 20}M")
-        used = {ipaddress.ip_address(host.outer_address or host.address).packed[-1] for host in self.hosts}
+        role = "manager" if name.startswith("m") else "worker"
+        return replace(self, hosts=(*self.hosts, LabHost(self.name, name, role, self.free_address(), memory=memory)))
+
+    def with_address(self, name: str, address: str) -> LabLayout:
+        """The lab after a host, or its router, has got this address. Its first address stays reserved."""
+        old = self.host(name)
+        first = old.first_address or old.switch_address
+        new = replace(old, outer_address=address) if old.behind_nat else replace(old, address=address)
+        new = replace(new, first_address="" if address == first else first)
+        return replace(self, hosts=tuple(new if host is old else host for host in self.hosts))
+
+    def free_address(self) -> str:
+        """Raises ResourceExhausted."""
+        taken = (address for host in self.hosts for address in (host.switch_address, host.first_address) if address)
+        used = {ipaddress.ip_address(address).packed[-1] for address in taken}
         free = set(range(1, MAX_HOSTS + 1)) - used
         if not free:
             raise ResourceExhausted(f"a lab has at most {MAX_HOSTS} hosts; remove one with `{labs.command('rm')}`")
         # Gaps come last, because the swarm may still know a removed host by its address.
         number = max(used) + 1 if max(used) < MAX_HOSTS else min(free)
-        address = address6(self.number, number) if self.options.ipv6 else str(self.subnet[number])
-        role = "manager" if name.startswith("m") else "worker"
-        return replace(self, hosts=(*self.hosts, LabHost(self.name, name, role, address, memory=memory)))
+        return address6(self.number, number) if self.options.ipv6 else str(self.subnet[number])
 
     def without_host(self, name: str) -> LabLayout:
         """Raises NotFound, or FailedPrecondition for the last manager."""
@@ -331,6 +359,7 @@ def load(name: str) -> LabLayout | None:
                     node["address"],
                     node.get("outer_address", ""),
                     node.get("memory", 0),
+                    node.get("first_address", ""),
                 )
                 for node in document["nodes"]
             )

@@ -30,6 +30,7 @@ NAMESPACES = Path("/run/netns")
 RUN_BYTES = 256 << 20  # maximum size of a host's run directory
 _NO_DAD = 2  # IFA_F_NODAD: an IPv6 address works at once
 _UNICAST = 1  # RTN_UNICAST
+_MAIN = 254  # RT_TABLE_MAIN
 _MISSING = (errno.ENOENT, errno.ENODEV)
 # A router drops packets that nobody asked for. Otherwise the kernel would track them, and their port would be taken when
 # the host sends to that peer: two hosts behind NAT could never connect directly.
@@ -200,10 +201,9 @@ async def wire_switch(layout: LabLayout) -> None:
 
 async def wire_host(layout: LabLayout, host: LabHost) -> None:
     """Creates a host's namespace and its link to the switch. A host behind NAT gets a router in between."""
+    await _plug_in(layout, host)
     if not host.behind_nat:
-        await _plug_in(layout, host.name, host.namespace, host.address)
         return
-    await _plug_in(layout, host.name, host.router_namespace, host.outer_address)
     await _add_namespace(host.namespace)
     async with _netlink(host.router_namespace) as router, _netlink(host.namespace) as inside:
         await _add_veth(router, "lan", far_name="eth0", far_namespace=host.namespace)
@@ -215,27 +215,36 @@ async def wire_host(layout: LabLayout, host: LabHost) -> None:
     await _in_router(host, "sysctl", "-w", "net.ipv4.ip_forward=1")
 
 
-async def _plug_in(layout: LabLayout, port: str, namespace: str, address: str) -> None:
-    """Creates a namespace whose `eth0` leads to the switch."""
+async def _plug_in(layout: LabLayout, host: LabHost) -> None:
+    """Creates the namespace whose `eth0` leads to the switch."""
+    namespace, mac = host.plugged_namespace, _mac(host.first_address or host.switch_address)
     await _add_namespace(namespace)
     async with _netlink(layout.switch_namespace) as switch, _netlink(namespace) as inside:
-        await _add_veth(switch, port, far_name="eth0", far_namespace=namespace, far_mac=_mac(address))
-        await _configure(switch, port, master="br0")
+        await _add_veth(switch, host.name, far_name="eth0", far_namespace=namespace, far_mac=mac)
+        await _configure(switch, host.name, master="br0")
         await _configure(inside, "lo")
-        length, gateway = (64, layout.gateway6) if layout.options.ipv6 else (24, layout.gateway)
-        await _configure(inside, "eth0", address=f"{address}/{length}", route=gateway)
+        length, gateway = _length_and_gateway(layout)
+        await _configure(inside, "eth0", address=f"{host.switch_address}/{length}", route=gateway)
+
+
+def _length_and_gateway(layout: LabLayout) -> tuple[int, str]:
+    return (64, layout.gateway6) if layout.options.ipv6 else (24, layout.gateway)
 
 
 async def _in_router(host: LabHost, *command: str, stdin: bytes | None = None) -> None:
     await process.run(["nsenter", f"--net={NAMESPACES / host.router_namespace}", *command], stdin=stdin)
 
 
-async def set_outer_address(layout: LabLayout, host: LabHost, address: str) -> None:
-    """Gives the host's router another address of the lab's subnet, until the host is powered off. The kernel then
-    forgets the connections that used the old one."""
-    async with _netlink(host.router_namespace) as router:
-        await router.flush_addr(index=await _index(router, "eth0"), family=socket.AF_INET)
-        await _configure(router, "eth0", address=f"{address}/24", route=layout.gateway)
+async def change_address(layout: LabLayout, host: LabHost, address: str) -> None:
+    """Replaces the address of the host, or of its router, as a DHCP client does.
+
+    The kernel removes the default route with the old address. It is restored only if the host had one."""
+    length, gateway = _length_and_gateway(layout)
+    async with _netlink(host.plugged_namespace) as inside:
+        lengths = [route["dst_len"] async for route in await inside.get_routes(family=socket.AF_INET, table=_MAIN)]
+        with _tolerating(f"remove the address of {host.name}", errno.EADDRNOTAVAIL):
+            await inside.addr("del", index=await _index(inside, "eth0"), address=host.switch_address, prefixlen=length)
+        await _configure(inside, "eth0", address=f"{address}/{length}", route=gateway if 0 in lengths else "")
 
 
 async def set_link(layout: LabLayout, host: LabHost, *, up: bool) -> None:

@@ -103,7 +103,7 @@ class Kind(StrEnum):
 
 
 DEADLY = {Kind.CUT, Kind.OFF, Kind.POWER_CUT, Kind.LOST}
-HALF_WORKING = {Kind(each) for each in layout.Fault}
+HALF_WORKING = {each for each in Kind if each in set(layout.Fault)}
 CHANGES = {
     BLOG: {Change.GOOD: 4, Change.CRASH: 2, Change.FAILED_MIGRATION: 1, Change.DURING_MIGRATION: 2},
     LEDGER: {Change.GOOD: 2, Change.CRASH: 1, Change.RENAME: 3, Change.CRASHING_RENAME: 1, Change.MOVE: 2},

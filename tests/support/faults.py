@@ -30,7 +30,7 @@ from tests.support.waiting import eventually
 @contextmanager
 def broken(lab: TestLab, host: str, fault: str) -> Iterator[None]:
     """`fault` is one of `lab break`."""
-    lab.swarmctl("lab", "break", fault, host)
+    lab.break_hosts(fault, host)
     try:
         yield
     finally:

@@ -24,9 +24,9 @@ from typing import Any
 from swarm.addresses import join_address
 from swarm.v1 import control_pb2
 
-from orchestrator.lab import hosts, lab, wiring
+from orchestrator.lab import amounts, faults, hosts, lab
 from orchestrator.lab.formation import CALL_TIMEOUT, ask_managers
-from orchestrator.lab.layout import STATE_ROOT, LabHost, LabLayout, LabOptions, load
+from orchestrator.lab.layout import STATE_ROOT, Fault, LabHost, LabLayout, LabOptions, load
 from orchestrator.lab.quickstart import BUSYBOX, EXAMPLE
 from tests.support import commands, daemon_logs, inventory
 from tests.support.waiting import TIMEOUT, eventually
@@ -286,8 +286,34 @@ class TestLab:
     def cut(self, host: str) -> None:
         asyncio.run(lab.cut(self.layout, self.host(host)))
 
+    def break_hosts(self, fault: str, *names: str) -> None:
+        """Like `lab break`, with a fault such as `loss=5%`. Without names, it breaks all hosts."""
+        broken = [self.host(name) for name in names] or self.layout.hosts
+
+        async def together() -> None:
+            await asyncio.gather(*(lab.break_host(self.layout, host, *amounts.parse(fault)) for host in broken))
+
+        asyncio.run(together())
+        self.reload()
+
+    def gap(self, seconds: float, *names: str) -> None:
+        """Interrupts the links of these hosts, or of all, and waits until the gap is over."""
+        self.break_hosts(f"gap={seconds:.3f}s", *names)
+        eventually(lambda: all(Fault.GAP not in faults.current(one) for one in self.layout.hosts), timeout=seconds + 30)
+
+    def new_address(self, host: str) -> str:
+        """Gives the host, or its router, another address until `heal`. Returns that address."""
+        self.break_hosts("new-address", host)
+        return self.host(host).switch_address
+
     def heal(self, host: str) -> None:
+        self.reload()
         asyncio.run(lab.heal(self.layout, self.host(host)))
+        self.reload()
+
+    def reload(self) -> None:
+        """Call it after a command has changed the lab's hosts or their addresses."""
+        self.layout = load(self.name)
 
     def kill(self, host: str) -> None:
         asyncio.run(lab.kill(self.layout, self.host(host)))
@@ -297,15 +323,11 @@ class TestLab:
 
     def add(self, host: str, *flags: str) -> None:
         self.swarmctl("lab", "add", *flags, host, timeout=300)
-        self.layout = load(self.name)
+        self.reload()
 
     def remove(self, host: str) -> None:
         self.swarmctl("lab", "rm", host)
-        self.layout = load(self.name)
-
-    def change_outer_address(self, host: str, address: str) -> None:
-        """Gives the router of a host behind NAT another address of the lab's subnet."""
-        asyncio.run(wiring.set_outer_address(self.layout, self.host(host), address))
+        self.reload()
 
     def wait_ready(self, *names: str, timeout: float = 60) -> None:
         asyncio.run(lab.wait_ready(self.layout, set(names) or {host.name for host in self.layout.hosts}, timeout))

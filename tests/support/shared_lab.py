@@ -59,6 +59,7 @@ class SharedLab:
     def reset(self) -> None:
         lab = self._lab
         with self._discarded_on_error():
+            lab.reload()
             for host in lab.layout.hosts:
                 lab.start(host.name)
                 lab.heal(host.name)

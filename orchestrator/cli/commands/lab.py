@@ -8,6 +8,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Coroutine
 from functools import partial
+from ipaddress import ip_address
 from typing import Annotated, Any
 
 import typer
@@ -18,9 +19,11 @@ from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import for_each
 from orchestrator.client import contexts, labs, target
 from orchestrator.client.labs import DEFAULT_LAB
+from orchestrator.lab import amounts
 from orchestrator.lab.layout import Fault, LabHost, LabLayout, LabOptions, load
 
 DEFAULT_MANAGERS, DEFAULT_WORKERS = 3, 2
+ALL_HOSTS = "all"
 
 app = typer.Typer(
     help="A whole swarm on this machine, each host a network namespace",
@@ -68,6 +71,10 @@ Host = Annotated[str, typer.Argument(metavar="HOST", help="A host of the lab: m1
 Hosts = Annotated[
     list[str], typer.Argument(metavar="HOST…", help="Hosts of the lab: m1, w1 …", autocompletion=_host_names)
 ]
+HostsOrAll = Annotated[
+    list[str],
+    typer.Argument(metavar="HOST…", help=f"Hosts of the lab: m1, w1 …, or {ALL_HOSTS}", autocompletion=_host_names),
+]
 
 
 def _layout(name: str | None) -> LabLayout:
@@ -89,6 +96,10 @@ def _to_each(
 ) -> None:
     layout = _layout(name)
     for_each(references, lambda reference: asyncio.run(action(layout, layout.host(reference))))
+
+
+def _expanded(name: str | None, references: list[str]) -> list[str]:
+    return [host.name for host in _layout(name).hosts] if references == [ALL_HOSTS] else references
 
 
 @app.command(short_help="Build a lab with the image and service `web`")
@@ -195,15 +206,13 @@ def ls(
         return
     output.table(
         ["NAME", "RUNNING", "ADDRESSES"],
-        [
-            [
-                layout.name,
-                f"{len(running[layout.name])} of {len(layout.hosts)}",
-                f"{layout.hosts[0].address} to {layout.hosts[-1].outer_address or layout.hosts[-1].address}",
-            ]
-            for layout in found
-        ],
+        [[layout.name, f"{len(running[layout.name])} of {len(layout.hosts)}", _range(layout)] for layout in found],
     )
+
+
+def _range(layout: LabLayout) -> str:
+    addresses = sorted(ip_address(host.switch_address) for host in layout.hosts)
+    return f"{addresses[0]} to {addresses[-1]}"
 
 
 @app.command(short_help="Show the hosts of a lab")
@@ -319,24 +328,33 @@ def cut(hosts: Hosts, name: Found = None) -> None:
     _to_each(name, hosts, lab.cut)
 
 
-@app.command("break", short_help="Break the tunnels, disk or memory of hosts")
+@app.command("break", short_help="Break the network, disk or memory of hosts")
 def break_hosts(
-    fault: Annotated[Fault, typer.Argument(metavar="FAULT", help=", ".join(Fault))], hosts: Hosts, name: Found = None
+    fault: Annotated[
+        str,
+        typer.Argument(
+            metavar="FAULT", help=", ".join(map(amounts.example, Fault)), autocompletion=lambda: list(map(str, Fault))
+        ),
+    ],
+    hosts: HostsOrAll,
+    name: Found = None,
 ) -> None:
     """Give running hosts a fault until `lab heal`.
 
-    The first four drop that traffic. Faults of disks need `lab up --disks`."""
+    The first four drop that traffic. Faults of disks need `lab up --disks`. The amounts shown are the defaults.
+    A gap ends by itself."""
     from orchestrator.lab import lab
 
-    _to_each(name, hosts, partial(lab.break_host, fault=fault))
+    kind, amount = amounts.parse(fault)
+    _to_each(name, _expanded(name, hosts), partial(lab.break_host, fault=kind, amount=amount))
 
 
 @app.command(short_help="Undo `lab cut` and `lab break`")
-def heal(hosts: Hosts, name: Found = None) -> None:
+def heal(hosts: HostsOrAll, name: Found = None) -> None:
     """Undo `lab cut` and `lab break`. A host with a read-only disk reboots."""
     from orchestrator.lab import lab
 
-    _to_each(name, hosts, lab.heal)
+    _to_each(name, _expanded(name, hosts), lab.heal)
 
 
 @app.command(short_help="Power off hosts; their disks are kept")

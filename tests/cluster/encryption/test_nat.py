@@ -180,8 +180,7 @@ def test_nodes_connect_directly_also_with_new_keys_and_a_new_outer_address(shop:
         assert "Direct to: w3" in connection(shop, "w2")
         exchange()
 
-        outer = str(shop.layout.subnet[100])
-        shop.change_outer_address("w2", outer)
+        outer = shop.new_address("w2")
         isolate(shop)
         eventually(lambda: f"Outer address: {outer}:" in connection(shop, "w2"), timeout=60)
         pair.wait_connected()

@@ -21,6 +21,19 @@ def test_a_plan_names_managers_first_and_counts_addresses_from_one() -> None:
     assert layout.registry == "198.18.0.253:5000"
 
 
+def test_a_host_with_a_new_address_keeps_its_first_one_reserved() -> None:
+    first = plan("t", 1, 2, [], LabOptions(nat=1))
+    layout = first
+    for name in ("w2", "w1", "w1"):
+        layout = layout.with_address(name, layout.free_address())
+    assert [host.switch_address for host in layout.hosts] == ["198.18.0.1", "198.18.0.6", "198.18.0.4"]
+    assert layout.host("w2").address == first.host("w2").address, "its router got the address"
+    assert layout.with_host("w3").host("w3").address == "198.18.0.7"
+    for host in layout.hosts[1:]:
+        layout = layout.with_address(host.name, host.first_address)
+    assert layout == first
+
+
 def test_the_tour_shows_the_addresses_of_a_first_lab() -> None:
     shown = re.findall(r"198\.18\.\d+\.\d+", (ROOT / "docs/guides/lab.md").read_text())
     subnet = plan("t", 3, 2, []).subnet
