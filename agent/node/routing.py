@@ -13,7 +13,7 @@ from swarm.v1.types_pb2 import HostProblem
 
 from agent.network.bridge.allocation import POOLS
 from agent.network.container.sandboxes import as_swarm_error
-from agent.network.host import routes
+from agent.network.host import replies, routes
 from agent.network.host.notifications import has_unread, subscribe_to_routes
 from agent.network.host.routes import HostNetwork
 from agent.network.layout import STANDALONE_ALIAS, STANDALONE_BRIDGE_PREFIX, ours
@@ -59,6 +59,7 @@ class HostRoutes:
 def _follow(address: str) -> Routing:
     local = routes.address_behind(address) if address else ""
     routes.keep_local(address if local else "")
+    replies.keep(is_member=bool(address))
     found = routes.networks()
     return Routing(reported(found), local, tuple(_overlapping_bridges(found))[:1])
 

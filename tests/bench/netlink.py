@@ -62,7 +62,7 @@ def containers() -> None:
         namespaces.enter(inner[number])
         with NetlinkSocket() as netlink:
             links = {link.name: link.index for link in rtnetlink.list_links(netlink)}
-            requests = [rtnetlink.set_up(1, "lo"), rtnetlink.add_mark_rule(1, 255, 100, 100)]
+            requests = [rtnetlink.set_up(1, "lo"), rtnetlink.add_mark_rule(rtnetlink.MarkRule(1, 255, 100, 100))]
             for n in (0, 1):
                 index = links[f"eth{n}"]
                 requests += [rtnetlink.set_up(index, ""), rtnetlink.add_address(index, f"10.{n}.0.2/16", "")]

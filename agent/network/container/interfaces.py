@@ -153,7 +153,7 @@ def _inner_requests(wiring: Wiring, links: Mapping[str, int]) -> Iterable[Reques
     ingress = wiring.ingress
     if ingress is not None and ingress.gateway:
         yield rtnetlink.add_route("", gateway=ingress.gateway, index=links[ingress.name], table=INGRESS_ROUTES)
-        yield rtnetlink.add_mark_rule(MARK_PREFIX, MARK_MASK, INGRESS_ROUTES, INGRESS_RULE_PRIORITY)
+        yield rtnetlink.add_mark_rule(rtnetlink.MarkRule(MARK_PREFIX, MARK_MASK, INGRESS_ROUTES, INGRESS_RULE_PRIORITY))
 
 
 def rewire(tools: Tools, path: Path, old: Wiring, new: Wiring) -> None:

@@ -25,7 +25,8 @@ MAX_READS = 10_000  # of one socket in one call
 
 # From linux/rtnetlink.h, linux/netfilter/nfnetlink.h and nf_tables.h
 _LINKS_AND_ADDRESSES, _NFTABLES = 0x1 | 0x10, 1 << 6
-_ROUTES, _ALL_ADDRESSES = 0x40, 0x10 | 0x100
+_ALL_ADDRESSES = 0x10 | 0x100
+_ROUTES, _ROUTING_RULES, _IPV4_SETTINGS = 0x40, 0x80, 1 << 23
 _SO_RCVBUFFORCE = 33
 _NEW_GENERATION = 10 << 8 | 15  # the last message of a transaction
 _TABLE_NAME, _PROCESS_NAME = 1, 3
@@ -90,8 +91,8 @@ class Notifications:
 
 
 def subscribe_to_routes() -> socket.socket:
-    """A socket that gets a message if an interface, an IPv4 address or an IPv4 route changes. Raises OSError."""
-    return _subscribe(NETLINK_ROUTE, _LINKS_AND_ADDRESSES | _ROUTES, buffer_bytes=0)
+    """A socket that gets a message if an interface or anything about IPv4 routing changes. Raises OSError."""
+    return _subscribe(NETLINK_ROUTE, _LINKS_AND_ADDRESSES | _ROUTES | _ROUTING_RULES | _IPV4_SETTINGS, buffer_bytes=0)
 
 
 def subscribe_to_addresses() -> socket.socket:

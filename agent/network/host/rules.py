@@ -26,6 +26,7 @@ from dataclasses import dataclass
 from swarm import names
 from swarm.v1 import types_pb2 as types
 
+from agent.network.host import replies
 from agent.network.ipv6.listeners import ipv4_side
 from agent.network.kernel.ruleset import MISSED, Chain, ElementSet, Table, balanced
 from agent.network.layout import BRIDGE_PREFIX, BUILD_BRIDGE_PREFIX, STANDALONE_BRIDGE_PREFIX, TABLE, rotation
@@ -156,10 +157,12 @@ def host_table(
     opened = openings(targets)
     tunnel_port = ordered[0].port if ordered else names.VXLAN_PORT
     chains = {**opened.chains, **_filters(tunnel_port), "source_nat": _postrouting(ordered)}
+    chains |= replies.chains({overlay.subnet for overlay in ordered if overlay.gateway})
     if subnet := next((overlay.subnet for overlay in ordered if overlay.encrypted and overlay.ingress), ""):
         # If another program deletes its bridge, the packets of published ports and the proxy would follow the default route.
         rule = f'ip daddr {subnet} oifname != "{BRIDGE_PREFIX}*" oifname != "lo" drop'
-        chains["astray"] = Chain((rule,), "type filter hook postrouting priority 0; policy accept;")
+        answer = f"{replies.IS_OUTSIDER} ct direction reply accept"
+        chains["astray"] = Chain((answer, rule), "type filter hook postrouting priority 0; policy accept;")
     return Table(
         "ip",
         TABLE,

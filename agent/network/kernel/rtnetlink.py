@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from agent.network.kernel.netlink import (
     EXISTS,
     GONE,
+    NLM_F_APPEND,
     NLM_F_CREATE,
     NLM_F_EXCL,
     NLM_F_REPLACE,
@@ -28,9 +29,9 @@ from agent.network.kernel.netlink import (
 
 RTM_NEWLINK, RTM_DELLINK, RTM_GETLINK, RTM_SETLINK = 16, 17, 18, 19
 RTM_NEWADDR, RTM_DELADDR, RTM_GETADDR = 20, 21, 22
-RTM_NEWROUTE, RTM_GETROUTE = 24, 26
+RTM_NEWROUTE, RTM_DELROUTE, RTM_GETROUTE = 24, 25, 26
 RTM_NEWNEIGH, RTM_DELNEIGH, RTM_GETNEIGH = 28, 29, 30
-RTM_NEWRULE = 32
+RTM_NEWRULE, RTM_DELRULE, RTM_GETRULE = 32, 33, 34
 
 IFLA_ADDRESS, IFLA_IFNAME, IFLA_MTU, IFLA_MASTER = 1, 3, 4, 10
 IFLA_LINKINFO, IFLA_IFALIAS, IFLA_GROUP, IFLA_NET_NS_FD = 18, 20, 27, 28
@@ -48,14 +49,16 @@ IFA_F_NODAD = 2  # an IPv6 address works at once, without a search for duplicate
 IFA_F_TEMPORARY, IFA_F_PERMANENT = 0x01, 0x80  # in IPv4, the first means a secondary address
 IFA_F_DADFAILED, IFA_F_DEPRECATED, IFA_F_TENTATIVE = 0x08, 0x20, 0x40
 RTA_DST, RTA_OIF, RTA_GATEWAY, RTA_PRIORITY, RTA_PREFSRC, RTA_TABLE = 1, 4, 5, 6, 7, 15
-RT_TABLE_MAIN, RTPROT_STATIC, RTN_UNICAST = 254, 4, 1
-FRA_PRIORITY, FRA_FWMARK, FRA_TABLE, FRA_FWMASK = 6, 10, 15, 16
+RTA_METRICS, RTA_MULTIPATH, RTA_VIA = 8, 9, 18
+RT_TABLE_MAIN, RTPROT_STATIC, RTN_UNICAST, RTNH_F_ONLINK = 254, 4, 1, 4
+FRA_IIFNAME, FRA_PRIORITY, FRA_FWMARK, FRA_TABLE, FRA_FWMASK = 3, 6, 10, 15, 16
 FR_ACT_TO_TBL = 1
 
 _IFINFO = struct.Struct("=BxHiII")
 _IFADDR = struct.Struct("=BBBBI")
 _NEIGHBOUR = struct.Struct("=BxxxiHBB")
 _ROUTE = struct.Struct("=BBBBBBBBI")
+_ROUTE_CONTENT = (RTA_DST, RTA_OIF, RTA_GATEWAY, RTA_PRIORITY, RTA_PREFSRC, RTA_METRICS, RTA_MULTIPATH, RTA_VIA)
 
 
 @dataclass(frozen=True)
@@ -101,8 +104,24 @@ class Route:
     source: str  # empty: the kernel chooses
     has_gateway: bool
     is_unicast: bool
-    in_main_table: bool
+    table: int
     protocol: int  # says which program added it
+    content: bytes  # the message without its table and protocol, for `add_route_in`
+
+    @property
+    def in_main_table(self) -> bool:
+        return self.table == RT_TABLE_MAIN
+
+
+@dataclass(frozen=True)
+class MarkRule:
+    """Uses `table` to route packets whose mark, under the mask, equals `mark`."""
+
+    mark: int
+    mask: int
+    table: int
+    priority: int
+    interface: str = ""  # only packets that arrive there
 
 
 def mac_bytes(mac: str) -> bytes:
@@ -198,11 +217,29 @@ def _short_table(table: int) -> int:
     return table if table < 256 else 0
 
 
-def add_mark_rule(mark: int, mask: int, table: int, priority: int) -> Request:
-    """Uses `table` to route packets whose mark, under the mask, equals `mark`."""
-    head = _ROUTE.pack(socket.AF_INET, 0, 0, 0, _short_table(table), 0, 0, FR_ACT_TO_TBL, 0)
-    tail = u32(FRA_PRIORITY, priority) + u32(FRA_FWMARK, mark) + u32(FRA_FWMASK, mask) + u32(FRA_TABLE, table)
-    return Request(RTM_NEWRULE, NLM_F_CREATE | NLM_F_EXCL, head + tail, f"add the rule for mark {mark:#x}", EXISTS)
+def add_route_in(table: int, content: bytes) -> Request:
+    """Adds a copy of a route to this table. `content`: see `Route`."""
+    payload = content + u32(RTA_TABLE, table)
+    return Request(RTM_NEWROUTE, NLM_F_CREATE | NLM_F_APPEND, payload, f"add a route to table {table}", EXISTS)
+
+
+def delete_route_in(table: int, content: bytes) -> Request:
+    return Request(RTM_DELROUTE, 0, content + u32(RTA_TABLE, table), f"remove a route from table {table}", GONE)
+
+
+def _mark_rule(rule: MarkRule) -> bytes:
+    head = _ROUTE.pack(socket.AF_INET, 0, 0, 0, _short_table(rule.table), 0, 0, FR_ACT_TO_TBL, 0)
+    head += u32(FRA_PRIORITY, rule.priority) + u32(FRA_FWMARK, rule.mark) + u32(FRA_FWMASK, rule.mask)
+    return head + u32(FRA_TABLE, rule.table) + (text(FRA_IIFNAME, rule.interface) if rule.interface else b"")
+
+
+def add_mark_rule(rule: MarkRule) -> Request:
+    what = f"add the rule for mark {rule.mark:#x}"
+    return Request(RTM_NEWRULE, NLM_F_CREATE | NLM_F_EXCL, _mark_rule(rule), what, EXISTS)
+
+
+def delete_mark_rule(rule: MarkRule) -> Request:
+    return Request(RTM_DELRULE, 0, _mark_rule(rule), f"remove the rule for mark {rule.mark:#x}", GONE)
 
 
 def _forward(index: int, mac: str, flags: int, destination: str = "", *, static: bool = True) -> bytes:
@@ -303,8 +340,9 @@ def list_routes(netlink: NetlinkSocket) -> list[Route]:
     """The IPv4 routes of all tables. Those to one destination are in the order of their metrics."""
     found = []
     for body in netlink.dump(RTM_GETROUTE, _ROUTE.pack(socket.AF_INET, 0, 0, 0, 0, 0, 0, 0, 0)):
-        _, length, _, _, table, protocol, _, kind, _ = _ROUTE.unpack_from(body)
+        family, length, _, tos, table, protocol, scope, kind, flags = _ROUTE.unpack_from(body)
         values = attributes(body[_ROUTE.size :])
+        head = _ROUTE.pack(family, length, 0, tos, 0, RTPROT_STATIC, scope, kind, flags & RTNH_F_ONLINK)
         found.append(
             Route(
                 destination=ipaddress.IPv4Network((values.get(RTA_DST, 0), length)),
@@ -312,10 +350,24 @@ def list_routes(netlink: NetlinkSocket) -> list[Route]:
                 source=socket.inet_ntoa(values[RTA_PREFSRC]) if RTA_PREFSRC in values else "",
                 has_gateway=RTA_GATEWAY in values,
                 is_unicast=kind == RTN_UNICAST,
-                in_main_table=table == RT_TABLE_MAIN,
+                table=_number(values.get(RTA_TABLE, b"")) or table,
                 protocol=protocol,
+                content=head + b"".join(attribute(key, values[key]) for key in _ROUTE_CONTENT if key in values),
             )
         )
+    return found
+
+
+def list_mark_rules(netlink: NetlinkSocket) -> list[MarkRule]:
+    """The IPv4 routing rules that look at marks."""
+    found = []
+    for body in netlink.dump(RTM_GETRULE, _ROUTE.pack(socket.AF_INET, 0, 0, 0, 0, 0, 0, 0, 0)):
+        values = attributes(body[_ROUTE.size :])
+        mark, mask, table, priority = (
+            _number(values.get(key, b"")) for key in (FRA_FWMARK, FRA_FWMASK, FRA_TABLE, FRA_PRIORITY)
+        )
+        if mask:
+            found.append(MarkRule(mark, mask, table, priority, _string(values.get(FRA_IIFNAME, b""))))
     return found
 
 
