@@ -21,6 +21,7 @@
 `./dev bench --database [--runs N]` measures how long PostgreSQL's failover pauses writes: see `tests.bench.database`.
 With `--address`, it does that on test servers.
 `./dev bench --hosts-fail [PART…]` measures what a failing host costs a site: see `tests.bench.hosts_fail`.
+`./dev bench --gaps [PART…] [--vs-docker]` measures what bad links and dead hosts cost: see `tests.bench.gaps.table`.
 `./dev bench --dashboard SERVICES` measures whether the web page stays smooth: see `tests.bench.dashboard`."""
 
 from __future__ import annotations
@@ -62,17 +63,16 @@ from tests.bench import (
     webhooks,
 )
 from tests.bench.docker_swarm import DockerSwarm
+from tests.bench.gaps import table as gaps
 from tests.bench.ours import Ours, Released, usable
 from tests.bench.reporting import report, say
 from tests.bench.scale import comparison
 from tests.bench.scale import table as scale
-from tests.bench.scenarios import Figures, create, on_overlay, plan
+from tests.bench.scenarios import NETWORK, SETTLING, Figures, create, on_overlay, plan
 from tests.bench.subject import Missed, Subject
 from tests.support.releases import RELEASES
 
-NETWORK = "benchnet"
 REST = 1.0  # seconds before each scenario: daemons still tidy up when the last container is gone
-SETTLING = 15.0  # seconds until a new service is idle; Nomad watches its tasks for 10 s
 
 
 def main() -> None:
@@ -132,6 +132,7 @@ def main() -> None:
     parser.add_argument("--database", action="store_true", help="only PostgreSQL with standbys, whose hosts lose power")
     parser.add_argument("--autoscaling", action="store_true", help="only how soon replicas follow a tripled load")
     parser.add_argument("--hosts-fail", nargs="*", choices=hosts_fail.PARTS, help="only hosts that half work or die")
+    parser.add_argument("--gaps", nargs="*", choices=list(gaps.PARTS), help="only gaps in the network, and dead hosts")
     options = parser.parse_args()
     if options.vs_nomad and (
         options.engine or options.streams or options.same_client or options.loop or options.builds
@@ -162,6 +163,8 @@ def main() -> None:
         database.main(options.runs)
     elif options.hosts_fail is not None:
         hosts_fail.main(options.hosts_fail or hosts_fail.PARTS, options.runs)
+    elif options.gaps is not None:
+        gaps.main(options.gaps, options.runs, vs_docker=options.vs_docker)
     elif options.autoscaling:
         availability.autoscaling()
     elif options.uploads:
@@ -202,6 +205,7 @@ def main() -> None:
         compare(options)
         if options.vs_docker and not (options.engine or options.streams or options.same_client or options.overlay):
             compare_builds(options)
+            gaps.main((), options.runs, vs_docker=True)
 
 
 def compare_builds(options: argparse.Namespace) -> None:

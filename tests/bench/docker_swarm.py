@@ -42,14 +42,16 @@ class _UnixConnection(http.client.HTTPConnection):
 
 
 class DockerSwarm:
-    name = "docker"
     image = IMAGE
 
-    def __init__(self, hosts: int = 5, managers: int = 3, *, path: str = "") -> None:
-        """`path` is the PATH of another version's daemons."""
+    def __init__(self, hosts: int = 5, managers: int = 3, *, path: str = "", is_tuned: bool = False) -> None:
+        """`path` is the PATH of another version's daemons. `is_tuned`: with a heartbeat of 1 s and no restart delay."""
+        self.name = "docker, 1 s" if is_tuned else "docker"
+        self._swarm_options = ("--dispatcher-heartbeat=1s",) if is_tuned else ()
+        self._service_options = ("--restart-delay=0s",) if is_tuned else ()
         self._environment = {**os.environ, "PATH": path} if path else None
         self._hosts, self._managers = hosts, managers
-        self._switch = Switch(PREFIX, hosts)
+        self._switch = Switch(f"{PREFIX}t" if is_tuned else PREFIX, hosts)
         self._directory = Path(tempfile.mkdtemp(prefix="bdk-", dir="/tmp"))
         self._daemons: dict[int, subprocess.Popen[bytes]] = {}
         self._cut: set[int] = set()
@@ -81,7 +83,7 @@ class DockerSwarm:
                 ["tar", "-C", str(self._directory / "image"), "-c", "."], stdout=subprocess.PIPE
             ) as tar:
                 self.docker(i, "import", "-c", 'CMD ["/bin/sleep","100000"]', "-", IMAGE, stdin=tar.stdout)
-        self.docker(1, "swarm", "init", "--advertise-addr", "198.51.100.1")
+        self.docker(1, "swarm", "init", "--advertise-addr", "198.51.100.1", *self._swarm_options)
         for i in range(2, self._hosts + 1):
             role = "manager" if i <= self._managers else "worker"
             token = self.docker(1, "swarm", "join-token", "-q", role).strip()
@@ -174,7 +176,7 @@ class DockerSwarm:
         extra = ("--network", network) if network else ()
         self.docker(
             self._manager(), "service", "create", "-d", "--no-resolve-image", "--stop-signal", "KILL", "--name", service,
-            "--replicas", str(replicas), *extra, IMAGE,
+            "--replicas", str(replicas), *self._service_options, *extra, IMAGE,
         )  # fmt: skip
 
     def _tasks(self, service: str) -> list[Any]:

@@ -12,7 +12,7 @@ def say(line: str) -> None:
 
 def report(names: list[str], times: dict[tuple[str, str], list[float]], title: str = "seconds") -> None:
     """One line for each figure: median (minimum–maximum) of each subject, and the ratio of each other to the first."""
-    header = f"{title + ': median (min–max)':34}" + "".join(f"{name:>26}" for name in names)
+    header = f"{title + ': median (min–max)':36}" + "".join(f"{name:>26}" for name in names)
     print(header + "      ratio" * (len(names) - 1))
     for figure in dict.fromkeys(figure for figure, _ in times):
         cells, medians = "", []
@@ -25,4 +25,4 @@ def report(names: list[str], times: dict[tuple[str, str], list[float]], title: s
                 medians.append(0)
                 cells += "–".rjust(26)
         ratio = "".join(f"{each / medians[0]:10.1f}×" if each and medians[0] else " " * 11 for each in medians[1:])
-        print(f"{figure:34}{cells}{ratio}", flush=True)
+        print(f"{figure:36}{cells}{ratio}", flush=True)

@@ -7,12 +7,14 @@ import itertools
 import time
 from collections.abc import Callable
 
-from tests.bench.subject import Subject, wait
+from tests.bench.subject import Missed, Subject, wait
 
 Figures = dict[str, float]
 _unique = itertools.count(1)
 
 ON_OVERLAY = 10
+NETWORK = "benchnet"
+SETTLING = 15.0  # seconds until a new service is idle; Nomad watches its tasks for 10 s
 
 
 def _settle(subject: Subject) -> None:
@@ -44,22 +46,36 @@ def on_overlay(subject: Subject, network: str, *, loses_host: bool = True) -> Fi
     wait(lambda: subject.updated(service), f"{subject.name}: updated")
     figures[f"update {ON_OVERLAY} by 2"] = time.monotonic() - start
     if loses_host:
-        figures["lost host → replacements run"] = _lose_host(subject, service)
+        figures |= _lose_host(subject, service)
     subject.remove(service)
     _settle(subject)
     return figures
 
 
-def _lose_host(subject: Subject, service: str) -> float:
+def lost_host(subject: Subject, network: str) -> Figures:
+    """Only the last figure of `on_overlay`."""
+    service = f"o{next(_unique)}"
+    subject.create(service, ON_OVERLAY, network=network)
+    try:
+        wait(lambda: subject.running(service) >= ON_OVERLAY, f"{subject.name}: {ON_OVERLAY} running on an overlay")
+        return _lose_host(subject, service)
+    finally:
+        subject.remove(service)
+        _settle(subject)
+
+
+def _lose_host(subject: Subject, service: str) -> Figures:
     start = time.monotonic()
     worker = subject.cut_worker()
     try:
+        if subject.running_elsewhere(service, worker) >= ON_OVERLAY:
+            raise Missed(f"{subject.name}: the lost host had no task")
         wait(lambda: subject.running_elsewhere(service, worker) >= ON_OVERLAY, f"{subject.name}: replaced")
         seconds = time.monotonic() - start
     finally:
         subject.heal(worker)
     wait(subject.healthy, f"{subject.name}: healthy again")
-    return seconds
+    return {"lost host → replacements run": seconds}
 
 
 def lost_leader(subject: Subject) -> Figures:
