@@ -20,6 +20,7 @@ ROUNDS = (
     Round(3, Action.NONE, (Operation(LEDGER, Change.RENAME),), (Fault(Kind.POWER_CUT, WEB),)),
     Round(4, Action.NONE, (Operation(BLOG, Change.GOOD),), BLACKOUT, hold=2),
     Round(5, Action.NONE, (Operation(ALBUM, Change.RESTORE),)),
+    Round(6, Action.NONE, (Operation(BLOG, Change.GOOD),), (Fault(Kind.GAP, WEB),), hold=2.5),
 )
 
 

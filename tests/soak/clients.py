@@ -7,6 +7,7 @@ import http.client
 import itertools
 import json
 import re
+import socket
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
@@ -14,6 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import partial
 
+from orchestrator.lab import wiring
 from tests.soak import album, projects, shop
 from tests.soak.facts import Ack, Album, Container, Probe, Problem, Reading, Span, Write
 from tests.soak.plan import ALBUM, BLOG, LEDGER, STEADY
@@ -27,7 +29,7 @@ PAGES, ORDERS, UPLOADS = OF_SHOP = (
     "orders",
     "uploads",
 )  # clients; those of the blog and the album have their stacks' names
-CROWD = "the crowd"
+CROWD, BARE = "the crowd", "a bare server"
 PAUSE = 0.4  # seconds between two steps of each loop
 STATUS_PAUSE = 4.0
 FAILURES = (AssertionError, OSError, http.client.HTTPException)
@@ -98,7 +100,7 @@ class Clients:
         self._album = replace(self.shop, domain=album.DOMAIN)
         self._numbers, self._names = itertools.count(1), map(str, itertools.count(1))
         self._writer_ports = list(WRITER_PORTS.values())  # the one that responded last comes first
-        self._probes: dict[str, list[Probe]] = {client: [] for client in (BLOG, ALBUM, *OF_SHOP, CROWD)}
+        self._probes: dict[str, list[Probe]] = {client: [] for client in (BLOG, ALBUM, *OF_SHOP, CROWD, BARE)}
         self.manager = STEADY  # the one to ask; each round chooses one that its faults spare
         self.acks: list[Ack] = []
         self.photos: list[Ack] = []
@@ -126,6 +128,22 @@ class Clients:
     def crowd(self) -> contextlib.AbstractContextManager[None]:
         """Up to 20 further pages a second."""
         return _repeating(PAUSE, *[partial(self._probe, CROWD, partial(version_of, self.shop))] * 8)
+
+    @contextlib.contextmanager
+    def beside_bare_server(self, host: str) -> Iterator[None]:
+        """The client BARE connects to a port of that host, with which the swarm has nothing to do."""
+        place = self._lab.host(host)
+        with wiring.socket_in(place.namespace, socket.AF_INET, socket.SOCK_STREAM) as server:
+            server.bind((place.address, 0))
+            server.listen()
+            server.settimeout(self.shop.timeout)
+
+            def call() -> None:
+                with socket.create_connection(server.getsockname(), self.shop.timeout):
+                    server.accept()[0].close()
+
+            with _repeating(PAUSE, partial(self._probe, BARE, call)):
+                yield
 
     def since(self, began: float, clients: Iterable[str] = (BLOG, ALBUM, *OF_SHOP)) -> dict[str, list[Probe]]:
         return {client: [each for each in self._probes[client] if each.ended >= began] for client in clients}

@@ -29,6 +29,7 @@ class Limits:
     stateful: float = 60.0  # and of one with `failover: 30s`, or with standbys
     # An election after 17 s, then 15 s for a blocked agent to count as down, the failover's 30 s, and the tasks' start.
     leaders_disk: float = 80.0
+    beyond_gap: float = 5.0  # how much longer than a bare server a site may pause
     recovery: float = 100.0  # a site that is still down has not returned by itself
     heartbeat: int = 0  # the swarm's default
 
@@ -40,6 +41,7 @@ UNTIMED = Limits(
     stateless=math.inf,
     stateful=math.inf,
     leaders_disk=math.inf,
+    beyond_gap=math.inf,
     recovery=CONVERGENCE,
     heartbeat=3,
 )

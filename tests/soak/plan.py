@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import random
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -25,6 +26,7 @@ LEADER, PRIMARY, HOLDER, WEB, DATABASE = "leader", "primary", "holder", "web", "
 FIRST_BLACKOUT, BLACKOUT_PERIOD = 5, 30  # rounds
 LASTING = 45  # a single fault with this hold continues until the sites are back
 HOLDS = (2, 6, 12, 22, LASTING, LASTING)  # seconds; a node is down after 3, a lease ends after 20, a failover at 33
+SHORTEST_GAP, LONGEST_GAP = 0.5, 60.0  # seconds
 
 
 class Action(StrEnum):
@@ -95,6 +97,7 @@ class Kind(StrEnum):
     FULL_DISK = "full-disk"
     READ_ONLY_DISK = "read-only-disk"
     LOW_MEMORY = "low-memory"
+    GAP = "gap"
 
     @property
     def hits_node(self) -> bool:
@@ -103,7 +106,7 @@ class Kind(StrEnum):
 
 
 DEADLY = {Kind.CUT, Kind.OFF, Kind.POWER_CUT, Kind.LOST}
-HALF_WORKING = {each for each in Kind if each in set(layout.Fault)}
+HALF_WORKING = {each for each in Kind if each in set(layout.Fault)} - {Kind.GAP}
 CHANGES = {
     BLOG: {Change.GOOD: 4, Change.CRASH: 2, Change.FAILED_MIGRATION: 1, Change.DURING_MIGRATION: 2},
     LEDGER: {Change.GOOD: 2, Change.CRASH: 1, Change.RENAME: 3, Change.CRASHING_RENAME: 1, Change.MOVE: 2},
@@ -144,7 +147,7 @@ class Round:
     action: Action = Action.NONE
     operations: tuple[Operation, ...] = ()  # they run at the same time, and during the action
     faults: tuple[Fault, ...] = ()
-    hold: int = LASTING  # seconds until they are healed
+    hold: float = LASTING  # seconds until they are healed
     after_submission: bool = True  # the delays count from the rehearsal or release, and not from the push or command
     head_start: float = 0.0  # seconds from the action to the operations
     delay: float = 0.0  # seconds from these to the faults
@@ -176,7 +179,7 @@ def rounds(
     chance = random.Random(seed)
     calm = [Kind.NONE] * (len(kinds) // 3) if Kind.NONE in kinds else []  # some rules apply only without faults
     next_kinds = _in_turn(chance, [*kinds, *calm])
-    brief = [each for each in kinds if each not in {Kind.NONE, Kind.LOST, *HALF_WORKING}]
+    brief = [each for each in kinds if each not in {Kind.NONE, Kind.LOST, Kind.GAP, *HALF_WORKING}]
     for number, action in enumerate(_in_turn(chance, actions), start=1):
         stacks = [] if action in OF_HOSTS else chance.choice([[BLOG], [LEDGER], [BLOG, LEDGER], [LEDGER, BLOG]])
         operations = tuple(
@@ -223,10 +226,13 @@ def _in_turn(chance: random.Random, choices: Sequence[T]) -> Iterator[T]:
         yield from chance.sample(choices, len(choices))
 
 
-def _faults(chance: random.Random, kind: Kind, brief: Sequence[Kind]) -> tuple[tuple[Fault, ...], int]:
+def _faults(chance: random.Random, kind: Kind, brief: Sequence[Kind]) -> tuple[tuple[Fault, ...], float]:
     """The faults and their hold. Only the `brief` kinds come in pairs, or end early."""
     if kind == Kind.NONE:
         return (), 0
+    if kind == Kind.GAP:  # short ones are more common
+        seconds = math.exp(chance.uniform(math.log(SHORTEST_GAP), math.log(LONGEST_GAP)))
+        return (_fault(chance, kind),), round(seconds, 1)
     if kind not in brief:
         return (_fault(chance, kind),), LASTING
     kinds = [kind, *chance.choices(brief, k=chance.choice([0, 0, 1]))]

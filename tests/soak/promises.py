@@ -25,6 +25,7 @@ class Promise(Enum):
     STATELESS = 6, "A stateless site survives a host", "s"
     STATEFUL = 6, "A site with data survives a host", "s"
     HALF_WORKING = 6, "Sites survive a host that half works", "s"
+    GAPS = 6, "A gap costs little more than itself", "s more"
     PLANNED = 6, "Planned work causes a short outage", "s"
     FORECAST = 6, "The forecast comes true"
     ADVICE = 7, "The advice of status helps"

@@ -15,7 +15,7 @@ from swarm.errors import SwarmError
 
 from tests.soak import advice, album, faults, judging, observing, plan, rules, usage
 from tests.soak.actions import Team, volumes_of
-from tests.soak.clients import CROWD, OF_SHOP, ORDERS, PAGES, Clients, stored
+from tests.soak.clients import BARE, CROWD, OF_SHOP, ORDERS, PAGES, Clients, stored
 from tests.soak.facts import Ack, Effect, Problem, Report, Span, Usage, View, Write
 from tests.soak.limits import CONVERGENCE, FORGETTING, RELEASE, Limits, Stuck, lasting
 from tests.soak.maintenance import Maintenance
@@ -31,6 +31,7 @@ from tests.support.waiting import eventually
 # Seconds.
 NAMING = 90.0  # until `status` names the service that is down
 LONG_HOLD = 10  # a shorter fault is over before `status` can know of it
+AFTERMATH = 15.0  # for which a gap is watched after its end, because the swarm's reaction can come later
 MIGRATION_HOLD = 3.0  # for which a migration continues to run during the faults
 
 
@@ -40,6 +41,7 @@ class Damage:
 
     faults: Sequence[Fault]
     leader: str
+    database: str  # the task of the shop's primary
     forecast: Mapping[str, Effect] = field(default_factory=dict)
     span: Span = field(default=Span(0, 0))  # until all hosts are ready again
 
@@ -80,7 +82,7 @@ class Soak:
         """Raises Stuck. `report` then has what happened so far."""
         began, before, tasks = time.time(), self._view, self._shop.tasks()
         hosts = self._targets()
-        damage = Damage(plan.aimed(round_, hosts), hosts[plan.LEADER])
+        damage = Damage(plan.aimed(round_, hosts), hosts[plan.LEADER], eventually(self._shop.primary).id)
         report.summary.append(_title(round_, damage.faults))
         report.step(f"{report.summary[0]}; {hosts}")
         team = Team(self._shop, self._clients, round_, report, self._version)
@@ -190,10 +192,11 @@ class Soak:
         report.violations += self.watched()  # a power cut takes the end of the logs
         report.step("injecting")
         began = time.time()
+        if damage.faults[0].kind == Kind.GAP:  # it comes alone
+            self._suffer_gap(round_, damage, report)
+            return
         faults.inject(self._lab, damage.faults)
-        time.sleep(min(round_.hold, MIGRATION_HOLD))
-        self._projects.hold.unlink(missing_ok=True)
-        time.sleep(max(round_.hold - MIGRATION_HOLD, 0))
+        self._hold(round_.hold)
         if round_.is_lasting:
             self._check_survival(round_, damage, began, report)
         if round_.hold >= LONG_HOLD:
@@ -207,6 +210,33 @@ class Soak:
             faults.heal(self._lab, damage.faults)
         self._lab.wait_ready(timeout=CONVERGENCE)
         damage.span = Span(began, time.time())
+
+    def _hold(self, seconds: float) -> None:
+        time.sleep(min(seconds, MIGRATION_HOLD))
+        self._projects.hold.unlink(missing_ok=True)
+        time.sleep(max(seconds - MIGRATION_HOLD, 0))
+
+    def _suffer_gap(self, round_: Round, damage: Damage, report: Report) -> None:
+        """It leaves out the clients that the round's own changes interrupt."""
+        host, limits = damage.faults[0].target, self._limits
+        judged = [BLOG, *(() if round_.action in plan.INTERRUPTING else OF_SHOP)]
+        if all(each.stack != ALBUM for each in round_.operations):
+            judged.append(ALBUM)
+        with self._clients.beside_bare_server(host):
+            began = time.time()
+            self._lab.break_hosts(f"gap={round_.hold}", host)
+            self._hold(round_.hold)
+            self._lab.wait_ready(timeout=CONVERGENCE)
+            damage.span = Span(began, time.time())
+            time.sleep(AFTERMATH)
+            probes = partial(self._clients.since, began)
+            lasting(lambda: [own for own in probes(judged).values() if not rules.is_served(own)], limits.recovery)
+        self._lab.heal(host)
+        has_restarted = ORDERS in judged and eventually(self._shop.primary).id != damage.database
+        report.trials += rules.bridged(
+            round_.hold, probes([BARE])[BARE], probes(judged), has_restarted=has_restarted, margin=limits.beyond_gap,
+            failover=limits.stateful,
+        )  # fmt: skip
 
     def _follow_advice(self, report: Report, spare: str = "") -> None:
         for problem in rules.ended(observing.problems(self._lab, self._clients.manager), SMALL_STACKS):
@@ -407,7 +437,7 @@ class Soak:
 def _title(round_: Round, chosen: Sequence[Fault]) -> str:
     changes = " + ".join(str(each) for each in (round_.action, *round_.operations) if each != Action.NONE)
     named = "blackout" if round_.is_blackout else " + ".join(map(str, chosen))
-    hold = "" if round_.is_lasting else f" for {round_.hold} s"
+    hold = "" if round_.is_lasting else f" for {round_.hold:g} s"
     return f"{changes} under {named}{hold}" if chosen else changes
 
 

@@ -10,6 +10,7 @@ from tests.soak.promises import Promise, Trial
 
 NOTICE = 30.0  # seconds for which `status` may miss an outage
 HARMLESS = 5.0  # seconds for which advice may interrupt a client that worked
+SHORT_GAP = 10.0  # seconds; after a longer gap, the lease of a volume may have ended
 # These problems describe the last hour, in which the faults have really caused them.
 HISTORY = {("node", "unstable"), ("service", "restarting")}
 AFTER_BAD_RELEASE = {("service", "rolled-back"), ("service", "job-failed")}
@@ -27,6 +28,12 @@ def outages(probes: Sequence[Probe]) -> Iterator[Span]:
 
 def longest_outage(probes: Sequence[Probe]) -> float:
     return max((each.seconds for each in outages(probes)), default=0.0)
+
+
+def longest_pause(probes: Sequence[Probe]) -> float:
+    """Between two responses. Unlike an outage, it also counts a request that waits and then succeeds."""
+    responses = [*(each.began for each in probes[:1]), *(each.ended for each in probes if each.succeeded)]
+    return max((later - earlier for earlier, later in itertools.pairwise(responses)), default=0.0)
 
 
 def is_served(probes: Sequence[Probe]) -> bool:
@@ -175,6 +182,24 @@ def survived(promise: Promise, cause: str, probes: Probes, limit: float) -> Iter
         yield Trial(promise, f"{cause}: {client} failed for {seconds:.0f} s, and the limit is {limit:g} s", seconds)
     else:
         yield Trial(promise, figure=seconds)
+
+
+def bridged(
+    gap: float, bare: Sequence[Probe], probes: Probes, *, has_restarted: bool, margin: float, failover: float
+) -> Iterator[Trial]:
+    """Compares a gap with doing nothing: `bare` is the client of a server on the same host, outside the swarm.
+
+    Only a long gap may restart the database, and then cost as much as a `failover`."""
+    nothing = longest_pause(bare)
+    seconds, client = max((longest_pause(own), client) for client, own in probes.items())
+    violation = ""
+    if down := [client for client, own in probes.items() if not is_served(own)]:
+        violation = f"{', '.join(down)} did not return"
+    elif has_restarted and gap <= SHORT_GAP:
+        violation = "the database restarted"
+    elif seconds > max(nothing + margin, failover if gap > SHORT_GAP else 0):
+        violation = f"{client} paused for {seconds:.0f} s, and a bare server for {nothing:.0f} s"
+    yield Trial(Promise.GAPS, violation and f"a gap of {gap:g} s: {violation}", max(seconds - nothing, 0))
 
 
 def foreseen(effect: Effect, probes: Sequence[Probe], margin: float) -> Iterator[Trial]:

@@ -38,6 +38,13 @@ def test_options_choose_the_actions_and_faults():
         plan.mix([], [], ["fire"])
 
 
+def test_gaps_come_alone_and_have_any_length():
+    gaps = [each for each in rounds(1, [Action.PUSH], [Kind.GAP, Kind.CUT]) if each.faults[0].kind == Kind.GAP]
+    lengths = {each.hold for each in gaps}
+    assert {len(each.faults) for each in gaps} == {1}
+    assert len(lengths) > 30 and min(lengths) < 1 and max(lengths) > 35
+
+
 def test_a_lost_or_half_working_host_comes_alone_and_lasts():
     for each in rounds(1):
         if {fault.kind for fault in each.faults} & {Kind.LOST, *plan.HALF_WORKING}:

@@ -224,6 +224,24 @@ def test_the_table_has_the_worst_figure_and_passes_nothing_untried():
     assert promises.untried(promised, trials) == [Promise.ADVICE]
 
 
+@pytest.mark.parametrize(
+    ("gap", "site", "has_restarted", "words"),
+    [
+        (5, probes(10), False, HELD),
+        (5, probes(11), False, "a gap of 5 s: pages paused for 12 s, and a bare server for 6 s"),
+        (5, [Probe(0, 12), *probes()[12:]], False, "paused for 12 s"),
+        (5, probes(5), True, "the database restarted"),
+        (5, probes(5, then=0), False, "pages did not return"),
+        (25, probes(55), True, HELD),
+        (25, probes(65), True, "paused for 66 s"),
+        (70, probes(72), True, HELD),
+    ],
+)
+def test_a_gap_is_compared_with_doing_nothing(gap, site, has_restarted, words):
+    trials = rules.bridged(gap, probes(gap), {"pages": site}, has_restarted=has_restarted, margin=5, failover=60)
+    assert_verdict(trials, words)
+
+
 def test_the_manual_promises_the_rows_of_the_table_with_their_limits():
     section = (
         (ROOT / "docs/reference/promises.md").read_text().partition("## What it promises")[2].partition("\n## ")[0]
@@ -240,5 +258,6 @@ def test_the_manual_promises_the_rows_of_the_table_with_their_limits():
         Promise.STATELESS: [Limits.stateless],
         Promise.STATEFUL: [Limits.stateful],
         Promise.HALF_WORKING: [Limits.stateful, Limits.leaders_disk],
+        Promise.GAPS: [rules.SHORT_GAP, Limits.beyond_gap],
         Promise.PLANNED: [Limits.stateful],
     }
