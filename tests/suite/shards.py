@@ -120,6 +120,7 @@ SHARDS = (
         "cluster/test_runtime.py cluster/differential/engine/test_*",
         "agent/containers/* agent/runtime/* agent/standalone/* agent/exec/* agent/logs/* orchestrator/docker*",
     ),
+    Shard("bad-network", "cluster/test_bad_network.py", f"{_NODES} orchestrator/controllers/* agent/network/*"),
     Shard("node-faults", "cluster/test_failures.py cluster/test_*_hosts.py cluster/test_own_faults.py", _NODES),
     Shard(
         "nodes",
