@@ -25,7 +25,9 @@ from swarm.mesh import HOSTS, address_in, agent_host
 from swarm.names import AGENT_PORT, ENROLMENT_PORT
 from swarm.pulse import Pulse
 from swarm.rpc.cancellation import carried_through
-from swarm.rpc.channels import PATIENT, open_channel
+from swarm.rpc.channels import SLOW_HANDSHAKE, open_channel
+from swarm.rpc.keepalive import DEAD_PEER_TIMEOUT
+from swarm.rpc.probe import answers
 from swarm.rpc.retry import keep_trying
 from swarm.rpc.servers import RpcServer
 from swarm.rpc.silence import examine
@@ -167,7 +169,10 @@ class Member:
             clock=self.clock,
             node_id=self.record.node_id,
             mirror=lambda: self.assigned.mirror,
-            connect=lambda peer: open_channel(self._agent_address(peer), self.tls.read(), peer.node_id, PATIENT),
+            connect=lambda peer, patient=False: open_channel(
+                self._agent_address(peer), self.tls.read(), peer.node_id, SLOW_HANDSHAKE, patient=patient
+            ),
+            answers=lambda peer: answers(self._agent_address(peer), DEAD_PEER_TIMEOUT),
             report=self.session.describe,
             host_name=self._options.hostname,
             is_leased=lambda volume_id: self._leases.holds(volume_id),  # noqa: PLW0108 – the leases are created next

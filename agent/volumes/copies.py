@@ -5,7 +5,7 @@ STATE/volumes/.copies/NAME has these directories, each with the files in `conten
 * `complete` is the newest complete copy.
 * `incoming` is the next one. Files that did not change are hard links to those in `complete`. When it is complete, the two
   exchange their names in one step. An interruption leaves one complete copy, and the next pass uses what has arrived.
-  A new process starts it again: after a power cut, a file can have its size and time but only zeros, and rsync would skip it.
+  A new process has rsync verify that (`unfinished`): after a power cut, a file can have its size and time but only zeros.
 * `earlier/*` are some copies that were replaced (`retention` decides which). They share unchanged files in the same way.
 
 Beside them, `versions` is the list of files that came with the last pass, and `spares` has older versions of large files.
@@ -29,7 +29,7 @@ from weakref import WeakValueDictionary
 
 from google.protobuf.message import DecodeError
 from swarm.clock import seconds_of
-from swarm.errors import DeadlineExceeded, ResourceExhausted, Unavailable
+from swarm.errors import DeadlineExceeded, ResourceExhausted, SwarmError, Unavailable
 from swarm.host import durable
 from swarm.host.paths import exists
 from swarm.host.process import CommandFailed, run
@@ -39,6 +39,7 @@ from swarm.v1.copies_pb2 import ComparisonRecord, CompleteCopiesRequest, CopyTra
 from swarm.v1.node_pb2 import StoredCopy
 
 from agent.host.disk import RESERVE, disk_error, exchange, link_tree, remove_tree, reserve, tree_sizes
+from agent.volumes import unfinished
 from agent.volumes.retention import SHRUNK, Earlier, kept
 
 if TYPE_CHECKING:
@@ -62,7 +63,10 @@ class CopyStore:
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         # Volume → `About.moment` of its last pass. The entry is removed when anything else touches `incoming`.
         self._moments: dict[str, str] = {}
-        self._trusted: set[str] = set()  # the volumes whose `incoming` this process began, if no sync has failed
+        self._trusted: set[str] = set()  # the volumes whose `incoming` this process has checked, if no sync has failed
+        self._interrupted: set[str] = set()  # those whose last pass has not finished
+        self._unverified: set[str] = set()  # those whose `incoming` may have unverified files
+        self._passes: dict[str, asyncio.Task[object] | None] = {}  # those that hold a volume
         self._spares: dict[str, Spares] = {}
         self._waiting: dict[str, About] = {}  # the same for a last pass that waits for the rest of its set
         self._sessions: dict[str, str] = {}  # see `ComparisonRecord.session`
@@ -132,18 +136,32 @@ class CopyStore:
         return [(about, place / _CONTENT) for place in places if (about := read_about(place / _ABOUT)) is not None]
 
     @asynccontextmanager
-    async def hold(self, volume: str) -> AsyncIterator[None]:
-        """In this context, no pass changes the copies of the volume. Raises Unavailable."""
+    async def hold(
+        self, volume: str, *, interrupt_after: float = 2 * LOCK_TIMEOUT, is_pass: bool = False
+    ) -> AsyncIterator[None]:
+        """In this context, no other pass changes the copies of the volume. Raises Unavailable.
+
+        A pass waits long for a sender that may be dead. It is cancelled after `interrupt_after` seconds, unless this call
+        has timed out by then."""
         lock = self._locks.setdefault(volume, asyncio.Lock())
+        interrupting = asyncio.get_running_loop().call_later(interrupt_after, self._interrupt, volume)
         try:
             async with asyncio.timeout(LOCK_TIMEOUT):
                 await lock.acquire()
         except TimeoutError as error:
             raise Unavailable(f"an earlier copy of the volume {volume} is still in progress") from error
+        finally:
+            interrupting.cancel()
+        self._passes[volume] = asyncio.current_task() if is_pass else None
         try:
             yield
         finally:
+            self._passes.pop(volume, None)
             lock.release()
+
+    def _interrupt(self, volume: str) -> None:
+        if task := self._passes.pop(volume, None):
+            task.cancel()
 
     async def begin(self, start: About) -> Path:
         """Prepares for a pass. Returns the target directory. The caller holds the volume. Raises SwarmError."""
@@ -156,11 +174,13 @@ class CopyStore:
         incoming = self._directory / start.volume / "incoming"
         before = read_about(incoming / _ABOUT)
         # Also if a pass stopped while it linked the files or removed an older copy.
-        if start.volume not in self._trusted or before is None or before.HasField("contents_at"):
+        if before is None or before.HasField("contents_at") or not await self._resume(start.volume):
             await _remove_copy(incoming)
-            self._trusted.add(start.volume)
+            self._unverified.discard(start.volume)
             if (self.complete(start.volume) or About()).moment != self.spares(start.volume).moment:
                 self.spares(start.volume).moment = ""
+        self._trusted.add(start.volume)
+        self._interrupted.add(start.volume)
         if not exists(self.content(start.volume)):
             await remove_tree(incoming.with_name(_EARLIER))
         try:
@@ -171,6 +191,24 @@ class CopyStore:
         except OSError as error:
             raise disk_error(error, incoming.parent) from error
         return incoming / _CONTENT
+
+    async def _resume(self, volume: str) -> bool:
+        """Prepares the files that have arrived for another pass. Returns False if they cannot be used."""
+        if volume in self._trusted and volume not in self._interrupted:
+            return True
+        incoming = self._directory / volume / "incoming" / _CONTENT
+        self._unverified.add(volume)
+        self.spares(volume).moment = ""  # so that rsync leaves no file out
+        try:
+            if volume not in self._trusted:
+                await carried_through(asyncio.to_thread(unfinished.distrust, incoming, self.content(volume)))
+                self._trusted.add(volume)
+            await unfinished.keep_parts(incoming)
+        except (OSError, SwarmError) as error:
+            log.warning("the unfinished copy of the volume %s starts again: %s", volume, error)
+            self._trusted.discard(volume)
+            return False
+        return True
 
     def spares(self, volume: str) -> Spares:
         """The caller holds the volume."""
@@ -226,11 +264,15 @@ class CopyStore:
         Raises Conflict if a `partial` pass leaves other files than the sender listed, or another SwarmError."""
         from agent.volumes import file_lists
 
-        if not start.HasField("contents_at"):
-            self._moments[start.volume] = start.moment
-            return
         place = self._directory / start.volume
         try:
+            if start.volume in self._unverified:
+                await carried_through(asyncio.to_thread(unfinished.remove_unverified, place / "incoming" / _CONTENT))
+                self._unverified.discard(start.volume)
+            self._interrupted.discard(start.volume)
+            if not start.HasField("contents_at"):
+                self._moments[start.volume] = start.moment
+                return
             if partial:
                 await file_lists.match_list(place / "versions", place / "incoming" / _CONTENT)
             if start.set_round:
@@ -360,7 +402,7 @@ class CopyStore:
 
     async def remove(self, volume: str) -> int:
         """Removes all copies of a volume. Returns how many bytes they had. Raises Unavailable."""
-        async with self.hold(volume):
+        async with self.hold(volume, interrupt_after=0):
             size = await self.size(volume) if exists(self._directory / volume) else 0
             await self.forget(volume)
         return size or 0

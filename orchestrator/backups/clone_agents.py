@@ -25,15 +25,18 @@ CALL_TIMEOUT = 30.0  # seconds
 
 @dataclass
 class Agents:
-    """All methods raise SwarmError, and Unavailable if the node does not answer."""
+    """All methods raise SwarmError, and Unavailable if the node does not answer.
+
+    `clone` prefers the `patient_channel`, because it starts over if its connection breaks."""
 
     channel: AgentChannel
+    patient_channel: AgentChannel | None = None
 
     async def clone(
         self, node: Node, request: node_pb2.CloneVolumesRequest, on_progress: OnProgress
     ) -> node_pb2.CloneVolumesResponse:
         """A node that `waits` continues when `on_progress` has returned."""
-        agent = NodeVolumesStub(self.channel(node))
+        agent = NodeVolumesStub((self.patient_channel or self.channel)(node))
 
         async def answer(response: node_pb2.CloneVolumesResponse) -> node_pb2.CloneVolumesRequest | None:
             if _is_progress(response):

@@ -7,7 +7,8 @@ import signal
 import socket
 import threading
 from collections.abc import Callable, Generator, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
+from copy import copy
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
@@ -80,7 +81,7 @@ class Caller(Generic[StubT]):
         self._effects = effects
         self._on_retry = on_retry
         self._level = FIRST  # the highest level seen; it never decreases
-        self._closed = False
+        self._closed = self._is_patient = False
         self._open: dict[Endpoint, tuple[grpc.Channel, StubT]] = {}
         self.replica: Replica | None = None  # the manager and the index of the last stale read
 
@@ -89,6 +90,14 @@ class Caller(Generic[StubT]):
         self._closed = True
         for endpoint in self._endpoints:
             self._disconnect(endpoint)
+
+    @contextmanager
+    def patiently(self) -> Iterator[Caller[StubT]]:
+        """A caller for a transfer. Its connections outlast gaps of the network, and so notice a dead server late."""
+        other = copy(self)
+        other._open, other._is_patient = {}, True
+        with closing(other):
+            yield other
 
     def call(
         self,
@@ -249,23 +258,23 @@ class Caller(Generic[StubT]):
             if self._closed:
                 raise NoListener("this connection was closed")
             if endpoint.socket is not None:
-                channel = open_blocking_local(endpoint.socket, own_account(endpoint.ssh_user))
+                channel = open_blocking_local(endpoint.socket, own_account(endpoint.ssh_user), patient=self._is_patient)
             else:
                 from orchestrator.client.login.renewal import renew_if_due  # most commands use the local socket
 
                 renew_if_due(endpoint)
                 if (tls := endpoint.material()) is None:
                     raise FailedPrecondition(f"{endpoint.name} needs a certificate; give its directory with --tls")
-                channel = open_blocking_channel(endpoint.address, tls, MANAGER_TLS_NAME)
+                channel = open_blocking_channel(endpoint.address, tls, MANAGER_TLS_NAME, patient=self._is_patient)
             found = self._open[endpoint] = (channel, self._make_stub(channel))
         return found[1]
 
     def _disconnect(self, endpoint: Endpoint) -> None:
         if found := self._open.pop(endpoint, None):
             # gRPC waits for the channel's calls to end. One that Ctrl-C interrupted while it started never does.
-            closing = threading.Thread(target=found[0].close, name="close", daemon=True)
-            closing.start()
-            closing.join(CLOSE_TIMEOUT)
+            closer = threading.Thread(target=found[0].close, name="close", daemon=True)
+            closer.start()
+            closer.join(CLOSE_TIMEOUT)
 
 
 @contextmanager

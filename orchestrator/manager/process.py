@@ -241,6 +241,7 @@ class Manager:
         """Returns the leader's loops that are built on the core: delivery, backups, images, HTTPS and so on."""
         store, transactions, clock, supervisor = self.store, self._transactions, self._clock, self._supervisor
         releases, to_agent = self._control.releases, self._channels.to_agent
+        cloning = Agents(to_agent, partial(to_agent, patient=True))
         return {
             # delivery
             "releases": partial(releases.run, supervisor),
@@ -248,7 +249,7 @@ class Manager:
             "requests of stacks": partial(keep_requests, releases),
             "sources": partial(self._sources.run, supervisor),
             "workspaces of sources": workspaces.run,
-            "clones of stacks": partial(CloneKeeper(releases, Agents(to_agent), conclude).run, supervisor),
+            "clones of stacks": partial(CloneKeeper(releases, cloning, conclude).run, supervisor),
             # backups
             "snapshots of releases": partial(ReleaseSnapshots(releases, Agents(to_agent)).run, supervisor),
             "restores of stacks": partial(StackRestores(releases, to_agent, self._rng).run, supervisor),
@@ -334,6 +335,7 @@ class Manager:
             audit=self._audit.add,
             hides=lambda peer, name: hides(self.store.snapshot(), peer, name),
             is_revoked=self._is_revoked,
+            waits_for=lambda peer: peer.is_user,  # they upload images; nodes transfer nothing to managers
             with_rights=lambda peer: with_rights(self.store.snapshot(), peer, self._clock.wall()),
             is_demoted=lambda peer: is_demoted(
                 self.store.snapshot(), peer, self._informed_until(), leading=self.consensus.leadership().ready
@@ -355,7 +357,8 @@ class Manager:
             agent_sessions=self._reads.ask,
         )
         inside = InsideService(self.store, self.consensus, channels.to_agent, self._events.record, self._reads.ask)
-        node_calls = NodeCalls(self.store.snapshot, channels.to_agent, partial(permitted, self._to_self))
+        patiently = partial(channels.to_agent, patient=True)
+        node_calls = NodeCalls(self.store.snapshot, channels.to_agent, partial(permitted, self._to_self), patiently)
         system = SystemService(
             self.store,
             channels.to_agent,

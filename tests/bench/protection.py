@@ -23,6 +23,7 @@ import time
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import ExitStack, asynccontextmanager, contextmanager, nullcontext, suppress
 from copy import deepcopy
+from functools import partial
 from multiprocessing.connection import Connection
 from pathlib import Path
 
@@ -336,7 +337,7 @@ def main(place: Path, megabytes: int, runs: int) -> None:
         stack.callback(ours.send, None)
         stack.enter_context(host.entered())
         address, material = f"127.0.0.1:{ours.recv()}", AUTHORITY.node("n1", WORKER)
-        store, target = store_on(host), CopyTarget("node n2", lambda: open_channel(address, material, "n2"))
+        store, target = store_on(host), CopyTarget("node n2", partial(open_channel, address, material, "n2"))
         data, files = (Primary(store, name, target) for name in ("data", "files"))
         for each in data.source.relative_to(host.place).parents:
             (host.place / each).chmod(0o755)  # the database does not run in a container here

@@ -31,6 +31,7 @@ from swarm.v1.copies_pb2 import CopyTransfer
 from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server
 
 from agent.host.layout import Directories
+from agent.volumes import unfinished
 from agent.volumes.blocks import changes, files
 from agent.volumes.blocks.patches import Baseline
 from agent.volumes.replication.comparison.receiver import ComparedCopies
@@ -310,6 +311,7 @@ async def nodes(
     async with AsyncExitStack() as stack:
         nodes = Nodes(stack, request.param, tmp_path)
         monkeypatch.setattr(files, "PIECE_BYTES", 2 * PAGE)  # or the receiver's sample would cover whole files
+        monkeypatch.setattr(unfinished, "MIN_BYTES", 1)
         for name in STEPS:
             monkeypatch.setattr(os, name, as_step(getattr(os, name)))
         monkeypatch.setattr(durable, "syncfs", as_step(durable.syncfs))

@@ -10,6 +10,7 @@ from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.errors import NotFound
 
 from agent.host.disk import link_tree
+from agent.volumes.copies import LOCK_TIMEOUT
 from agent.volumes.mounting import COPY_TIMEOUT
 from agent.volumes.store import VolumeStore
 
@@ -23,7 +24,7 @@ def moments(store: VolumeStore, name: str) -> list[Timestamp]:
 async def earlier_copy(store: VolumeStore, name: str, at: Timestamp) -> AsyncIterator[Path]:
     """The files of the newest copy up to this time, for reading only. Rounds continue meanwhile. Raises SwarmError."""
     async with store.scratch() as directory:
-        async with store.copies.hold(name):
+        async with store.copies.hold(name, interrupt_after=LOCK_TIMEOUT / 2):
             newest = store.copies.complete(name)
             kept = [*([(newest, store.copies.content(name))] if newest else []), *store.copies.earlier(name)]
             files = next(

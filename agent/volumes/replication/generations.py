@@ -59,7 +59,7 @@ async def _activate(store: VolumeStore, volume: types.Volume, clock: Clock) -> N
     if source is Source.EMPTY:
         await protect_copy(store, volume, on_primary(About(), volume, store.swarm.epoch()), clock)
     duplicate = ""
-    async with store.unused(name), store.copies.hold(name):
+    async with store.unused(name), store.copies.hold(name, interrupt_after=0):
         await store.expected.discard(name)
         copy = store.copies.complete(name) if source is Source.COPY else None
         if copy is None or exists(store.copies.content(name)):  # else an earlier attempt has moved it
@@ -145,7 +145,7 @@ async def protect_copy(store: VolumeStore, volume: types.Volume, incoming: About
 
     Raises Conflict if no decision has discarded those, and other SwarmErrors."""
     name = volume.spec.name
-    async with store.copies.hold(name):
+    async with store.copies.hold(name, interrupt_after=0):
         copy = store.copies.complete(name)
         if copy is None or not must_keep(copy, incoming, volume):
             return

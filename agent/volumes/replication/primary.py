@@ -10,11 +10,11 @@ from __future__ import annotations
 import asyncio
 import logging
 import secrets
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 import grpc
 from google.protobuf.timestamp_pb2 import Timestamp
@@ -118,19 +118,28 @@ class ReplicationState:
         return min(self.cycles) if len(self.cycles) == JUDGED_ROUNDS else 0.0
 
 
+class ConnectToPeer(Protocol):
+    def __call__(self, peer: dispatcher.NodePeer, patient: bool = False) -> grpc.aio.Channel: ...
+
+
+async def _always(_: dispatcher.NodePeer) -> bool:
+    return True
+
+
 @dataclass(eq=False)
 class PrimaryVolumes:
-    """`report` sends the node's description to the managers, with what `describe` adds."""
+    """`report` sends the node's description to the managers, with what `describe` adds. `answers` probes a peer's host."""
 
     store: VolumeStore
     freezer: Freezer
     clock: Clock
     node_id: str
     mirror: Callable[[], Mirror]
-    connect: Callable[[dispatcher.NodePeer], grpc.aio.Channel]
+    connect: ConnectToPeer
     report: Callable[[], None]
     is_leased: Callable[[str], bool]
     host_name: str = "this node"
+    answers: Callable[[dispatcher.NodePeer], Awaitable[bool]] = _always
 
     def __post_init__(self) -> None:
         self._progress: dict[str, ReplicationState] = {}  # by volume id
@@ -396,7 +405,8 @@ class PrimaryVolumes:
             progress.began = began
             if not set_round:  # the rest of its set may wait for this round
                 progress.holds_back_since = min(progress.holds_back_since, began)
-        members = {volume.spec.name: self._member(volume, progress, set_round) for volume, progress in volumes}
+        receivers = {id_ for volume, _ in volumes for id_ in _receivers(volume)}
+        members = {each.spec.name: self._member(each, progress, set_round, receivers) for each, progress in volumes}
         made = SetRound(set_round, members, self._freeze, self.clock, MAX_HOLD_BACK)
         await made.run()
         for volume, progress in volumes:
@@ -439,21 +449,36 @@ class PrimaryVolumes:
     def _freeze(self, names: Collection[str]) -> Quiesce:
         return lambda: self.freezer.frozen(lambda: sorted({user for name in names for user in self.store.users(name)}))
 
-    def _member(self, volume: types.Volume, progress: ReplicationState, set_round: str) -> Member:
+    def _member(self, volume: types.Volume, progress: ReplicationState, set_round: str, receivers: set[str]) -> Member:
+        """`receivers` are those of the whole round."""
         from agent.volumes.replication.sets import Member
         from agent.volumes.replication.transfer import CopyTarget
 
         primary, peers = volume.home, self.mirror().peers
-        is_leaving = primary.HasField("leaving_since")
-        paces = {} if is_leaving else {primary.next_node_id: partial(self._pace, volume, progress)}
+        paces = {} if _is_leaving(volume) else {primary.next_node_id: partial(self._pace, volume, progress)}
         targets = {
-            id_: CopyTarget(_route(self.host_name, peers[id_]), partial(self.connect, peers[id_]), paces.get(id_))
-            for id_ in copied_to(volume)
+            id_: CopyTarget(
+                _route(self.host_name, peers[id_]),
+                partial(self.connect, peers[id_]),
+                paces.get(id_),
+                why_not_wait=partial(self._why_not_wait, volume, peers[id_], receivers - {id_}),
+            )
+            for id_ in _receivers(volume)
             if id_ in peers
         }
-        if is_leaving and primary.next_node_id in targets:  # stopped tasks do not wait for the other copies
-            targets = {primary.next_node_id: targets[primary.next_node_id]}
         return Member(partial(self._round, volume, progress, targets, set_round), targets)
+
+    async def _why_not_wait(self, volume: types.Volume, peer: dispatcher.NodePeer, others: Collection[str]) -> str:
+        """See `CopyTarget`. A silent peer must not delay stopped tasks, or the `others` that get the same round."""
+        current, peers = self.mirror().find(types.Volume, volume.id) or volume, self.mirror().peers
+        is_move_over = _is_leaving(volume) and current.home.leaving_since != volume.home.leaving_since
+        if is_move_over or peer.node_id not in copied_to(current):
+            return "" if await self.answers(peer) else "does not answer"
+        for other in [peers[id_] for id_ in {*others, *_receivers(current)} - {peer.node_id} if id_ in peers]:
+            # If the gap is in this node's own link, the other one is silent before or afterwards too.
+            if await self.answers(other):
+                return "does not answer" if not await self.answers(peer) and await self.answers(other) else ""
+        return ""
 
     async def _round(
         self,
@@ -531,6 +556,11 @@ class PrimaryVolumes:
 
 def _is_leaving(volume: types.Volume) -> bool:
     return volume.home.HasField("leaving_since")
+
+
+def _receivers(volume: types.Volume) -> Sequence[str]:
+    """The nodes that get the next round. Stopped tasks do not wait for the other copies."""
+    return [volume.home.next_node_id] if _is_leaving(volume) and volume.home.next_node_id else copied_to(volume)
 
 
 def _without_progress(report: types.Contents) -> types.Contents:

@@ -1,4 +1,8 @@
-"""One pass of a copy: connects the rsync of this node with the one of another node, through a gRPC call between the agents."""
+"""One pass of a copy: connects the rsync of this node with the one of another node, through a gRPC call between the agents.
+
+The call's connection is patient, so a pass continues after a gap of the network. Nothing else waits that long for a dead node:
+the sender gives up a quiet pass if `CopyTarget.why_not_wait` says so, and the receiver if it needs the copy (`CopyStore.hold`).
+"""
 
 from __future__ import annotations
 
@@ -9,7 +13,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import IO, Any
+from typing import IO, Any, Protocol
 
 import grpc
 from swarm.errors import (
@@ -35,10 +39,19 @@ from agent.volumes.replication.patching import apply_patches
 
 START_TIMEOUT = 60.0  # the peer may have to remove an older copy first
 STALL_TIMEOUT = 900.0  # seconds without a byte in either direction, after which a pass fails
+QUIET_INTERVAL = 0.5  # the same, after which the sender checks whether it should wait
 FASTEST_DISK = 4e9  # bytes per second; with the free space, this gives the time until the next check
 SPACE_CHECK_INTERVALS = 0.002, 0.25  # the shortest and longest such time, in seconds
 STOP_TIMEOUT = 10.0  # seconds in which the sender stops writing after the receiver has failed
 _CALL_CLOSED = (grpc.aio.AioRpcError, grpc.aio.UsageError, asyncio.InvalidStateError)
+
+
+class Connect(Protocol):
+    def __call__(self, *, patient: bool = False) -> grpc.aio.Channel: ...
+
+
+async def _no_reason() -> str:
+    return ""
 
 
 @dataclass(frozen=True)
@@ -46,9 +59,10 @@ class CopyTarget:
     """Another node that gets a copy."""
 
     name: str  # for messages
-    connect: Callable[[], grpc.aio.Channel]
+    connect: Connect
     pace: Callable[[int], Awaitable[None]] | None = None  # awaited with the size of each chunk, unless containers wait
     stall_timeout: float = STALL_TIMEOUT
+    why_not_wait: Callable[[], Awaitable[str]] = _no_reason  # "" if a quiet pass should continue
 
 
 @dataclass
@@ -78,8 +92,7 @@ async def send(
 
     Returns when the other node has everything on its disk. `changing`: files may change meanwhile. Raises SwarmError."""
     try:
-        async with target.connect() as channel:
-            call: Any = NodeCopiesStub(channel).Receive()
+        async with target.connect(patient=True) as channel, _watched(NodeCopiesStub(channel).Receive(), target) as call:
             try:
                 response = await _begin(call, start, target.name)
                 steps.takes_partial, steps.takes_patches = response.partial, response.HasField("patch_base")
@@ -87,10 +100,8 @@ async def send(
                 steps.comparison = response.comparison if response.HasField("comparison") else None
                 steps.ready.set()
                 await steps.go.wait()
-                async with asyncio.timeout(target.stall_timeout) as deadline:
-                    return await _send(
-                        _Watched(call, deadline, target.stall_timeout), start, source, target, steps, changing=changing
-                    )
+                async with call.stall_deadline(target.stall_timeout):
+                    return await _send(call, start, source, target, steps, changing=changing)
             except TimeoutError as error:
                 raise DeadlineExceeded(
                     f"the copy to {target.name} made no progress for {target.stall_timeout:g} s; check the disks of both nodes"
@@ -99,19 +110,26 @@ async def send(
                 raise ResourceExhausted(
                     f"{target.name} has no space for the copy: {error}; free some space there"
                 ) from error
-            finally:
-                call.cancel()
     finally:
         steps.ready.set()
         steps.read.set()
 
 
 class _Watched:
-    """A call whose messages extend a deadline."""
+    """A call that counts its messages."""
 
-    def __init__(self, call: Any, deadline: asyncio.Timeout, timeout: float) -> None:
+    def __init__(self, call: Any) -> None:
         self.done_writing = call.done_writing
-        self._call, self._deadline, self._timeout = call, deadline, timeout
+        self.messages = 0
+        self._call, self._timeout = call, 0.0
+        self._deadline: asyncio.Timeout | None = None
+
+    @contextlib.asynccontextmanager
+    async def stall_deadline(self, timeout: float) -> AsyncIterator[None]:
+        """Raises TimeoutError after so many seconds without a message."""
+        self._timeout = timeout
+        async with asyncio.timeout(timeout) as self._deadline:
+            yield
 
     async def read(self) -> Any:
         response = await self._call.read()
@@ -123,11 +141,39 @@ class _Watched:
         self._extend()
 
     def _extend(self) -> None:
-        if not self._deadline.expired():
+        self.messages += 1
+        if self._deadline is not None and not self._deadline.expired():
             self._deadline.reschedule(asyncio.get_running_loop().time() + self._timeout)
 
 
-async def _begin(call: Any, start: CopyTransfer.Start, peer: str) -> CopyTransfer:
+@contextlib.asynccontextmanager
+async def _watched(call: Any, target: CopyTarget) -> AsyncIterator[_Watched]:
+    """Cancels the call at the end. Raises Unavailable if it is quiet, and there is a reason not to wait."""
+    watched, reason = _Watched(call), ""
+
+    async def watch() -> None:
+        nonlocal reason
+        while not reason:
+            seen = watched.messages
+            await asyncio.sleep(QUIET_INTERVAL)
+            if watched.messages == seen and (found := await target.why_not_wait()) and watched.messages == seen:
+                reason = found
+        deadline.reschedule(0)
+
+    try:
+        async with asyncio.timeout(None) as deadline:
+            watching = asyncio.create_task(watch())
+            try:
+                yield watched
+            finally:
+                await cancelled(watching)
+    except TimeoutError:
+        raise Unavailable(f"{target.name} {reason}") from None
+    finally:
+        call.cancel()
+
+
+async def _begin(call: _Watched, start: CopyTransfer.Start, peer: str) -> CopyTransfer:
     """Returns the peer's first response."""
     try:
         async with asyncio.timeout(START_TIMEOUT):
@@ -249,7 +295,7 @@ async def receive(
 ) -> AsyncGenerator[CopyTransfer, None]:
     """The other side of `send`. Yields the responses. If the last pass succeeds, this node's copy is replaced. Raises
     SwarmError."""
-    async with copies.hold(start.volume):
+    async with copies.hold(start.volume, interrupt_after=0, is_pass=True):
         try:
             target = await copies.begin(start)
             huge = await rsync.has_huge_file(target)  # before the response, upon which the sender may freeze containers
@@ -352,15 +398,18 @@ class _Feed:
         try:
             async for request in requests:
                 if request.end:
+                    self._end.close()
                     return True
                 await self._check()
                 try:
                     await self._end.write(_unpacked(request))
                 except InvalidArgument as error:
                     self._fail(error)
-            return False
-        finally:
-            self._end.close()
+        except BaseException:
+            self._end.kill()
+            raise
+        self._end.kill()  # after an EOF, rsync would delete the file that it was writing
+        return False
 
     async def watch(self) -> None:
         """rsync also writes without new bytes, when it builds a file from the old one."""

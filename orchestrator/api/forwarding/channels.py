@@ -51,29 +51,31 @@ class PeerChannels:
         self._is_barred = is_barred
         self._max_channels = max_channels
         self._closing_grace = closing_grace
-        self._open: dict[tuple[str, str], _Open] = {}  # by expected name and daemon, the least recently used first
+        self._open: dict[tuple[str, str, bool], _Open] = {}  # the least recently used first
         self._closing: set[asyncio.Task[None]] = set()
 
-    def to(self, address: str, expected_name: str, daemon: str = "manager") -> grpc.aio.Channel:
+    def to(
+        self, address: str, expected_name: str, daemon: str = "manager", *, patient: bool = False
+    ) -> grpc.aio.Channel:
         """The channel to the peer at `address` (HOST:PORT). The peer's certificate must have the name `expected_name`.
 
-        The daemons of one node share that name."""
-        tls = self._tls()
-        known = self._open.pop((expected_name, daemon), None)
+        The daemons of one node share that name. Transfers share a second connection, which is `patient`."""
+        tls, key = self._tls(), (expected_name, daemon, patient)
+        known = self._open.pop(key, None)
         if known is not None and (known.address != address or known.tls != tls):
             self._retire(known, self._closing_grace)
             known = None
         if known is None:
             options = {"grpc.client_idle_timeout_ms": 1000 * IDLE}
-            known = _Open(address, tls, open_channel(address, tls, expected_name, options))
-        self._open[expected_name, daemon] = known
+            known = _Open(address, tls, open_channel(address, tls, expected_name, options, patient=patient))
+        self._open[key] = known
         if len(self._open) > self._max_channels:
             self._retire(self._open.pop(next(iter(self._open))), math.inf)
         return known.channel
 
-    def to_agent(self, node: types_pb2.Node) -> grpc.aio.Channel:
+    def to_agent(self, node: types_pb2.Node, *, patient: bool = False) -> grpc.aio.Channel:
         """The channel to a node's agent."""
-        return self.to(_NOWHERE if self._is_barred(node) else agent_address(node), node.id, "agent")
+        return self.to(_NOWHERE if self._is_barred(node) else agent_address(node), node.id, "agent", patient=patient)
 
     def _retire(self, old: _Open, grace: float) -> None:
         closing = asyncio.get_running_loop().create_task(old.channel.close(grace))

@@ -18,7 +18,7 @@ from swarm.errors import InvalidArgument
 from swarm.identity.authorization import RELAYED, is_member
 from swarm.identity.peers import Peer
 from swarm.names import NODE_METADATA_KEY, some_of
-from swarm.rpc.servers import current_peer, first_request
+from swarm.rpc.servers import current_peer, first_request, is_patient
 from swarm.rpc.streams import relayed
 from swarm.v1 import types_pb2 as types
 
@@ -48,17 +48,20 @@ def chosen_node(snapshot: Snapshot, reference: str, service: str, caller: Peer) 
 
 
 class NodeCalls(grpc.GenericRpcHandler):
-    """Serves the gRPC services `BuildHost` and `Containers`. Within `permit`, a node may fetch the swarm's own images."""
+    """Serves the gRPC services `BuildHost` and `Containers`. Within `permit`, a node may fetch the swarm's own images.
+
+    A call from a patient connection continues on the `patient_channel`."""
 
     def __init__(
         self,
         snapshot: Callable[[], Snapshot],
         agent_channel: AgentChannel,
         permit: Callable[[types.Node], AbstractAsyncContextManager[None]] = lambda _: nullcontext(),
+        patient_channel: AgentChannel | None = None,
     ) -> None:
         self._permit = permit
         self._snapshot = snapshot
-        self._agent_channel = agent_channel
+        self._agent_channel, self._patient_channel = agent_channel, patient_channel or agent_channel
 
     def service(self, handler_call_details: Any) -> Any:
         called: str = handler_call_details.method
@@ -77,7 +80,8 @@ class NodeCalls(grpc.GenericRpcHandler):
             if is_member(caller):
                 first = admitted_request(self._snapshot(), caller.deploys, node, called.removeprefix(_IMAGES), first)
             log.info("%s: %s on node %s", current_peer().name, target, node_name(node))
-            method: Any = self._agent_channel(node).stream_stream(target)
+            channel = self._patient_channel if is_patient(context) else self._agent_channel
+            method: Any = channel(node).stream_stream(target)
             needs_permit = called in _FETCHING and node.role != types.NODE_ROLE_MANAGER
             async with self._permit(node) if needs_permit and len(catalog.table(self._snapshot())) else nullcontext():
                 async for response in relayed(method, first, requests, f'the agent of node "{node_name(node)}"'):

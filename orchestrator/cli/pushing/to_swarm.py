@@ -94,7 +94,8 @@ class SwarmPush:
         for image, host in targets:
             platform = show_platform(image.details.platform)
             self._note(f"Pushing {name} ({platform}) from {source} to node {host.node_name} of the swarm")
-            upload(ContainerHost(self.client, host.node_id).images, archive, image, quiet=self.quiet)
+            with ContainerHost(self.client, host.node_id).images.patiently() as node:
+                upload(node, archive, image, quiet=self.quiet)
         self._warn_of_others(name, platforms)
         sources = [(host.node_id, image.id) for image, host in targets]
         tag_on_nodes(self.client, [name], sources)

@@ -2,6 +2,8 @@
 
 `open_channel` uses mutual TLS. The peer's certificate must carry an expected name: a node's id, or `swarm-manager` for
 any manager. The address alone proves nothing. `open_local` connects to a socket on this host.
+
+A `patient` channel is for transfers: it outlasts gaps of the network, and so notices a dead host late (`keepalive`).
 """
 
 from __future__ import annotations
@@ -12,6 +14,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import grpc
+
+from swarm.rpc.keepalive import GAP_TIMEOUT, PATIENT_AGENT
 
 if TYPE_CHECKING:
     from swarm.audit.accounts import Account
@@ -41,7 +45,14 @@ _OPTIONS: list[tuple[str, int | str]] = [
 ]
 
 # Options for a caller that has no other peer to turn to, so that giving up on a slow host gains nothing.
-PATIENT = {"grpc.min_reconnect_backoff_ms": 10_000}
+SLOW_HANDSHAKE = {"grpc.min_reconnect_backoff_ms": 10_000}
+
+# gRPC also gives its keepalive timeout to TCP. Pings are rare, because they wait behind the data on a slow link.
+_PATIENT: dict[str, int | str] = {
+    "grpc.keepalive_time_ms": 10_000,
+    "grpc.keepalive_timeout_ms": round(1000 * GAP_TIMEOUT),
+    "grpc.secondary_user_agent": PATIENT_AGENT,
+}
 
 # A manager has thousands of sessions, and each ping costs it time. A cut link shows sooner anyway, when TCP cannot deliver a
 # heartbeat. Pings find a manager that hangs, before the leader gives up the nodes behind it.
@@ -54,14 +65,23 @@ _FOR_SESSIONS = {
 
 
 def open_channel(
-    address: str, tls: TlsMaterial, expected_name: str, options: Mapping[str, int] | None = None
+    address: str,
+    tls: TlsMaterial,
+    expected_name: str,
+    options: Mapping[str, int] | None = None,
+    *,
+    patient: bool = False,
 ) -> grpc.aio.Channel:
     """A channel to `address` (HOST:PORT). The server's certificate must be from our CA and carry `expected_name`.
 
     Without a key in `tls`, the calls are anonymous."""
     credentials = grpc.ssl_channel_credentials(tls.ca, tls.key or None, tls.certificate or None)
-    merged = {**dict(_OPTIONS), **(options or {}), "grpc.ssl_target_name_override": expected_name}
+    merged = {**_options(patient), **(options or {}), "grpc.ssl_target_name_override": expected_name}
     return grpc.aio.secure_channel(_target(address), credentials, options=list(merged.items()))
+
+
+def _options(patient: bool) -> dict[str, int | str]:
+    return dict(_OPTIONS) | (_PATIENT if patient else {})
 
 
 def _target(address: str) -> str:
@@ -91,12 +111,11 @@ def open_local(socket: Path, account: Account | None = None) -> grpc.aio.Channel
     return grpc.aio.insecure_channel(f"unix:{socket}", options=_local_options(account))
 
 
-def open_blocking_channel(address: str, tls: TlsMaterial, expected_name: str) -> grpc.Channel:
+def open_blocking_channel(address: str, tls: TlsMaterial, expected_name: str, *, patient: bool = False) -> grpc.Channel:
     """Like `open_channel`, for programs without an event loop (`swarmctl`)."""
     credentials = grpc.ssl_channel_credentials(tls.ca, tls.key, tls.certificate)
-    return grpc.secure_channel(
-        address, credentials, options=[*_OPTIONS, ("grpc.ssl_target_name_override", expected_name)]
-    )
+    options = [*_options(patient).items(), ("grpc.ssl_target_name_override", expected_name)]
+    return grpc.secure_channel(address, credentials, options=options)
 
 
 def open_blocking_enrolment(address: str, ca_pem: bytes, expected_name: str) -> grpc.Channel:
@@ -105,11 +124,11 @@ def open_blocking_enrolment(address: str, ca_pem: bytes, expected_name: str) -> 
     return grpc.secure_channel(address, grpc.ssl_channel_credentials(ca_pem), options=options)
 
 
-def open_blocking_local(socket: Path, account: Account | None = None) -> grpc.Channel:
+def open_blocking_local(socket: Path, account: Account | None = None, *, patient: bool = False) -> grpc.Channel:
     """Like `open_local`, for programs without an event loop."""
-    return grpc.insecure_channel(f"unix:{socket}", options=_local_options(account))
+    return grpc.insecure_channel(f"unix:{socket}", options=_local_options(account, patient))
 
 
-def _local_options(account: Account | None) -> list[tuple[str, int | str]]:
+def _local_options(account: Account | None, patient: bool = False) -> list[tuple[str, int | str]]:
     named = [("grpc.primary_user_agent", account.user_agent)] if account else []
-    return [*_OPTIONS, ("grpc.default_authority", "localhost"), *named]
+    return [*_options(patient).items(), ("grpc.default_authority", "localhost"), *named]

@@ -2,6 +2,9 @@
 
 TCP's own probes cost a server no CPU time in user space, and the other kernel answers them even if its process gets none.
 gRPC has no option for them. But accepted connections inherit them from the socket that listens.
+
+A transfer would lose its work in each short gap of the network. So its caller opens a *patient* connection, and says so in
+its user agent. Both ends of that connection wait for GAP_TIMEOUT.
 """
 
 from __future__ import annotations
@@ -9,27 +12,46 @@ from __future__ import annotations
 import contextlib
 import os
 import socket
+from collections.abc import Iterator
 from pathlib import Path
 
 PROBE_INTERVAL = 1  # seconds without a packet before each probe
 # Seconds without a response; the kernel closes the connection instead of sending its third probe.
 DEAD_PEER_TIMEOUT = 2.5
+# The same for a patient connection. TCP doubles its pauses, so this only guarantees to outlast a gap of half that length.
+GAP_TIMEOUT = 60.0
+PATIENT_AGENT = "swarm-patient"
 
 
 def probe_callers(port: int) -> int:
     """Turns the probes on for all future connections to this process's TCP port. Returns how many sockets listen there."""
     found = 0
-    for entry in list(Path("/proc/self/fd").iterdir()):
-        with contextlib.suppress(OSError):  # another thread may close the file meanwhile
-            if not str(entry.readlink()).startswith("socket:"):
-                continue
-            with socket.socket(fileno=os.dup(int(entry.name))) as each:
-                if each.proto != socket.IPPROTO_TCP or not each.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN):
-                    continue
-                if each.getsockname()[1] == port:
-                    each.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-                    each.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, PROBE_INTERVAL)
-                    each.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, PROBE_INTERVAL)
-                    each.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, int(1000 * DEAD_PEER_TIMEOUT))
-                    found += 1
+    for each in _tcp_sockets():
+        with contextlib.suppress(OSError):
+            if each.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN) and each.getsockname()[1] == port:
+                each.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+                each.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, PROBE_INTERVAL)
+                each.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, PROBE_INTERVAL)
+                each.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, int(1000 * DEAD_PEER_TIMEOUT))
+                found += 1
     return found
+
+
+def wait_for_caller(address: str, port: int) -> None:
+    """Makes the connection that this process has accepted from that IP address and port patient."""
+    for each in _tcp_sockets():
+        with contextlib.suppress(OSError):  # it is not connected
+            peer_address, peer_port, *_ = each.getpeername()
+            if (peer_address.removeprefix("::ffff:"), peer_port) == (address, port):
+                each.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, int(1000 * GAP_TIMEOUT))
+
+
+def _tcp_sockets() -> Iterator[socket.socket]:
+    """Those of this process. Each is valid until the next one is taken."""
+    with contextlib.suppress(OSError):  # no descriptor is left
+        for entry in list(Path("/proc/self/fd").iterdir()):
+            with contextlib.suppress(OSError):  # another thread may close the file meanwhile
+                if str(entry.readlink()).startswith("socket:"):
+                    with socket.socket(fileno=os.dup(int(entry.name))) as each:
+                        if each.proto == socket.IPPROTO_TCP:
+                            yield each

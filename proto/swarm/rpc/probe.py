@@ -7,6 +7,7 @@ the kernel refuses.
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import select
 import socket
@@ -54,6 +55,17 @@ class Probe:
         if self._connection is not None:
             self._connection.close()
             self._connection = None
+
+
+async def answers(address: str, timeout: float) -> bool:
+    """Whether a process listens at the address, and its host says so within `timeout` seconds."""
+    try:
+        async with asyncio.timeout(timeout):
+            _, writer = await asyncio.open_connection(*split_address(address))
+    except OSError:  # also the timeout
+        return False
+    writer.transport.abort()
+    return True
 
 
 def _connect(address: str) -> socket.socket:

@@ -66,7 +66,7 @@ from swarm.rpc.bounds import check_request
 from swarm.rpc.call_priority import CallPriority
 from swarm.rpc.certificates import ServerCertificates
 from swarm.rpc.channels import MAX_MESSAGE_BYTES
-from swarm.rpc.keepalive import probe_callers
+from swarm.rpc.keepalive import GAP_TIMEOUT, PATIENT_AGENT, probe_callers, wait_for_caller
 from swarm.rpc.limits import Slots
 from swarm.rpc.open_calls import OpenCalls
 from swarm.rpc.streams import Pumped
@@ -93,7 +93,7 @@ _OPTIONS = {
     "grpc.max_send_message_length": MAX_MESSAGE_BYTES,
     "grpc.so_reuseport": 0,
     "grpc.keepalive_time_ms": 60_000,  # for callers that hang; the kernel finds those that are gone (`keepalive`)
-    "grpc.keepalive_timeout_ms": 1500,
+    "grpc.keepalive_timeout_ms": round(1000 * GAP_TIMEOUT),
     "grpc.http2.min_ping_interval_without_data_ms": 500,
     "grpc.http2.max_ping_strikes": 0,
     "grpc.http2.bdp_probe": 0,  # it would follow most heartbeats with a ping
@@ -149,6 +149,11 @@ def caller_address(context: grpc.aio.ServicerContext[Any, Any]) -> str:
     return str(mapped or address)
 
 
+def is_patient(context: grpc.aio.ServicerContext[Any, Any]) -> bool:
+    """Whether the caller has opened a connection that should outlast gaps (`keepalive`)."""
+    return PATIENT_AGENT in _header(context, "user-agent").split()
+
+
 def _header(context: grpc.aio.ServicerContext[Any, Any], name: str) -> str:
     return next((str(value) for key, value in context.invocation_metadata() or () if key == name), "")
 
@@ -169,6 +174,7 @@ class RpcServer:
     `is_revoked` returns whether a peer with a valid certificate is no longer a member. `is_demoted` returns whether a peer
     with a manager certificate is only a worker now. `with_rights` adds a user's current rights, or raises.
     `audit` gets the records that no transaction carries. `hides` returns whether a name means a thing that a peer cannot see.
+    `waits_for` returns whether a peer may have a patient connection; each of its calls then costs a search of all sockets.
     Unary calls register with `call_priority`. `server` is for the generated `add_…Servicer_to_server` functions.
     """
 
@@ -181,6 +187,7 @@ class RpcServer:
         with_rights: Callable[[Peer], Peer] = lambda peer: peer,
         audit: Record = lambda _: None,
         hides: Callable[[Peer, str], bool] = lambda _peer, _name: False,
+        waits_for: Callable[[Peer], bool] = lambda peer: peer.is_node,
         call_priority: CallPriority | None = None,
         check_period: float = REVOCATION_CHECK_PERIOD,
         handshake_timeout: float = HANDSHAKE_TIMEOUT,
@@ -193,6 +200,7 @@ class RpcServer:
             with_rights,
             audit,
             hides,
+            waits_for,
             call_priority or CallPriority(),
             check_period,
             request_timeout,
@@ -266,6 +274,7 @@ class _Interceptor(grpc.aio.ServerInterceptor):
     with_rights: Callable[[Peer], Peer]
     audit: Record
     hides: Callable[[Peer, str], bool]
+    waits_for: Callable[[Peer], bool]
     call_priority: CallPriority
     check_period: float
     request_timeout: float
@@ -363,6 +372,8 @@ class _Interceptor(grpc.aio.ServerInterceptor):
             peers = self._admit(method, context)
             call.is_hidden = lambda name: self.hides(peers[-1], name)
             with self._slot(peers[0], context):
+                if self.waits_for(peers[0]) and is_patient(context) and (address := caller_address(context)):
+                    wait_for_caller(address, int(str(context.peer()).rpartition(":")[2]))
                 yield peers
 
     async def _request(self, method: str, peers: tuple[Peer, ...], requests: AsyncIterator[Any]) -> Any:

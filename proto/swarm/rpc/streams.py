@@ -37,7 +37,7 @@ class Pumped(Generic[T]):
     `async with`) cancels the generator and waits for its cleanup."""
 
     def __init__(self, values: AsyncIterator[T]) -> None:
-        self._queue: asyncio.Queue[_Value[T] | _End] = asyncio.Queue(maxsize=1)
+        self._queue: asyncio.Queue[_Value[T] | _End] = asyncio.Queue()
         self._wanted = asyncio.Event()
         self._task = asyncio.create_task(self._run(values))
         self._end: _End | None = None
@@ -51,7 +51,7 @@ class Pumped(Generic[T]):
                 self._queue.put_nowait(_Value(value))
                 await self._wanted.wait()
         except asyncio.CancelledError:
-            raise_if_cancelled()  # cancelled by `close`; otherwise a call inside was cancelled, so report it
+            # Unless `close` has done this, the generator or a call inside was cancelled, and the consumer must know.
             error = Unavailable("the stream was interrupted; try again")
         except Exception as failure:  # noqa: BLE001 – raised again in the consumer
             error = failure

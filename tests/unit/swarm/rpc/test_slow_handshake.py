@@ -9,7 +9,7 @@ import pytest
 from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import TlsMaterial
 from swarm.names import MANAGER_TLS_NAME
-from swarm.rpc.channels import PATIENT, open_channel
+from swarm.rpc.channels import SLOW_HANDSHAKE, open_channel
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import types_pb2 as types
 
@@ -19,7 +19,7 @@ ATTEMPT_TIMEOUT = 1.5  # an attempt may take this long; on a slow host a second 
 DEADLINE = 20.0
 
 
-@pytest.mark.parametrize(("options", "slowness"), [(None, 0.7), (PATIENT, 3.0)])
+@pytest.mark.parametrize(("options", "slowness"), [(None, 0.7), (SLOW_HANDSHAKE, 3.0)])
 async def test_an_attempt_may_take_longer_than_a_quick_handshake(options, slowness: float) -> None:
     """`slowness`: the seconds before the first byte is forwarded."""
     authority = RootAuthority.create("c1", time.time())

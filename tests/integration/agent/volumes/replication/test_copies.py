@@ -10,6 +10,7 @@ import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -88,7 +89,10 @@ class Copying:
     def target(self, sender: str = "n1") -> CopyTarget:
         material = AUTHORITY.node(sender, WORKER)
         return CopyTarget(
-            "node n2", lambda: open_channel(f"127.0.0.1:{self.port}", material, "n2"), None, self.stall_timeout
+            "node n2",
+            lambda **how: open_channel(f"127.0.0.1:{self.port}", material, "n2", **how),
+            None,
+            self.stall_timeout,
         )
 
 
@@ -233,7 +237,7 @@ async def test_a_round_keeps_the_files_still_only_while_it_reads_the_last_differ
         copying.write("a", "3", at=LONG_AGO + 2)
 
     start = CopyTransfer.Start(volume="data", generation=1)
-    gone = CopyTarget("node n3", lambda: open_channel("127.0.0.1:1", AUTHORITY.node("n1", WORKER), "n3"))
+    gone = CopyTarget("node n3", partial(open_channel, "127.0.0.1:1", AUTHORITY.node("n1", WORKER), "n3"))
     made = await copy_round(start, copying.source, {"n2": copying.target(), "n3": gone}, still, SystemClock())
     assert (copying.copied / "a").read_text() == "2"
     assert log == ["frozen", "thawed"]

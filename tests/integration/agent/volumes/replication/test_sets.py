@@ -59,8 +59,8 @@ class Pair:
         volumes = [types.Volume(spec={"name": name}, home=home, copies=[{"node_id": "n2"}]) for name in NAMES]
         self.service = Service(CopyStore(directory), "n2", lambda: volumes)
 
-    def connect(self, sender: str = "n1") -> grpc.aio.Channel:
-        return open_channel(f"127.0.0.1:{self.port}", AUTHORITY.node(sender, WORKER), "n2")
+    def connect(self, sender: str = "n1", *, patient: bool = False) -> grpc.aio.Channel:
+        return open_channel(f"127.0.0.1:{self.port}", AUTHORITY.node(sender, WORKER), "n2", patient=patient)
 
     @asynccontextmanager
     async def frozen(self) -> AsyncIterator[None]:

@@ -291,3 +291,23 @@ async def test_all_replaced_contents_are_reported_with_their_size(tmp_path: Path
             assert sum(each.size_bytes for each in primaries.used) == 100 * count
     finally:
         await cancelled(running)
+
+
+@pytest.mark.parametrize(
+    ("answering", "copies", "waits"),
+    [
+        pytest.param([], ["n2"], True, id="the only copy"),
+        pytest.param([], ["n2", "n3"], True, id="a gap in the link of the primary node"),
+        pytest.param(["n2", "n3"], ["n2", "n3"], True, id="only slow"),
+        pytest.param(["n3"], ["n2", "n3"], False, id="another copy waits"),
+        pytest.param([], [], False, id="no longer needed"),
+    ],
+)
+async def test_only_a_pass_that_delays_nothing_waits_for_a_silent_node(
+    answering: list[str], copies: list[str], waits: bool
+) -> None:
+    data = types.Volume(id="v", home={"node_id": "n1"}, copies=[{"node_id": each} for each in copies])
+    mirror = Mock(find=lambda *_: data, peers={id_: dispatcher.NodePeer(node_id=id_) for id_ in ("n2", "n3")})
+    primaries = PrimaryVolumes(Mock(used=list), Mock(), Mock(), "n1", lambda: mirror, Mock(), Mock(), Mock())
+    primaries.answers = lambda peer: asyncio.sleep(0, peer.node_id in answering)
+    assert (await primaries._why_not_wait(data, mirror.peers["n2"], ()) == "") == waits

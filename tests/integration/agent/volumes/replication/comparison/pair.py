@@ -56,7 +56,9 @@ class Agent:
             pair.clock,
             self.node_id,
             mirror=lambda: mirror,
-            connect=lambda peer: open_channel(f"127.0.0.1:{pair.agents[peer.node_id].port}", material, peer.node_id),
+            connect=lambda peer, patient=False: open_channel(
+                f"127.0.0.1:{pair.agents[peer.node_id].port}", material, peer.node_id, patient=patient
+            ),
             report=Mock(),
             is_leased=lambda _: False,
         )

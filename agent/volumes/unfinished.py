@@ -1,0 +1,91 @@
+"""Lets a pass continue with the files that an interrupted one has left in the incoming copy.
+
+Two kinds of files may be wrong: the one that rsync was writing, and after a power cut all that had arrived. They get the
+time UNVERIFIED. So rsync never skips them. It writes each anew, and takes only those blocks from the old file whose checksums
+match the sender's. If a file still has that time after a pass, the sender no longer has it, and it is removed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+import secrets
+import stat
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from swarm.errors import ResourceExhausted
+from swarm.host.process import run
+from swarm.rpc.cancellation import carried_through
+
+from agent.host.disk import check_room
+
+# A second of the 1970s. It is random, so that no volume has it, even if it contains the state of another node.
+UNVERIFIED = 2 * (10**7 + secrets.randbelow(10**8))
+MIN_BYTES = 1 << 20  # a smaller part of a file is sent again
+COPY_TIMEOUT = 3600.0  # seconds
+_TEMPORARY = re.compile(r"\.(.+)\.[A-Za-z0-9]{6}", re.DOTALL)  # rsync's name for the file that it writes
+
+
+async def keep_parts(incoming: Path) -> None:
+    """Puts each file that rsync was writing in the place of its old version. Raises OSError and SwarmError."""
+    for part, path in await carried_through(asyncio.to_thread(lambda: list(_parts(incoming)))):
+        size, old = part.lstat().st_size, _status(path)
+        if old is not None and not stat.S_ISREG(old.st_mode):
+            continue
+        old_size = 0 if old is None else old.st_size
+        try:
+            check_room(incoming, old_size + max(size, old_size))  # for the rest, and for rsync's next file
+        except ResourceExhausted:
+            continue  # rsync deletes it
+        if old_size > size:  # without the rest of the old version, all of that would be sent
+            places = f"if={path}", f"of={part}", f"skip={size}", f"seek={size}"
+            options = "bs=1M", "iflag=skip_bytes", "oflag=seek_bytes", "conv=notrunc,sparse"
+            await run(["dd", *places, *options], timeout=COPY_TIMEOUT)
+        os.utime(part, (UNVERIFIED, UNVERIFIED))
+        part.replace(path)
+
+
+def distrust(incoming: Path, complete: Path) -> None:
+    """Leaves only the files that are those of the complete copy, and unverified ones. Blocks. Raises OSError."""
+    for path, status in _files(incoming):
+        if stat.S_ISREG(status.st_mode) and status.st_nlink == 1:
+            os.utime(path, (UNVERIFIED, UNVERIFIED))
+        elif (synced := _status(complete / path.relative_to(incoming))) is None or not os.path.samestat(status, synced):
+            path.unlink()
+
+
+def remove_unverified(incoming: Path) -> None:
+    """Call this after a successful pass. Blocks. Raises OSError."""
+    for path, status in _files(incoming):
+        if status.st_mtime_ns == UNVERIFIED * 10**9:
+            times = path.parent.lstat()
+            path.unlink()
+            os.utime(path.parent, ns=(times.st_atime_ns, times.st_mtime_ns))
+
+
+def _parts(incoming: Path) -> Iterator[tuple[Path, Path]]:
+    """Each with its final name. If a file of the volume only looks like a part, both are sent again."""
+    for path, status in _files(incoming):
+        is_private = stat.S_ISREG(status.st_mode) and status.st_nlink == 1 and not status.st_mode & 0o077
+        if is_private and status.st_size >= MIN_BYTES and (name := _TEMPORARY.fullmatch(path.name)):
+            yield path, path.parent / name[1]
+
+
+def _files(root: Path) -> Iterator[tuple[Path, os.stat_result]]:
+    """Everything but directories. It follows no symbolic link."""
+    waiting = [root]
+    while waiting:
+        for path in list(waiting.pop().iterdir()):
+            if stat.S_ISDIR((status := path.lstat()).st_mode):
+                waiting.append(path)
+            else:
+                yield path, status
+
+
+def _status(path: Path) -> os.stat_result | None:
+    with suppress(FileNotFoundError, NotADirectoryError):
+        return path.lstat()
+    return None
