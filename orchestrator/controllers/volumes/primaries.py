@@ -7,6 +7,7 @@ primary changes in one of these ways:
   and the old primary has compared that with the volume, `leaving_since` stops the tasks. The old primary sends the rest, and
   the new one reports a complete copy (`settled`). Then it becomes the primary. If anything fails before that, the old primary
   stays, and the tasks start there again. A move does not wait for the comparison while the old primary is unfit or shuts down.
+  It outlasts a short silence of either node.
 * **A lost primary.** The newest copy is promoted if the operator requests it (`promoted_node_id`), if the node was removed
   from the swarm, or after the volume's failover time. If the volume has a failover time, the old primary may still run tasks
   with it, and its lease must expire first. So `leaving_since` is committed as soon as the node is down: from then on no
@@ -41,6 +42,7 @@ from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, Node, Volume, VolumeCopy, Vol
 from orchestrator.controllers.disruption import holding_on
 from orchestrator.controllers.losses import doubt_ends
 from orchestrator.controllers.volumes.copies import can_receive, can_run, choose_copies, demands_on, rank, siblings
+from orchestrator.queries.gaps import gap_ends
 from orchestrator.scheduler.volumes.contents import (
     Candidate,
     awaited_node,
@@ -74,6 +76,7 @@ from orchestrator.store.states import has_run, is_live, is_wanted
 # Seconds for a stopped volume to reach its new primary. Then the tasks restart on the old one.
 FINAL_SYNC_TIMEOUT = 600.0
 FAILING_SYNC_TIMEOUT = 30.0  # the same if the old primary reports a problem
+SILENT_TARGET_TIMEOUT = 15.0  # the same from when the new primary is down because it is silent
 HOLD_CHECK_INTERVAL = 2.0  # seconds; changes of tasks do not trigger a look at the volumes
 VOLUMES_STEP = "the controller of volumes"
 
@@ -132,7 +135,7 @@ def decide_primary(snapshot: Snapshot, volume: Volume, now: float, waited: float
     if node is None or has_lost(node, volume):
         if node is not None and is_out_of_service(node) and not primary.promoted_node_id:
             return _leave_unfit(snapshot, volume, node, now, waited)
-        return _replace_lost(snapshot, volume, node, now, waited)
+        return _pause_move(snapshot, volume, node, now, waited)
     conflict = conflict_on(snapshot, volume.spec.name, node)
     primary.conflict = conflict is not None
     if primary.conflict and primary.promoted_node_id:
@@ -142,7 +145,9 @@ def decide_primary(snapshot: Snapshot, volume: Volume, now: float, waited: float
     if conflict is not None and conflict.may_be_late_report and waited < FINAL_SYNC_TIMEOUT:
         # A copy's report may have overtaken that of the primary node, so a move waits for the next one.
         return now + FINAL_SYNC_TIMEOUT - waited if primary.HasField("leaving_since") else None
-    return _move(snapshot, volume, node, now, waited)
+    if primary.HasField("leaving_since") and seconds_of(primary.leaving_since) < seconds_of(node.status.since) <= now:
+        primary.ClearField("leaving_since")  # the node was down since then, so a move must become ready again
+    return _awaits_target(snapshot, volume, node, now) or _move(snapshot, volume, node, now, waited)
 
 
 def _first_primary(snapshot: Snapshot, volume: Volume) -> str:
@@ -302,6 +307,24 @@ def _start_empty(volume: Volume) -> None:
 
 
 # ---------------------------------------------------------------------------------------------------------------- moves
+
+
+def _pause_move(snapshot: Snapshot, volume: Volume, node: Node | None, now: float, waited: float) -> float | None:
+    """Like `_replace_lost`. But a move outlasts a short silence of the old primary, unless a copy takes over meanwhile."""
+    primary, source, target = volume.home, volume.home.node_id, volume.home.next_node_id
+    ends = gap_ends(node, now) if target and not primary.promoted_node_id else None
+    wake_at = _replace_lost(snapshot, volume, node, now, waited)
+    if ends and volume.home.node_id == source:
+        volume.home.next_node_id = target
+    return earliest([wake_at, ends])
+
+
+def _awaits_target(snapshot: Snapshot, volume: Volume, node: Node, now: float) -> float | None:
+    """Until when a move waits for its silent target. None if it does not."""
+    primary, target = volume.home, snapshot.nodes.get(volume.home.next_node_id)
+    if node.description.shutting_down or primary.conflict:
+        return None
+    return gap_ends(target, now, SILENT_TARGET_TIMEOUT) if primary.HasField("leaving_since") else gap_ends(target, now)
 
 
 def _move(snapshot: Snapshot, volume: Volume, node: Node, now: float, waited: float) -> float | None:

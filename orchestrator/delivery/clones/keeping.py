@@ -34,8 +34,9 @@ from orchestrator.delivery.releases.carrying import NODE_RETRIES, Carrier
 from orchestrator.delivery.releases.history import Commits, end
 from orchestrator.objects.backups import backed_up
 from orchestrator.queries.clones import is_filled
+from orchestrator.queries.gaps import gap_ends
 from orchestrator.stacks.states import has_outcome
-from orchestrator.store import Change, Remove, Snapshot, Update, copy_of, kinds
+from orchestrator.store import Change, Remove, Snapshot, Update, copy_of, earliest, kinds
 from orchestrator.store.jobs import Job, run_jobs
 from orchestrator.store.tables import node_name
 
@@ -86,10 +87,13 @@ class CloneKeeper:
             name = f"clones and expiry of stack {stack.spec.name}"
             if removal.is_over(snapshot, stack, now):
                 yield Job(name, partial(self._attempt, stack.id, self._remove), (stack.id, "remove"))
-            elif removal.why_abandoned(snapshot, stack):
+            elif removal.why_abandoned(snapshot, stack, now):
                 yield Job(name, partial(self._attempt, stack.id, self._abandon), (stack.id, "abandon"))
             elif not is_filled(stack.copy) and not stack.copy.error:
                 yield Job(name, partial(self._attempt, stack.id, self._fill), (stack.id, "fill"))
+                ends = (gap_ends(snapshot.nodes.get(each.node_id), now) for each in stack.copy.volumes)
+                if (at := earliest(ends)) is not None:  # then the clone is abandoned
+                    yield Job(f"silent nodes of stack {stack.spec.name}", partial(asyncio.sleep, at - now), at)
             elif rehearsals.is_due(snapshot, stack, now):
                 yield Job(name, partial(self._attempt, stack.id, self._begin_scheduled), (stack.id, "schedule"))
             elif (at := _next_time(stack, now)) is not None:
@@ -149,7 +153,7 @@ class CloneKeeper:
         """Fills the volumes of all nodes. If one fails, all begin again."""
         snapshot = self._snapshot()
         stack = snapshot.table(kinds.STACK).get(stack_id)
-        if stack is None or is_filled(stack.copy) or removal.why_abandoned(snapshot, stack):
+        if stack is None or is_filled(stack.copy) or removal.why_abandoned(snapshot, stack, self._now()):
             return
         nodes = [snapshot.nodes[id_] for id_ in sorted({each.node_id for each in stack.copy.volumes})]
 
@@ -228,7 +232,7 @@ class CloneKeeper:
 
     async def _abandon(self, stack_id: str) -> None:
         def abandon(snapshot: Snapshot, stack: stacks.Stack) -> Commits:
-            if (error := removal.why_abandoned(snapshot, stack)) is None:
+            if (error := removal.why_abandoned(snapshot, stack, self._now())) is None:
                 return []
             log.warning("stack %s: %s", stack.spec.name, error)
             return _abandoned(snapshot, stack, error=error, now=self._now())

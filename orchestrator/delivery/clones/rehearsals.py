@@ -19,7 +19,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import Rehearsal, Release
 
 from orchestrator.controllers.stall_reason import stall_reason
-from orchestrator.delivery.clones import proofs, reports, stages
+from orchestrator.delivery.clones import proofs, removal, reports, stages
 from orchestrator.delivery.clones.answers import unready, verdicts, works
 from orchestrator.delivery.clones.volumes import check_unused_name, plan_volumes
 from orchestrator.delivery.releases import beginning, candidates
@@ -29,6 +29,7 @@ from orchestrator.delivery.releases.history import Commits, History, end, preced
 from orchestrator.delivery.releases.left_data import left_data
 from orchestrator.delivery.releases.options import ReleaseOptions
 from orchestrator.queries.clones import is_filled, stack_named
+from orchestrator.queries.gaps import gap_ends
 from orchestrator.queries.requests import keeps_requests
 from orchestrator.queries.stacks import services_of
 from orchestrator.queries.standby import is_on_standby
@@ -167,8 +168,9 @@ def give_up(snapshot: Snapshot, id_: str, error: Exception) -> Commits:
 
 def _advance(snapshot: Snapshot, rehearsal: Release, answers: Mapping[str, int], now: float, ids: IdSource) -> Commits:
     state, release = rehearsal.rehearsal, stages.awaited(snapshot, rehearsal)
-    if not is_finished(release):
-        return []
+    volumes = stack_named(snapshot, state.copy).copy.volumes
+    if not is_finished(release) or any(gap_ends(snapshot.nodes.get(each.node_id), now) for each in volumes):
+        return []  # a silent node says nothing about the release
     if state.stage == Rehearsal.STAGE_RESTORE and has_served(release):
         return _end_restore(snapshot, rehearsal, now, ids)
     if state.stage == Rehearsal.STAGE_PREVIOUS and state.spec.from_backups:
@@ -244,8 +246,7 @@ def _check_can_continue(snapshot: Snapshot, rehearsal: Release, now: float) -> N
     if now > seconds_of(rehearsal.meta.created_at) + MAX_DURATION:
         raise DeadlineExceeded(f"it did not end within {MAX_DURATION / 3600:g} hours")
     for volume in clone.copy.volumes:
-        node = snapshot.nodes.get(volume.node_id)
-        if node is None or node.status.state == types.NODE_STATE_DOWN:
+        if removal.is_lost(snapshot.nodes.get(volume.node_id), now):
             raise Unavailable(f"node {snapshot.nodes.name_of(volume.node_id)} was lost with the clone's data")
     for service in services_of(snapshot, state.copy):
         for task in filter(is_wanted, snapshot.tasks.of_service(service.id)):

@@ -20,6 +20,7 @@ from orchestrator.delivery.releases.contents import current_objects
 from orchestrator.delivery.releases.draft import Draft
 from orchestrator.delivery.releases.history import forget_releases
 from orchestrator.queries.clones import is_filled
+from orchestrator.queries.gaps import gap_ends
 from orchestrator.queries.stacks import services_of
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.plan import removals
@@ -36,15 +37,19 @@ def is_over(snapshot: Snapshot, stack: stacks.Stack, now: float) -> bool:
     return bool(stack.copy.rehearsal_id) and (rehearsal is None or has_outcome(rehearsal))
 
 
-def why_abandoned(snapshot: Snapshot, stack: stacks.Stack) -> SwarmError | None:
+def is_lost(node: Node | None, now: float) -> bool:
+    """Whether a clone no longer waits for a node with its volumes."""
+    return node is None or (node.status.state == NODE_STATE_DOWN and not gap_ends(node, now))
+
+
+def why_abandoned(snapshot: Snapshot, stack: stacks.Stack, now: float) -> SwarmError | None:
     """Why a clone must go before its time: its volumes cannot be filled, or production needs the disk."""
     clone = stack.copy
     if not clone.source or clone.error:
         return None
     used = {volume.node_id for volume in clone.volumes}
     for node_id in sorted(used):
-        is_lost = node_id not in snapshot.nodes or snapshot.nodes[node_id].status.state == NODE_STATE_DOWN
-        if is_lost and not is_filled(clone):
+        if is_lost(snapshot.nodes.get(node_id), now) and not is_filled(clone):
             name = snapshot.nodes.name_of(node_id)
             return FailedPrecondition(f'the volumes of {clone.source} were not copied: node "{name}" is down')
     if not has_defaults(snapshot.cluster, YIELDING_CLONES):

@@ -27,7 +27,7 @@ from orchestrator.delivery.requests import deploying
 from orchestrator.findings.stacks import clones as findings
 from orchestrator.stacks.model import KINDS, Stack
 from orchestrator.stacks.plan import merged
-from orchestrator.stacks.states import has_served
+from orchestrator.stacks.states import has_outcome, has_served
 from orchestrator.store import Create, Update, copy_of, kinds
 from tests.simulation.control_plane.pods import PodWorld
 from tests.simulation.control_plane.stacks import OWN, shop, version_of
@@ -159,6 +159,19 @@ def test_a_release_follows_its_rehearsal(world: CloneWorld) -> None:
     assert any(line.startswith("  job migrate took") for line in report.steps) and "  120MiB of 1GiB" in report.steps
     assert world.production() == {"B"} and [each.number for each in world.releases] == [1, report.rehearsal.released_as]
     assert not report.HasField("contents")
+
+
+@pytest.mark.parametrize(("gap", "serves"), [(10, True), (90, False)])
+@pytest.mark.parametrize("after", [0.1, 8])
+def test_a_rehearsal_outlasts_a_gap_of_its_node(world: CloneWorld, after: float, gap: float, serves: bool) -> None:
+    begun = world.submit(with_database("B"), rehearse=REHEARSE)
+    world.run(after)
+    world.cut(world.home)
+    world.run(gap)
+    assert has_outcome(world.snapshot.releases[begun.id]) != serves
+    world.heal(world.home)
+    world.until_alone()
+    assert has_served(report := world.snapshot.releases[begun.id]) == serves, report
 
 
 def test_all_replicas_run_where_the_clone_has_its_data(world: CloneWorld) -> None:

@@ -115,6 +115,29 @@ def test_a_move_whose_target_is_lost_leaves_the_service_where_it_is() -> None:
     assert primary_of(world) == primary and not world.volume.home.next_node_id
 
 
+@pytest.mark.parametrize("failover", [None, 60.0])
+@pytest.mark.parametrize("silent", ["source", "target"])
+@pytest.mark.parametrize(("gap", "moves"), [(10, True), (45, True), (90, False)])
+def test_a_move_outlasts_a_gap(failover: float | None, silent: str, gap: float, moves: bool) -> None:
+    world = CopyingWorld(1, failover=failover)
+    world.compares = False
+    world.run(100)
+    source, copied = primary_of(world), world.volume.copies[0].node_id
+    target = next(node_id for node_id in sorted(world.agents) if node_id not in (source, copied))
+    decide(world, next_node_id=target)
+    world.run(5)
+    world.cut(source if silent == "source" else target)
+    world.run(gap)
+    world.heal(source if silent == "source" else target)
+    world.run(60)
+    assert world.volume.home.next_node_id == (target if moves else "")
+    if moves:
+        assert primary_of(world) == source, "it still awaits its comparison"
+        world.compares = True
+        world.run(60)
+        assert primary_of(world) == target
+
+
 @pytest.mark.parametrize(
     "emergency", [None, {"description": {"shutting_down": True}}, {"status": {"unfit": {"spared": 1}}}]
 )

@@ -7,6 +7,7 @@ from swarm import volume_versions as versions
 from swarm.clock import timestamp
 from swarm.v1 import types_pb2 as types
 
+from orchestrator.controllers.volumes.copies import choose_copies
 from orchestrator.controllers.volumes.primaries import decide_primary, drain_target, successor_copy
 from orchestrator.scheduler.volumes.contents import conflict_on
 from orchestrator.scheduler.volumes.placement import default_copy
@@ -192,3 +193,35 @@ def test_a_swarm_of_level_9_stores_no_comparison() -> None:
     data = make.volume()
     decide_primary(at_level(make.world(holder(2, data, 0), data), 9), data, NOW, 0)
     assert data.home.node_id == "n2" and not data.home.HasField("comparison")
+
+
+def silent(number: int, seconds: float) -> types.Node:
+    node = make.node(number, down=True)
+    node.status.since.CopyFrom(timestamp(NOW - seconds))
+    return node
+
+
+@pytest.mark.parametrize(
+    ("seconds", "has_stopped", "shuts_down", "target"),
+    [
+        (50, False, False, "n2"),
+        (70, False, False, "n3"),
+        (10, True, False, "n2"),
+        (20, True, False, "n3"),
+        (1, False, True, "n3"),
+    ],
+)
+def test_a_drain_waits_for_a_silent_target(seconds: float, has_stopped: bool, shuts_down: bool, target: str) -> None:
+    source, data = make.node(1), make.volume()
+    source.spec.availability, source.description.shutting_down = types.AVAILABILITY_DRAIN, shuts_down
+    data.home.MergeFrom(types.VolumeHome(next_node_id="n2", leaving_since=timestamp(NOW - 30) if has_stopped else None))
+    wake_at = decide_primary(make.world(source, silent(2, seconds), make.node(3), data), data, NOW, 0)
+    waits = target == "n2"
+    assert (data.home.next_node_id, data.home.HasField("leaving_since")) == (target, has_stopped and waits)
+    assert (wake_at is not None) == waits
+
+
+def test_a_first_copy_stays_on_its_silent_node() -> None:
+    data = make.volume()
+    del data.copies[1:]
+    assert choose_copies(make.world(make.node(1), silent(2, 50), make.node(3), data), data, NOW).nodes == ["n2"]
