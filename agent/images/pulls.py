@@ -26,6 +26,8 @@ from agent.images.registry.sources import sources_of
 
 STALL_TIMEOUT = 3.0  # seconds without output before we report that the registry has not answered
 CONNECT_TIMEOUT = 5.0  # seconds; TCP resends a lost packet after 1 and 3 seconds
+LONG_PULL = 3.0  # seconds; a node counts as down after so long a silence
+LINGER = 15.0  # seconds for which a long pull continues without a caller
 _RETRYING = re.compile(r"\bretrying in\b", re.IGNORECASE)
 
 OnStall = Callable[[str], None]  # called with the problem of a pull, and with "" when it is solved
@@ -43,8 +45,10 @@ class Step:
 @dataclass
 class _Pull:
     job: asyncio.Task[None]
+    began: float
     listeners: list[OnStall] = field(default_factory=list)
     problem: str = ""
+    ending: asyncio.TimerHandle | None = None  # while no caller waits
 
 
 class Pulls:
@@ -55,7 +59,10 @@ class Pulls:
         self._running: dict[tuple[str, str], _Pull] = {}
 
     async def join(self, wanted: Reference, auth: str, on_stall: OnStall) -> None:
-        """Waits for the pull of an image, and starts it if necessary. A pull is cancelled if no caller waits for it."""
+        """Waits for the pull of an image, and starts it if necessary.
+
+        A pull is cancelled if no caller waits for it. But if its node was silent for a moment, the task's successor needs
+        the same image. So a long pull first continues for a while."""
         key = (wanted.pullable, auth)
         pull = self._running.get(key)
         if pull is None:
@@ -63,14 +70,23 @@ class Pulls:
         elif pull.problem:
             on_stall(pull.problem)
         pull.listeners.append(on_stall)
+        if pull.ending is not None:
+            pull.ending.cancel()
         try:
             await asyncio.shield(pull.job)
         finally:
             pull.listeners.remove(on_stall)
             if not pull.listeners and not pull.job.done():
-                self._forget(key, pull)
-                pull.job.cancel()
-                await asyncio.gather(pull.job, return_exceptions=True)
+                loop = asyncio.get_running_loop()
+                if loop.time() - pull.began >= LONG_PULL and not pull.problem:
+                    pull.ending = loop.call_later(LINGER, self._cancel, key, pull)
+                else:
+                    self._cancel(key, pull)
+                    await asyncio.gather(pull.job, return_exceptions=True)
+
+    def _cancel(self, key: tuple[str, str], pull: _Pull) -> None:
+        self._forget(key, pull)
+        pull.job.cancel()
 
     def _start(self, key: tuple[str, str], wanted: Reference, auth: str) -> _Pull:
         def broadcast(problem: str) -> None:
@@ -81,8 +97,13 @@ class Pulls:
         async def run() -> None:
             await self._pull(wanted, auth, broadcast)
 
-        pull = _Pull(asyncio.ensure_future(run()))
-        pull.job.add_done_callback(lambda _: self._forget(key, pull))
+        def ended(job: asyncio.Task[None]) -> None:
+            self._forget(key, pull)
+            if not job.cancelled():
+                job.exception()  # perhaps no caller is left to take it
+
+        pull = _Pull(asyncio.ensure_future(run()), asyncio.get_running_loop().time())
+        pull.job.add_done_callback(ended)
         return pull
 
     def _forget(self, key: tuple[str, str], pull: _Pull) -> None:

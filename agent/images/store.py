@@ -97,7 +97,7 @@ class BuildahImages:
         )
         self.storage = Storage(state_dir, run_dir, self._tls, default_registry, self.builder.prepare)
         self._buildah = self.storage.buildah
-        self.directory, self.logins = self.storage.directory, self.storage.logins
+        self.directory, self.logins, self.partial = self.storage.directory, self.storage.logins, self.storage.partial
         self.verifier = Verifier(state_dir, self._signatures, lambda: self.storage.reference("any").registry)
         self._files = ContainerFiles(self.storage, self.mount)
         self._removal = Removal(self.storage, self.builder)
@@ -478,12 +478,14 @@ class BuildahImages:
         await self._removal.remove_superseded()
 
     async def prune(self, *, every: bool, allowed: MayPrune = lambda _created_at, _labels: True) -> Pruned:
+        await self.partial.limit(0)
         return await self._removal.prune(every=every, allowed=allowed)
 
     async def remove_surplus(self, of_tasks: Collection[str], now: float) -> Pruned:
         return await self._removal.remove_surplus(of_tasks, now)
 
     async def evict(self, is_enough: Callable[[], bool]) -> Pruned:
+        await self.partial.limit(0)
         return await self._removal.evict(is_enough)
 
     def stamp(self) -> object:

@@ -1,7 +1,8 @@
 """Keeps this node's own garbage within limits, and frees it when a disk fills up.
 
-Garbage is the build cache, images that only deployments and tasks brought here (`pruning`), the logs of exited tasks,
-and the older part of the daemons' logs. Upgraded swarms opt in to the limits for images and for the logs of tasks.
+Garbage is the build cache, interrupted transfers, images that only deployments and tasks brought here (`pruning`), the logs
+of exited tasks, and the older part of the daemons' logs. Upgraded swarms opt in to the limits for images and for the logs
+of tasks.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from swarm.names import DISK_FILLING
 
 from agent.host.disk import used_percent
 from agent.images.interface import Pruned
+from agent.images.storage.partial import PartialImages
 from agent.logs import files as log_files
 from agent.logs.archive import LogArchive
 from agent.logs.retention import Retention
@@ -41,6 +43,9 @@ DAEMON_LOG_BYTES = 16 << 20
 
 class CleanedStore(Protocol):
     directory: Path
+
+    @property
+    def partial(self) -> PartialImages: ...
 
     def stamp(self) -> object: ...
 
@@ -63,7 +68,7 @@ class Cleanup:
     async def run(self) -> None:
         """Runs until cancelled."""
         while True:
-            for step in (self._free_images, self._limit_logs, self._limit_garbage):
+            for step in (self.images.partial.limit, self._free_images, self._limit_logs, self._limit_garbage):
                 try:
                     await step()
                 except (SwarmError, OSError) as error:

@@ -83,7 +83,9 @@ class ImagePeersService:
                 async with asyncio.timeout(UPLOAD_TIMEOUT), storage.prune_lock.shared():
                     chain, stored = _chain(layers, wanted.digest, wanted.machine), layers.sizes_by_digest()
                     sizes = {layer: stored[layer] for layer in chain.layers if layer in stored}
-                    offer = FetchImageResponse(documents=chain.documents, layer_sizes=sizes, offers_files=True)
+                    offer = FetchImageResponse(
+                        documents=chain.documents, layer_sizes=sizes, offers_files=True, can_skip=True
+                    )
                     if storage.private.admits(wanted.repository, wanted.team):
                         offer.is_for_team = bool(lookup.in_repository(layers, wanted.repository, wanted.digest))
                     await send(offer)
@@ -101,9 +103,10 @@ async def _send_files(layers: Layers, diff_id: str, send: _Send, requests: Async
     async with aclosing(batches):
         async for frame, members in batches:
             await send(FetchImageResponse(batch=frame))
-            lacking = set((await first_request(requests, ANSWER_TIMEOUT)).lacking)
+            answer = await first_request(requests, ANSWER_TIMEOUT)
+            lacking = set(answer.lacking)
             if files := [member for position, member in enumerate(members) if position in lacking]:
-                await _send_pieces(sending.contents(layers, diff_id, files), send)
+                await _send_pieces(sending.contents(layers, diff_id, files, answer.skipped_bytes), send)
 
 
 async def _send_pieces(pieces: Generator[bytes, None, None], send: _Send) -> None:

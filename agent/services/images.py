@@ -250,16 +250,20 @@ class ImagesService(ImagesServicer):
                 yield node.ImageProgress(line=f"loaded {reference}", reference=reference)
 
     async def FindLayers(self, request: FindLayersRequest, context: Any) -> FindLayersResponse:
+        from agent.services.image_uploads import kept_bytes
+
         diff_ids = parse_configuration(request.config).diff_ids
         if request.HasField("rights"):
             usable = await self._images.teams.usable_layers(request.rights)
-            return FindLayersResponse(missing=[each for each in dict.fromkeys(diff_ids) if each not in usable])
-        return FindLayersResponse(missing=await self._images.missing_layers(diff_ids))
+            missing = [each for each in dict.fromkeys(diff_ids) if each not in usable]
+        else:
+            missing = list(await self._images.missing_layers(diff_ids))
+        return FindLayersResponse(missing=missing, kept_bytes=kept_bytes(self._images.partial, request, missing))
 
     async def Upload(self, requests: AsyncIterator[UploadRequest], context: Any) -> AsyncIterator[node.ImageProgress]:
         from agent.services.image_uploads import receive_image  # loads zstd, which few nodes need
 
-        image_id = await receive_image(requests, self._images, self._uploads)
+        image_id = await receive_image(requests, self._images)
         await self._emit("load", image_id, image_id)
         yield node.ImageProgress(image_id=image_id)
 

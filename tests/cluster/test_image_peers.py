@@ -25,6 +25,7 @@ from swarm.clock import SystemClock
 from swarm.errors import InternalError, InUse, PermissionDenied, ResourceExhausted, Unavailable
 from swarm.identity.peers import TlsFiles
 from swarm.images.documents import digest_of
+from swarm.rpc.cancellation import cancelled
 from swarm.rpc.channels import open_channel
 from swarm.rpc.servers import RpcServer
 from swarm.specs.images.platforms import architecture_of
@@ -44,6 +45,7 @@ from orchestrator.api.images.tracker import TrackerService, agent_has_image, per
 from orchestrator.store import Remove, kinds
 from tests.cluster import registry as registries
 from tests.support.image_world import World
+from tests.support.waiting import until
 from tests.unit.orchestrator.identity.certificates import TestAuthority
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0 or shutil.which("buildah") is None, reason="needs root and buildah")
@@ -198,7 +200,7 @@ async def test_a_node_fetches_only_missing_layers_and_serves_the_image_on(swarm:
     assert [(each.names, each.digest) for each in await swarm.store("c").images()] == [
         ((f"docker.io/library/web@{digest}",), digest)
     ]
-    assert not list((swarm.base / "c/state/images-temporary").iterdir())
+    assert not list((swarm.base / "c/state").glob("images-[tp]*/*"))
 
 
 async def test_a_fetched_image_outlives_a_tag_and_goes_with_its_last_name(swarm: Swarm) -> None:
@@ -247,7 +249,7 @@ async def test_a_holder_that_stops_in_mid_transfer_is_replaced(swarm: Swarm, sen
     await stopping
 
 
-async def test_a_cancelled_transfer_leaves_nothing_and_its_image_is_not_pruned_meanwhile(swarm: Swarm, sending) -> None:
+async def test_a_cancelled_transfer_stores_nothing_and_its_image_is_not_pruned_meanwhile(swarm: Swarm, sending) -> None:
     digest, (a,) = await swarm.published("a")
     b, pause = await swarm.needing("b", digest), Pause()
     sending["a"] = pause
@@ -263,6 +265,26 @@ async def test_a_cancelled_transfer_leaves_nothing_and_its_image_is_not_pruned_m
     assert swarm.leftovers("b") == []
     async with a.storage.prune_lock.exclusive():
         pass
+
+
+@pytest.mark.parametrize("is_damaged", [False, True])
+async def test_a_transfer_continues_inside_a_file(swarm: Swarm, sending, is_damaged: bool) -> None:
+    digest, _ = await swarm.published("a")
+    b, pause, sent = await swarm.needing("b", digest), Pause(), list[int]()
+    partial_images = swarm.base / "b/state/images-partial"
+    sending["a"] = pause
+    getting = asyncio.create_task(b.peers.obtain(b.storage.reference(f"web@{digest}"), None, print))
+    async with pause:
+        await until(lambda: any(each.stat().st_size for each in partial_images.rglob("big")))
+        await cancelled(getting)
+    (part,) = partial_images.rglob("big")
+    if is_damaged:
+        part.write_bytes(bytes(1 << 20))
+    sending["a"] = lambda _, pieces: (sent.append(len(piece)) or piece for piece in pieces)
+    root = await b.mount("task", await b.ensure("web:1", digest, own=True))
+    assert len(content := (root / "big").read_bytes()) == 3 << 20 and content in BASE
+    assert sum(sent) >= 3 << 20 if is_damaged else sum(sent) >> 20 == 2
+    assert not list(partial_images.iterdir())
 
 
 async def test_a_holder_limits_the_uploads_to_one_node(swarm: Swarm) -> None:

@@ -136,7 +136,7 @@ def test_refused_pushes_leave_nothing(mixed: TestLab, tmp_path: Path) -> None:
     viewer = {"SWARM_HOST": mixed.host("m1").address, "SWARM_TLS": str(tmp_path / "eve"), "HOME": str(tmp_path)}
     assert "is a viewer" in swarmctl(viewer, "image", "push", "-i", archive, "bad:1")[2]
     assert "bad" not in mixed.swarmctl("image", "ls", "--format", "{{.Repository}}:{{.Tag}}", node="m1")
-    assert not list((mixed.host("m1").state_directory / "uploads").iterdir())
+    assert not list((mixed.host("m1").state_directory / "images-partial").iterdir())
 
 
 def test_dockers_client_pushes_a_plain_name_to_the_swarm(mixed: TestLab, tmp_path: Path) -> None:

@@ -105,13 +105,12 @@ def test_tasks_start_without_their_registry_although_a_receiver_and_a_holder_die
     last = layers.tar_split(web.layer)
     last.unlink()
     os.mkfifo(last)
-    temporary = lab.host("w2").state_directory / "images-temporary"
+    temporary = lab.host("w2").state_directory / "images-partial"
     lab.swarmctl("node", "update", "--label-add", "web=1", "w2")
-    first, *_ = eventually(lambda: list(temporary.glob("*/*")))
+    eventually(lambda: list(temporary.glob("*/*")))
     lab.kill_daemon("w2")
     lab.start_daemon("w2")
-    eventually(lambda: not first.exists())
-    eventually(lambda: list(temporary.glob("*/*")), timeout=60)
+    eventually(lambda: list(temporary.glob("*/*.kept")), timeout=60)
     lab.kill("w1")
 
     task = eventually(lambda: [each for each in lab.running("web") if each.node == "w2"], timeout=60)[0]

@@ -132,7 +132,7 @@ async def test_a_rebuilt_layer_equals_the_original_also_after_a_broken_transfer(
             assert swarm.leftovers("b") == before
         sending["a"] = counting(sent := [])
         assert (await b.ensure("web:1", digest, own=True)).id == digest
-        assert version == 0 or sum(sent) == new_bytes
+        assert version == 0 or (sum(sent) < new_bytes if version == 2 else sum(sent) == new_bytes)
 
     for archive in archives:
         assert b"".join(layer_archives.read_layer(await b.storage.intact_layers(), digest_of(archive))) == archive

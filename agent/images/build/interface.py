@@ -11,6 +11,7 @@ from swarm.v1.builds_pb2 import BuildOptions, BuildOutput
 from agent.images.build.client import BuildClient
 from agent.images.build.transfer.kept import KeptContexts
 from agent.images.interface import CacheRecord, ImageStore
+from agent.images.storage.partial import PartialImages
 from agent.images.teams.access import TeamAccess
 
 
@@ -47,3 +48,6 @@ class BuildingStore(ImageStore, Protocol):
 
     @property
     def teams(self) -> TeamAccess: ...
+
+    @property
+    def partial(self) -> PartialImages: ...

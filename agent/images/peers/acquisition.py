@@ -39,6 +39,8 @@ DELIVERY_TIMEOUT = DEFAULT_START_TIMEOUT  # seconds after the first failure in w
 class Undelivered(Unavailable):
     """No node has delivered one of the swarm's own images, or no manager has named one."""
 
+    has_advanced = False  # a part of it has arrived
+
 
 class TooSlow(Unavailable):
     """A peer is slow or busy, or announces implausible sizes. It gets a second chance if nothing else is left."""
@@ -73,14 +75,16 @@ class Sources(Protocol):
 
 
 async def until_delivered(attempt: Callable[[], Awaitable[T]], on_stall: OnStall) -> T:
-    """Repeats `attempt` while it raises Undelivered, for DELIVERY_TIMEOUT seconds. `on_stall` gets each failure."""
+    """Repeats `attempt` while it raises Undelivered, until nothing has arrived for DELIVERY_TIMEOUT seconds.
+
+    `on_stall` gets each failure."""
     now, deadline = asyncio.get_running_loop().time, math.inf
     while True:
         try:
             return await attempt()
         except Undelivered as error:
             raise_if_cancelled()
-            deadline = min(deadline, now() + DELIVERY_TIMEOUT)
+            deadline = min(math.inf if error.has_advanced else deadline, now() + DELIVERY_TIMEOUT)
             if now() >= deadline:
                 raise
             on_stall(str(error))

@@ -4,14 +4,18 @@ The peer sends the entries of the layer's archive in batches, and after each bat
 bytes of the archive pass through SHA-256 in their order, those of stored files too. The digest does not cover where the peer
 cuts the archive into entries, so each entry must also be exactly one member.
 
+The files of an interrupted attempt are used in the same way, and so is the start of the file that it was writing.
+
 Stored files are copied. Hard links would be faster, but containers see them, and cron and gzip refuse such files.
 """
 
 from __future__ import annotations
 
+import os
+import stat
 import tarfile
 from collections.abc import Generator, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from hashlib import sha256
 from pathlib import Path
 from typing import IO
@@ -22,11 +26,14 @@ from swarm.rpc.frames import decompressed
 from swarm.v1.image_peers_pb2 import LayerEntries, LayerEntry
 
 from agent.host.disk import check_room, disk_error
+from agent.host.mount_calls import open_in_root
 from agent.images.peers.earlier import EarlierFiles
 from agent.images.peers.tree import Tree, name_of, parse
 from agent.images.storage import tar_split
+from agent.images.storage.layer_archives import Member, filled
 from agent.images.storage.placing import UnpackedLayer
 
+FILES = "files"  # the directory with the unpacked files
 _Steps = Generator[None, None, None]  # pauses if it needs the next piece
 
 
@@ -41,12 +48,26 @@ class Mismatch(Exception):
 class Assembly:
     """One layer, in the empty `directory`. Call `close` at the end.
 
+    `kept` is the directory of an interrupted attempt. `can_skip`: the peer can leave out the start of a file.
+
     The methods block, and raise Mismatch and ResourceExhausted."""
 
-    def __init__(self, diff_id: str, size: int, directory: Path, earlier: EarlierFiles) -> None:
+    def __init__(
+        self,
+        diff_id: str,
+        size: int,
+        directory: Path,
+        earlier: EarlierFiles,
+        kept: Path | None = None,
+        *,
+        can_skip: bool = False,
+    ) -> None:
         self.position = 0  # in the archive
+        self.skipped = 0  # bytes that this node has of the first file that `choose` has asked for
+        self._kept, self._can_skip = kept, can_skip
+        self._kept_bytes: dict[int, int] = {}  # by the position in the batch
         self._diff_id, self._directory, self._earlier = diff_id, directory, earlier
-        self._layer = UnpackedLayer(directory / "files", directory / "tar-split.gz", size)
+        self._layer = UnpackedLayer(directory / FILES, directory / "tar-split.gz", size)
         self._checksum, self._has_ended = sha256(), False
         self._piece = memoryview(b"")
         self._steps = self._unpack(LayerEntries())
@@ -62,8 +83,20 @@ class Assembly:
             sizes = [len(entry.header) + entry.size for entry in batch.entries]
             if min(sizes, default=0) == 0 or self.position + sum(sizes) > self._layer.size:
                 raise ValueError("the entries do not add up to the layer's size")
+            lacking = list[int]()
+            self._kept_bytes, self.skipped, position = {}, 0, self.position
+            for at, entry in enumerate(batch.entries):
+                if entry.size and not self._earlier.with_content(entry):
+                    kept = self._kept_size(entry.header[-position % tarfile.BLOCKSIZE :], entry.size)
+                    if kept == entry.size:
+                        self._kept_bytes[at] = kept
+                    else:
+                        if kept < entry.size and self._can_skip and not lacking:
+                            self._kept_bytes[at] = self.skipped = kept
+                        lacking.append(at)
+                position += sizes[at]
         self._steps = self._unpack(batch)
-        return [at for at, entry in enumerate(batch.entries) if entry.size and not self._earlier.with_content(entry)]
+        return lacking
 
     def advance(self, frame: bytes | None = None) -> bool:
         """Unpacks the batch as far as possible: first without a frame, then with each piece. Returns whether it needs more."""
@@ -91,9 +124,19 @@ class Assembly:
             self._earlier.close()
             self._steps.close()
 
+    def _kept_size(self, header: bytes, size: int) -> int:
+        if self._kept is None:
+            return 0
+        with suppress(OSError), ExitStack() as stack:
+            stack.callback(os.close, root := os.open(self._kept / FILES, os.O_PATH | os.O_DIRECTORY))
+            stack.callback(os.close, file := open_in_root(root, name_of(parse(header, size)), os.O_PATH))
+            if stat.S_ISREG((status := os.fstat(file)).st_mode):
+                return status.st_size
+        return 0
+
     def _unpack(self, batch: LayerEntries) -> _Steps:
         self._earlier.read_ahead(filter(None, map(self._earlier.with_content, batch.entries)))
-        for entry in batch.entries:
+        for at, entry in enumerate(batch.entries):
             padding = 0 if self._has_ended else -self.position % tarfile.BLOCKSIZE
             header = entry.header[padding:]
             self._hash(entry.header)
@@ -103,10 +146,10 @@ class Assembly:
             elif self._has_ended or self.position % tarfile.BLOCKSIZE:
                 raise ValueError("an entry is out of place")
             else:
-                name = yield from self._member(entry, header)
+                name = yield from self._member(entry, header, self._kept_bytes.get(at, 0))
                 self._split.member(name, entry.size, entry.crc)
 
-    def _member(self, entry: LayerEntry, header: bytes) -> Generator[None, None, bytes]:
+    def _member(self, entry: LayerEntry, header: bytes, kept: int) -> Generator[None, None, bytes]:
         """Returns its name."""
         stored = self._earlier.with_content(entry)  # as in `choose`
         member = parse(header, entry.size)
@@ -119,11 +162,16 @@ class Assembly:
                         self._hash(data)
                         file.write(data)
                 else:
-                    yield from self._receive(entry, file)
+                    yield from self._receive(entry, file, Member(name_of(member), kept))
         return name_of(member)
 
-    def _receive(self, entry: LayerEntry, file: IO[bytes]) -> _Steps:
-        missing, crc = entry.size, 0
+    def _receive(self, entry: LayerEntry, file: IO[bytes], kept: Member) -> _Steps:
+        missing, crc = entry.size - kept.size, 0
+        if self._kept is not None and kept.size:
+            for data in filled([kept], self._kept / FILES):
+                crc = tar_split.crc64(data, crc)
+                self._hash(data)
+                file.write(data)
         while missing:
             if not self._piece:
                 yield

@@ -18,9 +18,8 @@ from swarm.rpc.channels import open_channel
 from swarm.specs.images.references import swarm_name
 from swarm.v1.image_peers_pb2 import ImageAdvice, ImagePeer, LocateImageRequest, OwnImage, ResolveImageNameResponse
 
-from agent.host.disk import scratch
 from agent.images.messages import NoVariant
-from agent.images.peers.acquisition import Acquisition, RegistryOnly
+from agent.images.peers.acquisition import Acquisition, RegistryOnly, Undelivered
 from agent.images.peers.documents import follow
 from agent.images.peers.progress import OnProgress, Progress
 from agent.images.peers.tracker import TrackerClient
@@ -32,9 +31,6 @@ from agent.images.storage.layer_archives import configuration
 
 if TYPE_CHECKING:
     from agent.images.peers.receiving import Download
-
-# Pings wait behind the data on a slow link, and the transfer has its own timeouts.
-_PEER_OPTIONS = {"grpc.keepalive_time_ms": 60_000, "grpc.keepalive_timeout_ms": 60_000}
 
 
 @dataclass(frozen=True)
@@ -96,7 +92,11 @@ class Peers:
             sources = _Sources(self, wanted, origin, stack)
             subject = f"image {wanted if origin else wanted.familiar}"
             now = asyncio.get_running_loop().time
-            source = await Acquisition(sources, wanted.digest, subject, on_stall, now, own=origin is None).run()
+            try:
+                source = await Acquisition(sources, wanted.digest, subject, on_stall, now, own=origin is None).run()
+            except Undelivered as error:
+                error.has_advanced = sources.has_advanced()
+                raise
         self.sources[source] += 1
 
     @contextlib.contextmanager
@@ -126,7 +126,7 @@ class Peers:
 
 
 class _Sources:
-    """See `acquisition.Sources`. The temporary directory lasts as long as `stack`."""
+    """See `acquisition.Sources`. The directory of the download is in use as long as `stack`."""
 
     def __init__(
         self, peers: Peers, wanted: Reference, origin: Origin | None, stack: contextlib.AsyncExitStack
@@ -168,8 +168,12 @@ class _Sources:
 
     async def fetch(self, peer: ImagePeer, *, patient: bool) -> None:
         download = self._download = self._download or await self._begin_download()
-        async with open_channel(peer.address, self._peers.tls.read(), peer.node_id, _PEER_OPTIONS) as channel:
+        # The connection is always patient, because the download has its own timeouts.
+        async with open_channel(peer.address, self._peers.tls.read(), peer.node_id, patient=True) as channel:
             self._documents = (await download.run(channel, patient=patient)).documents
+
+    def has_advanced(self) -> bool:
+        return self._download is not None and self._download.has_advanced
 
     async def unpack(self) -> None:
         assert self._download is not None
@@ -183,7 +187,7 @@ class _Sources:
         if self._own is None and self._origin is not None and not await self._origin.allows_peers():
             raise RegistryOnly(f"image {self._wanted} must come from its registry")
         layers, _ = await self._storage.open()
-        directory = await self._stack.enter_async_context(scratch(self._storage.buildah.temporary))
+        directory = await self._stack.enter_async_context(self._storage.partial.opened(self._wanted.digest))
         own = self._own or OwnImage()
         known = (own.index,) if own.index else ()
         progress = Progress(partial(self._peers.emit_progress, self._wanted), asyncio.get_running_loop().time)

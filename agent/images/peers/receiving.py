@@ -4,6 +4,8 @@ A layer comes file by file (`assembly`). It comes as a whole archive if that fai
 the store has no overlays.
 
 The layers wait in a temporary directory until all are complete and match their digests. Only then does the store change.
+If a transfer is interrupted, the next one continues with the files in that directory, also inside a file. Only a whole archive
+starts again.
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ from swarm.rpc.frames import decompressed
 from swarm.v1.image_peers_pb2 import FetchImageRequest, FetchImageResponse
 from swarm.v1.image_peers_pb2_grpc import ImagePeersStub
 
-from agent.host.disk import check_room, disk_error, remove_tree
+from agent.host.disk import check_room, disk_error, remove_tree, tree_sizes
 from agent.images.peers.acquisition import TooSlow
 from agent.images.peers.assembly import Assembly, Mismatch
 from agent.images.peers.documents import Chain, follow
@@ -42,6 +44,7 @@ T = TypeVar("T")
 # No document states the size of an uncompressed layer. A peer that announces much more than is usual is probably lying.
 USUAL_EXPANSION = 20  # of the size in the registry
 SIZE_ALLOWANCE = 256 << 20
+_KEPT = ".kept"  # the suffix of a layer's directory from an interrupted attempt
 
 
 @dataclass(frozen=True)
@@ -56,7 +59,7 @@ PATIENT = Limits(silence=60.0, rate=16 << 10)
 
 @dataclass(eq=False)
 class Download:
-    """The download of one image into `directory`. Complete layers stay there if a peer fails, and the next peer skips them.
+    """The download of one image into `directory`. What has arrived stays there if a peer fails, for the next peer or download.
 
     `store` is this node's. Its last image of the `repository` supplies the files that have not changed."""
 
@@ -72,6 +75,8 @@ class Download:
     for_team: bool = False  # this and the next are as in `Origin`
     team: str = ""
     layers: dict[str, Path | UnpackedLayer] = field(default_factory=dict)
+    has_advanced: bool = False  # whether a peer has sent new files before it became too slow
+    _new_bytes: int = 0  # of the files in this call
 
     async def run(self, channel: grpc.aio.Channel, *, patient: bool) -> Chain:
         """Returns the image's documents when `layers` is complete. Raises TooSlow and other SwarmErrors."""
@@ -79,15 +84,47 @@ class Download:
         while True:
             try:
                 return await self._call(channel, patient, whole)
-            except Mismatch as error:
-                log.info("asking for the whole layer %s: %s", error.diff_id[7:19], error)
-                whole.add(error.diff_id)
+            except (Mismatch, ResourceExhausted) as error:
+                had_kept = any(self.directory.glob(f"*{_KEPT}"))
+                await self._remove_incomplete()
+                if had_kept:  # these files may be damaged, or take the room
+                    log.info("a download starts again: %s", error)
+                elif isinstance(error, Mismatch):
+                    log.info("asking for the whole layer %s: %s", error.diff_id[7:19], error)
+                    whole.add(error.diff_id)
+                else:
+                    raise
+
+    async def _set_aside(self) -> None:
+        """Gives the files of each interrupted layer the name for kept ones, unless an earlier attempt came further."""
+        for path in self._incomplete():
+            kept = path.with_suffix(_KEPT)
+            if path == kept:
+                continue
+            if kept.exists():
+                size, kept_size = await tree_sizes([path, kept])
+                await carried_through(remove_tree(kept if size > kept_size else path))
+            try:
+                if not kept.exists():
+                    path.rename(kept)
+            except OSError as error:
+                raise disk_error(error, self.directory) from error
+
+    async def _remove_incomplete(self) -> None:
+        for path in self._incomplete():
+            await carried_through(remove_tree(path))
+
+    def _incomplete(self) -> list[Path]:
+        return [path for path in self.directory.glob("*") if f"sha256:{path.name}" not in self.layers]
 
     async def _call(self, channel: grpc.aio.Channel, patient: bool, whole: Collection[str]) -> Chain:
+        await self._set_aside()
+        self._new_bytes = 0
         call: Any = ImagePeersStub(channel).Fetch()
         try:
             return await self._converse(call, patient, whole)
         except TimeoutError:
+            self.has_advanced |= self._new_bytes > 0
             raise TooSlow("it is too slow") from None
         except asyncio.InvalidStateError:  # a write to a call that has ended
             raise Unavailable("it ended the transfer") from None
@@ -127,15 +164,32 @@ class Download:
                 directory.mkdir()
             except OSError as error:
                 raise disk_error(error, self.directory) from error
-            try:
-                if layer in by_files:
-                    self.layers[layer] = await _receive_files(stream, Assembly(layer, size, directory, earlier), size)
-                else:
+            kept = found if (found := directory.with_suffix(_KEPT)).exists() else None
+            if layer in by_files:
+                assembly = Assembly(layer, size, directory, earlier, kept, can_skip=offer.can_skip)
+                self.layers[layer] = await self._receive_files(stream, assembly, size)
+            else:
+                try:
                     self.layers[layer] = await _receive_archive(stream, _Archive(directory / "layer.tar", size), layer)
-            finally:
-                if layer not in self.layers:
-                    await carried_through(remove_tree(directory))
+                finally:
+                    if layer not in self.layers:
+                        await carried_through(remove_tree(directory))
         return chain
+
+    async def _receive_files(self, stream: _Stream, assembly: Assembly, size: int) -> UnpackedLayer:
+        with closing(assembly):
+            needs_piece = False
+            while (before := assembly.position) < size:
+                response = await stream.read()
+                if needs_piece:
+                    needs_piece = await stream.work(assembly.advance, response.piece)
+                    self._new_bytes += len(response.piece)
+                else:
+                    lacking = await stream.work(assembly.choose, response.batch)
+                    await stream.write(FetchImageRequest(lacking=lacking, skipped_bytes=assembly.skipped))
+                    needs_piece = await stream.work(assembly.advance)
+                stream.advance(assembly.position - before)
+            return await stream.work(assembly.finish)
 
     def _check_sizes(self, sizes: Mapping[str, int], by_files: Collection[str], chain: Chain, patient: bool) -> None:
         total = sum(sizes.values())
@@ -181,20 +235,6 @@ class _Stream:
         """Counts bytes of a layer that are now here."""
         self._deadline += size / self._limits.rate
         self._progress.advance(size)
-
-
-async def _receive_files(stream: _Stream, assembly: Assembly, size: int) -> UnpackedLayer:
-    with closing(assembly):
-        needs_piece = False
-        while (before := assembly.position) < size:
-            response = await stream.read()
-            if needs_piece:
-                needs_piece = await stream.work(assembly.advance, response.piece)
-            else:
-                await stream.write(FetchImageRequest(lacking=await stream.work(assembly.choose, response.batch)))
-                needs_piece = await stream.work(assembly.advance)
-            stream.advance(assembly.position - before)
-        return await stream.work(assembly.finish)
 
 
 async def _receive_archive(stream: _Stream, archive: _Archive, diff_id: str) -> Path:

@@ -32,7 +32,7 @@ def batches(layers: Layers, diff_id: str) -> Generator[tuple[bytes, list[Member]
     yield batch.SerializeToString(), members
 
 
-def contents(layers: Layers, diff_id: str, members: Iterable[Member]) -> Generator[bytes, None, None]:
-    """Yields the joined contents of the files, in pieces."""
+def contents(layers: Layers, diff_id: str, members: Iterable[Member], skipped: int) -> Generator[bytes, None, None]:
+    """Yields the joined contents of the files in pieces, without the `skipped` bytes of the first one."""
     with layer_archives.reading(layers, diff_id) as layer:
-        yield from layer_archives.in_pieces(layer_archives.filled(members, layers.own_files(layer)))
+        yield from layer_archives.in_pieces(layer_archives.filled(members, layers.own_files(layer), skipped))

@@ -23,6 +23,7 @@ from agent.images.storage.buildah import Buildah
 from agent.images.storage.integrity import Integrity
 from agent.images.storage.layers import Layers
 from agent.images.storage.marks import GivenNames, Holds, PrivateRepositories
+from agent.images.storage.partial import PartialImages
 from agent.images.storage.pruning import PruneLock
 from agent.images.storage.rootfs import RootFilesystems, choose_driver
 
@@ -49,6 +50,7 @@ class Storage:
         self.in_use_lock = asyncio.Lock()
         self.holds = Holds(state_dir / "images-held")
         self.private = PrivateRepositories(state_dir / "images-private")
+        self.partial = PartialImages(state_dir / "images-partial")
         self._given_names = GivenNames(state_dir / "images-named")
         self._rootfs_directory = state_dir / "rootfs"
         self._standalone_directory = state_dir / "engine" / "rootfs"

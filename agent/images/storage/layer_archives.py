@@ -151,26 +151,28 @@ def parts(tar_split: Path, files: Path) -> Iterator[bytes]:
     return filled(entries(tar_split), files)
 
 
-def filled(listed: Iterable[bytes | Member], files: Path) -> Iterator[bytes]:
-    """Replaces members by their contents."""
+def filled(listed: Iterable[bytes | Member], files: Path, skipped: int = 0) -> Iterator[bytes]:
+    """Replaces members by their contents, without the first `skipped` bytes of the first one."""
     root = os.open(files, os.O_PATH | os.O_DIRECTORY)
     try:
         for entry in listed:
             if isinstance(entry, bytes):
                 yield entry
             elif entry.size:
-                yield from _content(root, entry.name, entry.size)
+                yield from _content(root, entry.name, entry.size, min(skipped, entry.size))
+                skipped = 0
     finally:
         os.close(root)
 
 
-def _content(root: int, name: bytes, size: int) -> Iterator[bytes]:
+def _content(root: int, name: bytes, size: int, skipped: int) -> Iterator[bytes]:
     """The image's author chose the names and links, so they must not lead out of the layer or to a device."""
     found = open_in_root(root, name, os.O_PATH)
     try:
         if not stat.S_ISREG(os.fstat(found).st_mode):
             raise ValueError(f"{name!r} is not a file")
         with io.FileIO(f"/proc/self/fd/{found}") as file:
+            size -= file.seek(skipped)
             while size and (piece := file.read(min(size, PIECE_BYTES))):
                 size -= len(piece)
                 yield piece

@@ -27,18 +27,22 @@ def upload(node: Caller[ImagesStub], archive: Archive, image: SavedImage, *, qui
     missing = node.call(lambda stub: stub.FindLayers, FindLayersRequest(config=image.config), timeout=FIND_TIMEOUT)
 
     def requests(show: Callable[[str], None]) -> Iterator[UploadRequest]:
-        yield UploadRequest(config=image.config)
+        yield UploadRequest(config=image.config, kept_bytes=missing.kept_bytes)
         for diff_id in dict.fromkeys(image.details.diff_ids):
             outcome = "Layer already exists"
             if diff_id in missing.missing:
-                size = sent = 0
+                size, sent, kept = 0, 0, missing.kept_bytes.get(diff_id, 0)
                 for part in archive.layer(image, diff_id):
-                    frame = compressed(part)
-                    yield UploadRequest(layer=UploadRequest.LayerPart(diff_id=diff_id, frame=frame))
-                    size, sent = size + len(part), sent + len(frame)
+                    if new := part[max(0, kept - size) :]:
+                        frame = compressed(new)
+                        yield UploadRequest(layer=UploadRequest.LayerPart(diff_id=diff_id, frame=frame))
+                        sent += len(frame)
+                    size += len(part)
                     show(f"{words.short_id(diff_id)}: Sending {words.size(size)}")
                 show("")
                 outcome = f"Sent {words.size(size)} ({words.size(sent)} compressed)"
+                if kept:
+                    outcome += f"; the node had {words.size(kept)} from an interrupted push"
             if not quiet:
                 output.note(f"{words.short_id(diff_id)}: {outcome}")
 

@@ -9,7 +9,7 @@ from collections.abc import AsyncGenerator, AsyncIterator
 import pytest
 from swarm.errors import NotFound, SwarmError, Unavailable
 
-from agent.images.pulls import OnStall, Pulls, Step, address_of, unreachable, uses_proxy_or_mirror, watched
+from agent.images.pulls import LINGER, OnStall, Pulls, Step, address_of, unreachable, uses_proxy_or_mirror, watched
 from agent.images.reference import parse
 from tests.support.waiting import idle
 
@@ -155,6 +155,24 @@ async def test_a_pull_stops_with_its_last_waiter_and_the_next_starts_over() -> N
         waits[1].cancel()
         await asyncio.gather(waits[1], return_exceptions=True)
         assert ended == number
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(("pause", "starts"), [(LINGER / 2, 1), (2 * LINGER, 2)])
+async def test_a_long_pull_waits_a_while_for_the_successor_of_its_task(pause: float, starts: int) -> None:
+    begun = 0
+
+    async def pull(wanted: object, auth: str, tell: OnStall) -> None:
+        nonlocal begun
+        begun += 1
+        await asyncio.sleep(100)
+
+    joined = Pulls(pull)
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(joined.join(WANTED, "", lambda _: None), 10)
+    await asyncio.sleep(pause)
+    await joined.join(WANTED, "", lambda _: None)
+    assert begun == starts
 
 
 async def test_a_failed_pull_fails_all_who_wait() -> None:

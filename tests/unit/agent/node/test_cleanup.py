@@ -22,6 +22,7 @@ from swarm.v1.node_pb2 import ArchivedLog
 
 from agent.host.disk import check_room
 from agent.images.interface import Pruned
+from agent.images.storage.partial import PartialImages
 from agent.logs.archive import LogArchive
 from agent.logs.retention import Retention
 from agent.node import cleanup
@@ -39,6 +40,7 @@ class Host:
 
     def __init__(self, state: Path) -> None:
         self.state = self.directory = state
+        self.partial = PartialImages(state / "images-partial")
         self.bytes = self.inodes = 10
         self.images, self.changes, self.is_busy = 20, 0, False
         self.limited: list[set[str]] = []
