@@ -121,7 +121,12 @@ SHARDS = (
         "agent/containers/* agent/runtime/* agent/standalone/* agent/exec/* agent/logs/* orchestrator/docker*",
     ),
     Shard("bad-network", "cluster/test_bad_network.py", f"{_NODES} orchestrator/controllers/* agent/network/*"),
-    Shard("node-faults", "cluster/test_failures.py cluster/test_*_hosts.py cluster/test_own_faults.py", _NODES),
+    Shard("thin-links", "cluster/test_thin_links.py", "proto/swarm/rpc/* agent/images/* agent/volumes/replication/*"),
+    Shard(
+        "node-faults",
+        "cluster/test_failures.py cluster/test_silent_nodes.py cluster/test_*_hosts.py cluster/test_own_faults.py",
+        _NODES,
+    ),
     Shard(
         "nodes",
         "cluster/test_managers.py cluster/test_consensus.py cluster/test_autolock.py cluster/test_certificates.py "
