@@ -17,7 +17,6 @@ from contextlib import suppress
 from pathlib import Path
 
 from swarm.errors import ResourceExhausted
-from swarm.host.process import run
 from swarm.rpc.cancellation import carried_through
 
 from agent.host.disk import check_room
@@ -25,7 +24,7 @@ from agent.host.disk import check_room
 # A second of the 1970s. It is random, so that no volume has it, even if it contains the state of another node.
 UNVERIFIED = 2 * (10**7 + secrets.randbelow(10**8))
 MIN_BYTES = 1 << 20  # a smaller part of a file is sent again
-COPY_TIMEOUT = 3600.0  # seconds
+PIECE_BYTES = 1 << 20
 _TEMPORARY = re.compile(r"\.(.+)\.[A-Za-z0-9]{6}", re.DOTALL)  # rsync's name for the file that it writes
 
 
@@ -41,11 +40,23 @@ async def keep_parts(incoming: Path) -> None:
         except ResourceExhausted:
             continue  # rsync deletes it
         if old_size > size:  # without the rest of the old version, all of that would be sent
-            places = f"if={path}", f"of={part}", f"skip={size}", f"seek={size}"
-            options = "bs=1M", "iflag=skip_bytes", "oflag=seek_bytes", "conv=notrunc,sparse"
-            await run(["dd", *places, *options], timeout=COPY_TIMEOUT)
+            await _append_rest(path, part)
         os.utime(part, (UNVERIFIED, UNVERIFIED))
         part.replace(path)
+
+
+async def _append_rest(old: Path, part: Path) -> None:
+    """Gives `part` the size of `old`, and its bytes from there on. Zeros become holes."""
+
+    def copy_piece(offset: int) -> None:
+        with old.open("rb") as source, part.open("r+b") as target:
+            if (data := os.pread(source.fileno(), PIECE_BYTES, offset)).strip(b"\0"):
+                os.pwrite(target.fileno(), data, offset)
+
+    start, end = part.lstat().st_size, old.lstat().st_size
+    os.truncate(part, end)
+    for offset in range(start, end, PIECE_BYTES):
+        await carried_through(asyncio.to_thread(copy_piece, offset))
 
 
 def distrust(incoming: Path, complete: Path) -> None:
