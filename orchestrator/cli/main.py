@@ -264,9 +264,7 @@ GROUPS: dict[str, Group] = {
             "init": Entry(".swarm.membership:init", "Initialize a swarm on this host, or on servers over ssh"),
             "join": Entry(".swarm.membership:join", "Join this host to a swarm"),
             "join-token": Entry(".swarm.membership:join_token", "Show or rotate join tokens"),
-            "rejoin": Entry(
-                ".swarm.rejoin:rejoin", "Bring back hosts with expired certificates, or whose managers moved"
-            ),
+            "rejoin": Entry(".swarm.rejoin:rejoin", "Renew expired certificates, and find managers that moved"),
             "leave": Entry(".swarm.membership:leave", "Remove this host from its swarm"),
             "unlock": Entry(".swarm.unlock:unlock", "Unlock this host's manager after it restarted"),
             "unlock-key": Entry(".swarm.unlock:unlock_key", "Show or rotate the key that unlocks managers"),

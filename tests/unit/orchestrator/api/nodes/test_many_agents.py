@@ -40,7 +40,7 @@ async def test_slow_calls_hold_up_no_others():
 
 async def test_a_connection_that_makes_room_for_others_stays_until_its_calls_end(monkeypatch, tmp_path):
     """Otherwise `service logs --follow` would connect to the nodes of a large service again and again."""
-    monkeypatch.setattr(channels, "open_channel", lambda address, *_: grpc.aio.insecure_channel(address))
+    monkeypatch.setattr(channels, "open_channel", lambda address, *_, **__: grpc.aio.insecure_channel(address))
     address, may_answer = f"unix:{tmp_path}/agent", asyncio.Event()
 
     async def answer(request, context):
@@ -67,7 +67,7 @@ async def test_a_connection_that_makes_room_for_others_stays_until_its_calls_end
 
 
 async def test_the_manager_and_the_agent_of_one_node_keep_their_connections(monkeypatch):
-    monkeypatch.setattr(channels, "open_channel", lambda address, *_: grpc.aio.insecure_channel(address))
+    monkeypatch.setattr(channels, "open_channel", lambda address, *_, **__: grpc.aio.insecure_channel(address))
     peers, node = channels.PeerChannels(lambda: TlsMaterial(b"", b"", b"")), Node(id="m1")
     node.description.address = "127.0.0.1"
     first, second = [(peers.to_agent(node), peers.to("127.0.0.1:0", "m1")) for _ in range(2)]
@@ -84,7 +84,7 @@ async def test_a_node_whose_connection_was_replaced_between_two_calls_does_not_a
 
 
 async def test_no_call_reaches_a_barred_node(monkeypatch):
-    monkeypatch.setattr(channels, "open_channel", lambda address, *_: grpc.aio.insecure_channel(address))
+    monkeypatch.setattr(channels, "open_channel", lambda address, *_, **__: grpc.aio.insecure_channel(address))
     server, barred = grpc.aio.server(), {"w1"}
     node = Node(id="w1", description={"address": "127.0.0.1", "agent_port": server.add_insecure_port("127.0.0.1:0")})
     await server.start()
