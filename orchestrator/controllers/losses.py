@@ -22,7 +22,6 @@ PACED_RATE = 20.0  # replacements per second; one per second for each ready node
 MAX_DOUBT = 60.0  # seconds
 TOGETHER = 5.0  # seconds within which nodes count as falling silent together
 LAST_RETURNS = 10.0  # seconds that the other nodes get when most are back
-DOUBT_CHECK_INTERVAL = 1.0  # seconds
 FLAPS = 3  # losses within FLAP_WINDOW from which a node counts as unstable
 FLAP_WINDOW = 3600.0  # seconds
 
@@ -92,5 +91,5 @@ class ReplacementBudget:
     def next_at(self) -> float:
         """The wall-clock time at which `take` may succeed again."""
         if self.filled_at < self.held_until:
-            return min(self.held_until, self.filled_at + DOUBT_CHECK_INTERVAL)
+            return min(self.held_until, self.filled_at + LAST_RETURNS)  # most nodes may return meanwhile
         return self.filled_at + max(0.05, (1 - self.tokens) / self.rate)

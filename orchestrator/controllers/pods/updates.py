@@ -13,7 +13,7 @@ from swarm.clock import seconds_of
 from swarm.v1 import types_pb2 as types
 from swarm.v1.types_pb2 import Service, Task
 
-from orchestrator.controllers.service_view import ServiceState, Slot
+from orchestrator.controllers.service_view import NodeCondition, ServiceState, Slot
 from orchestrator.queries.update_status import IN_PROGRESS, cause_of, complete, is_paused, reason_of, set_status
 from orchestrator.services.failure_actions import after_failure, paused
 from orchestrator.services.verdicts import failed_task
@@ -28,7 +28,9 @@ def update_statuses(state: ServiceState, slots: list[Slot]) -> Iterator[Change]:
         resumed.ClearField("update_status")
         yield Update(resumed)
         return
-    old = {id_ for slot in slots for task in slot.current for id_ in state.old_sidecars(task)}
+    older = (task for slot in slots for task in slot.older if state.node_condition(task) is not NodeCondition.LOST)
+    tasks = (*older, *(slot.newest for slot in slots if slot.current))  # no update waits for a node that is down
+    old = {id_ for task in tasks for id_ in state.old_sidecars(task)}
     for sidecar in sidecars:
         own, pod, changed = sidecar.update_status.state, main.update_status.state, copy_of(sidecar)
         if own in IN_PROGRESS:

@@ -448,17 +448,16 @@ def test_a_lost_hosts_tasks_run_elsewhere_and_the_old_ones_stop_when_it_returns(
 
 @pytest.mark.slow
 def test_replacements_are_paced_after_a_mass_loss() -> None:
-    world = World(17, nodes=6)
-    web = world.create_service("web", service_spec(120))
+    world = World(17, nodes=7)
+    web = world.create_service("web", service_spec(140))
     world.run(20)
     lost = {"n1", "n2", "n3"}
     for node in sorted(lost):
         world.cut(node)
     world.run(3.2)
-    waiting = [task for task in world.serving(web) if task.node_id in lost]
-    assert 30 <= len(waiting) <= 40, "20 at once, then 20 a second, of 60"
+    assert 20 <= len(world.tasks(web)) - 140 <= 30, "20 successors at once, then 20 a second, of 60"
     world.run(30)
-    assert len(world.serving(web)) == 120
+    assert len(world.serving(web)) == 140
 
 
 def test_a_node_that_is_removed_frees_what_its_tasks_held() -> None:
