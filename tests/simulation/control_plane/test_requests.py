@@ -10,6 +10,7 @@ import pytest
 from swarm.clock import duration
 from swarm.errors import FailedPrecondition, NotFound, PermissionDenied
 from swarm.feature_levels import needed_level
+from swarm.rpc.keepalive import GAP_TIMEOUT
 from swarm.v1.audit_pb2 import Actor
 from swarm.v1.sources_pb2 import Source, SourceDeployment, SourceSpec
 from swarm.v1.stacks_pb2 import RehearsalSpec, Release, ReleaseCheck, ReleasePolicy
@@ -271,7 +272,7 @@ def test_only_a_rehearsal_without_a_verdict_is_repeated(world: RequestWorld, is_
     world.run(5)
     if is_good:
         world.set_node_state(world.home, NODE_STATE_DOWN)
-        world.run(3)
+        world.run(GAP_TIMEOUT + 3)
         world.set_node_state(world.home, NODE_STATE_READY)
     world.run(60)
     world.until_quiet()
