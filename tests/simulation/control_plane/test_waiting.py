@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from swarm.v1.types_pb2 import AVAILABILITY_DRAIN
 
+from orchestrator.store.states import is_serving
 from tests.simulation.control_plane.world import World, service_spec
 
 
@@ -30,4 +31,4 @@ def test_a_global_service_makes_no_tasks_for_a_drained_or_lost_node(drained: boo
         world.crash("n2")
     world.settle()
     assert {task.id for task in world.tasks(web)} <= before
-    assert ("n2" in {task.node_id for task in world.serving(web)}) != drained
+    assert ("n2" in {task.node_id for task in world.tasks(web) if is_serving(task)}) != drained
