@@ -66,8 +66,12 @@ def test_a_manager_with_a_wrong_clock_hands_over_is_named_and_returns(clock: Clo
         clock.set("+2d")
         eventually(lambda: lab.leader("m1") != "m3")
         clock.set("+0")
-        lab.lead("m3")
-        eventually(lambda: lab.leader("m1") == "m3")
+
+        def keeps_lead() -> bool:
+            lab.lead("m3")  # libfaketime keeps the wrong time for another second, and m3 then hands over again
+            return lab.leader("m1") == "m3"
+
+        eventually(keeps_lead, period=1)
 
 
 def test_a_single_manager_replaces_the_certificates_that_it_signed_in_the_future(clock: Clock) -> None:
