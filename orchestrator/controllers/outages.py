@@ -53,9 +53,11 @@ def replaced_at(view: ServiceView, task: Task) -> float:
 
 
 def is_lost_for_good(state: ServiceState, slot: Slot) -> bool:
-    """Whether a job has lost the slot's task with its node, and must not repeat it. The task may still run there."""
+    """Whether a job has lost the slot's task with its node, and must not repeat it. The task may still run there.
+
+    A global job does without the nodes that are down."""
     task = slot.newest
-    if not is_job(state.service.spec) or not has_defaults(state.snapshot.cluster, SILENT_HOSTS):
+    if not task.slot or not is_job(state.service.spec) or not has_defaults(state.snapshot.cluster, SILENT_HOSTS):
         return False
     if task.status.state < TASK_STATE_ASSIGNED or (is_ended(task) and task.status.state != TASK_STATE_ORPHANED):
         return False

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from swarm.v1.control_pb2 import OUTCOME_CONVERGED
 from swarm.v1.types_pb2 import MOUNT_TYPE_BIND, RESTART_CONDITION_NONE, TASK_STATE_STARTING, Task, UpdateStatus
 
 from orchestrator.controllers.losses import FLAPS, MAX_DOUBT
@@ -11,7 +12,7 @@ from orchestrator.controllers.progress import measure
 from orchestrator.store import Update, copy_of
 from orchestrator.store.states import is_live
 from tests.simulation.control_plane.copying import CopyingWorld
-from tests.simulation.control_plane.test_jobs import job
+from tests.simulation.control_plane.test_jobs import global_job, job
 from tests.simulation.control_plane.world import DOWN_AFTER, Agent, World, service_spec
 
 START = 15.0  # seconds
@@ -175,6 +176,20 @@ def test_a_lost_job_obeys_its_restart_policy(defaults: int, repeats: bool, remov
     if run.failed:
         progress = measure(world.snapshot, world.snapshot.services[service], UpdateStatus(), world.now)
         assert "is not restarted" in progress.message and ("lost with its node" in progress.message) != removed
+
+
+def test_a_global_job_does_without_a_lost_host() -> None:
+    world, spec = with_defaults(10), global_job()
+    world.job_seconds = 100, 100
+    spec.task.restart.condition = RESTART_CONDITION_NONE
+    service = world.create_service("job", spec)
+    world.run(10)
+    world.cut("n2")
+    world.run(200)
+    assert (
+        measure(world.snapshot, world.snapshot.services[service], UpdateStatus(), world.now).outcome
+        == OUTCOME_CONVERGED
+    )
 
 
 @pytest.mark.parametrize(("defaults", "seconds", "stays"), [(10, 10, True), (10, 17, False), (9, 10, False)])
