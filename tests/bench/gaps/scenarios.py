@@ -20,7 +20,7 @@ from orchestrator.lab.quickstart import BUSYBOX
 from tests.bench.gaps.clients import BARE_PORT, Visitor, bare_server, visiting
 from tests.bench.gaps.swarms import Host, OurSwarm, Swarm
 from tests.bench.reporting import say
-from tests.bench.scenarios import Figures
+from tests.bench.scenarios import SETTLING, Figures
 from tests.bench.subject import wait
 
 # Seconds.
@@ -59,6 +59,7 @@ def _server(swarm: Swarm, name: str, port: int, *options: str) -> Iterator[Visit
     with _service(swarm, name, "--constraint=node.role==worker", swarm.publishing(port), *options, *command):
         visitor = Visitor(swarm.hosts()[0], swarm.entrances(), port)
         wait(lambda: visitor.visit() and bool(swarm.places(name)), f"{swarm.name}: {name} serves")
+        time.sleep(SETTLING)
         yield visitor
 
 
@@ -68,6 +69,7 @@ def _database(swarm: OurSwarm, name: str) -> Iterator[Visitor]:
     with _server(swarm, name, DATABASE_PORT, f"--mount=source={name},target=/data") as visitor:
         swarm.command("volume", "create", "--copies=1", "--every=15s", "--failover=30s", name)
         wait(lambda: _has_copy(swarm, name), f"{swarm.name}: {name} has a copy")
+        time.sleep(2)  # the node gets its first lease with its next heartbeat
         yield visitor
     swarm.command("volume", "rm", "--force", name)
 
