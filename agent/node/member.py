@@ -191,6 +191,7 @@ class Member:
             volumes=self.primaries.mine,
             users=self.volumes.all_users,
             parent_of=self._cgroup_parent,
+            on_first=self.primaries.changed,
         )
 
         self._step_problem = self._port_problem = ""

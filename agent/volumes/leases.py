@@ -38,7 +38,8 @@ def needs_lease(volume: types.Volume) -> bool:
 
 class Leases:
     """`volumes` returns the volumes whose primary node is this one, `users` the containers that use each volume, by its
-    name, and `parent_of` the parent cgroup of a container."""
+    name, and `parent_of` the parent cgroup of a container. `on_first` is called when a volume has got its first lease:
+    the managers let it fail over only after this node has reported that."""
 
     def __init__(
         self,
@@ -48,6 +49,7 @@ class Leases:
         volumes: Callable[[], Iterable[types.Volume]],
         users: Callable[[], Mapping[str, Sequence[str]]],
         parent_of: Callable[[str], str],
+        on_first: Callable[[], None],
         now: Callable[[], float] = guard.now,
         admit_timeout: float = ADMIT_TIMEOUT,
     ) -> None:
@@ -56,6 +58,7 @@ class Leases:
         self._volumes = volumes
         self._users = users
         self._parent_of = parent_of
+        self._on_first = on_first
         self._now = now
         self._number = 0
         self._asked: dict[int, float] = {}  # when each request was sent
@@ -87,10 +90,13 @@ class Leases:
         if sent is None:
             return False
         self._asked = {number: at for number, at in self._asked.items() if number > response.request}
+        has_first = not all(map(self.holds, response.volume_ids))
         for id_ in response.volume_ids:
             self._until[id_] = max(sent + LEASE, self._until.get(id_, 0.0))
         await self._update_guard()
         self._granted.beat()
+        if has_first:
+            self._on_first()
         refused = {each.id for each in self._volumes() if needs_lease(each)}.difference(response.volume_ids)
         return any(self._until.get(id_, 0.0) > self._now() for id_ in refused)
 

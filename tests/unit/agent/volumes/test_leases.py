@@ -34,12 +34,14 @@ class Node:
         self.volume = types.Volume(id="v1", spec=types.VolumeSpec(name="data"))
         self.volume.spec.copies.failover.CopyFrom(duration(60))
         self.users = {"data": ["c1"], "other": ["c2"]}
+        self.reports: list[bool] = []
         self.leases = Leases(
             run,
             run / "log",
             volumes=lambda: [self.volume],
             users=lambda: self.users,
             parent_of=lambda _: "/parent",
+            on_first=lambda: self.reports.append(self.leases.holds("v1")),
             now=lambda: self.now,
             admit_timeout=0.01,
         )
@@ -64,6 +66,12 @@ async def test_a_lease_counts_from_the_request_however_late_the_answer_comes(nod
     await node.answer(second, "v1")
     await node.answer(first, "v1")
     assert guard.read(node.run) == {"c1": guard.Entry("/parent", 105 + LEASE)}
+
+
+async def test_only_the_first_lease_is_reported_at_once(node: Node) -> None:
+    for granted in ([], ["v1"], ["v1"]):
+        await node.answer(node.leases.request(), *granted)
+    assert node.reports == [True]
 
 
 async def test_a_refusal_is_worth_another_request_only_while_the_lease_lasts(node: Node) -> None:
