@@ -10,9 +10,10 @@ from itertools import islice
 from swarm.names import STACK_LABEL
 from swarm.routing import routed_service, task_port
 from swarm.specs.scheduling.modes import is_job
+from swarm.task_causes import is_silent
 from swarm.v1.proxy_pb2 import RoutedService
 from swarm.v1.routes_pb2 import ROUTE_PROTOCOL_H2C, Route
-from swarm.v1.types_pb2 import NODE_STATE_DOWN, UPDATE_ORDER_START_FIRST, Expectation, RouteCheck, Service, Task
+from swarm.v1.types_pb2 import NODE_STATE_DOWN, UPDATE_ORDER_START_FIRST, Expectation, Node, RouteCheck, Service, Task
 
 from orchestrator.queries.clones import stack_named
 from orchestrator.queries.pods import sidecars_of
@@ -54,7 +55,16 @@ class Expectations:
             new.expected.CopyFrom(expected)
         if self._awaits_routes:
             new.expected.awaits_routes = True
+        elif not new.expected.ports and (suspect := self._suspect_before(new)) and not self._lacks_sidecar(new):
+            new.expected.ports.extend(suspect.status.open_ports)
         return new
+
+    def _suspect_before(self, new: Task) -> Task | None:
+        """The slot's task on a silent node. It may still work, so it is not given up for a program that is only starting."""
+        if new.opens_slot or not has_safe_updates(self.snapshot, self.service.spec):
+            return None
+        tasks, nodes = self.snapshot.tasks.in_slot(new.service_id, slot_key(new)), self.snapshot.nodes
+        return next((task for task in tasks if is_serving(task) and is_silent(nodes.get(task.node_id) or Node())), None)
 
     def _of(self, new: Task) -> Expectation:
         slot = () if new.opens_slot else self.snapshot.tasks.in_slot(new.service_id, slot_key(new))

@@ -283,3 +283,14 @@ def test_only_the_first_deployment_waits_for_published_ports() -> None:
         change()
         shop.settle()
         assert not any(task.expected.is_first for task in shop.serving(shop.web))
+
+
+@pytest.mark.parametrize(("is_on", "is_kept"), [(True, True), (False, False)])
+def test_a_task_on_a_silent_host_is_not_given_up_for_one_whose_port_is_closed(is_on: bool, is_kept: bool) -> None:
+    shop = Shop({"label": [], "publish": ["80:80"]}, {}, is_on=is_on)
+    shop.warm_up = 15
+    shop.cut(shop.old.node_id)
+    shop.run(10)
+    shop.heal(shop.old.node_id)
+    shop.settle()
+    assert shop.keeps_old_task() == is_kept
