@@ -30,7 +30,7 @@ import grpc
 from swarm.clock import Clock, seconds_of, timestamp
 from swarm.errors import InternalError, from_rpc
 from swarm.host.threads import in_own_thread
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import first_failure
 from swarm.v1.copies_pb2 import ChecksumRequest, ComparisonRecord, FilePiece, UpdateComparisonRequest
 from swarm.v1.copies_pb2_grpc import NodeCopiesStub
 
@@ -160,12 +160,8 @@ class Comparison:
         if not batch:
             self._position = None
             return
-        # Before Python 3.13, a task group that fails would leave the task of all comparisons marked as cancelled.
-        ours, theirs = asyncio.create_task(self._read(batch)), asyncio.create_task(self._ask(stub, batch))
-        try:
-            await asyncio.gather(ours, theirs)
-        finally:
-            await cancelled(ours, theirs)
+        async with first_failure() as group:
+            ours, theirs = group.create_task(self._read(batch)), group.create_task(self._ask(stub, batch))
         record = deepcopy(self.record)
         for piece, reading, checksum in zip(batch, ours.result(), theirs.result(), strict=True):
             self.compared_bytes += reading.size
