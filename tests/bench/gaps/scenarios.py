@@ -107,7 +107,8 @@ def _under_gaps(swarm: Swarm, service: str, visitor: Visitor) -> Figures:
             time.sleep(seconds + AFTERMATH)
             _await_rest(swarm, service, visitor)
         say(f"{swarm.name}: a gap of {seconds} s costs a bare server {bare.outage(began):.1f} s")
-        figures[f"gap {seconds} s, {service}: extra outage, s"] = max(visitor.outage(began) - bare.outage(began), 0)
+        extra = round(visitor.outage(began) - bare.outage(began), 1)  # visitors pause between requests
+        figures[f"gap {seconds} s, {service}: extra outage, s"] = max(extra, 0)
         figures[f"gap {seconds} s, {service}: restarts"] = float(task not in swarm.places(service))
     return figures
 
