@@ -16,10 +16,13 @@ START_ROUNDS = 15  # further ones after a start, for the handshakes of WireGuard
 
 
 class TunnelProbe:
-    """`neighbours` returns their node ids, by the MACs of their bridges."""
+    """`neighbours` returns their node ids, by the MACs of their bridges, and `ends` the addresses of the tunnels to them.
 
-    def __init__(self, neighbours: Callable[[], Mapping[bytes, str]]) -> None:
-        self._neighbours = neighbours
+    Silence counts anew if one of those changes, because the probes went to the old address."""
+
+    def __init__(self, neighbours: Callable[[], Mapping[bytes, str]], ends: Callable[[], object] = tuple) -> None:
+        self._neighbours, self._ends = neighbours, ends
+        self._known_ends: object = None
         self._silent_rounds = 0
         self._partner = b""
         self.targets: Collection[bytes] = ()  # of this round's probes
@@ -34,7 +37,8 @@ class TunnelProbe:
             return None
         neighbours = self._neighbours()
         self.targets = neighbours.keys()
-        if answered or not neighbours:
+        known_ends, self._known_ends = self._known_ends, self._ends()
+        if answered or not neighbours or (self._silent_rounds > ANSWER_ROUNDS and known_ends != self._known_ends):
             self._silent_rounds = 0
             self._partner = next((mac for mac in neighbours if mac in answered), b"")
             self.targets = [self._partner] if self._partner else self.targets

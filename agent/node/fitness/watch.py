@@ -51,7 +51,7 @@ class FitnessWatch:
                 if error.errno not in UNSUPPORTED:
                     raise
                 log.warning("this node cannot probe its tunnels with TCP: %s", error)
-            tunnels = TunnelProbe(self._neighbours)
+            tunnels = TunnelProbe(self._neighbours, self._tunnel_ends)
             while True:
                 await sleep_about(INTERVAL)
                 of_tunnels = None
@@ -65,6 +65,11 @@ class FitnessWatch:
     def _neighbours(self, *, reverse: bool = False) -> dict[bytes, str]:
         nearest = neighbours_of(self._node_id, self._assigned.mirror.peers.values(), reverse=reverse)
         return {mac_bytes(names.bridge_mac(peer.number)): peer.node_id for peer in nearest}
+
+    def _tunnel_ends(self) -> list[str]:
+        peers = self._assigned.mirror.peers
+        ends = filter(None, (peers.get(self._node_id), *neighbours_of(self._node_id, peers.values())))
+        return [peer.data_path_address or peer.address for peer in ends]
 
     def _report(self, fault: HostFault | None, state: Path) -> None:
         if fault == self.fault:

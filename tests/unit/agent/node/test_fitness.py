@@ -139,6 +139,18 @@ def test_rounds_whose_answers_may_be_lost_are_no_silence() -> None:
     assert [probe.round(()) for _ in range(tunnels.SILENT_ROUNDS)][-1].kind == HostFault.KIND_TUNNELS
 
 
+@pytest.mark.parametrize("moves_in_silence", [True, False])
+def test_silence_counts_anew_when_a_tunnel_gets_another_address(moves_in_silence: bool) -> None:
+    ends = ["10.0.0.1"]
+    probe = tunnels.TunnelProbe(lambda: {b"a": "a", b"b": "b"}, ends.copy)
+    probe.round({b"a"})
+    if moves_in_silence:
+        assert [probe.round(()) for _ in range(tunnels.SILENT_ROUNDS)][-1]
+    ends[0] = "10.0.0.2"
+    assert any([probe.round(()) for _ in range(tunnels.SILENT_ROUNDS)]) != moves_in_silence
+    assert [probe.round(()) for _ in range(tunnels.START_ROUNDS + 1)][-1]
+
+
 def test_a_node_knows_which_nodes_probe_it() -> None:
     peers = [NodePeer(node_id=f"n{number:02}") for number in range(30)]
     for each in peers:
