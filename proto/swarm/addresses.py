@@ -18,7 +18,7 @@ def with_default_port(address: str, port: int = ENROLMENT_PORT) -> str:
     """HOST, HOST:PORT, [V6] or [V6]:PORT → HOST:PORT. Raises InvalidArgument."""
     text = address.strip()
     has_port = "]:" in text if text.startswith("[") else text.count(":") == 1
-    complete = text if has_port else join_address(text, port)
+    complete = text if has_port or not text else join_address(text, port)
     split_address(complete)
     return complete
 

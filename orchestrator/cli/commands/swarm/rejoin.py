@@ -10,8 +10,9 @@ from functools import partial
 from typing import Annotated, NamedTuple
 
 import typer
+from swarm.addresses import with_default_port
 from swarm.advice import swarmctl
-from swarm.errors import FailedPrecondition, ManagerLocked, SwarmError, Unavailable
+from swarm.errors import FailedPrecondition, InvalidArgument, ManagerLocked, PermissionDenied, SwarmError, Unavailable
 from swarm.names import some_of
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
@@ -28,6 +29,7 @@ from orchestrator.client.session import Session
 from orchestrator.client.target import Target
 
 CONNECT_TIMEOUT = 45.0  # seconds for the managers to elect a leader, and for a node to open its session
+RETURN_TIMEOUT = 10.0  # seconds for a node that the managers count as alive to open its session
 POLL_INTERVAL = 0.5  # seconds
 
 
@@ -41,6 +43,10 @@ def rejoin(
     """Bring back this host, or all hosts of a context or lab: renew expired certificates, and find managers that have moved.
 
     Example: swarmctl swarm rejoin 192.168.1.23"""
+    for address in addresses or ():
+        if "," in address:
+            raise InvalidArgument(f"{address!r} is not one address: separate the managers' addresses with spaces")
+        with_default_port(address)
     target: Target = context.find_root().obj
     known = contexts.read(target.context_name)
     if token or not (run := _all_hosts(target, known)):
@@ -169,7 +175,13 @@ class _Hosts:
             raise FailedPrecondition(
                 "it asks for the unlock key, but is no manager; let it leave, and add it again"
             ) from None
-        _wait(name, self._sessions[name], time.monotonic() + CONNECT_TIMEOUT)
+        except PermissionDenied as refusal:  # the node may have come back by itself meanwhile, and needs no token
+            try:
+                _wait(name, self._sessions[name], time.monotonic() + RETURN_TIMEOUT)
+            except Unavailable:
+                raise refusal from None
+        else:
+            _wait(name, self._sessions[name], time.monotonic() + CONNECT_TIMEOUT)
 
 
 def _name_managers(host: Session, addresses: Sequence[str]) -> None:

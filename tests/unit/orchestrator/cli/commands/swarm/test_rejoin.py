@@ -7,7 +7,7 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
-from swarm.errors import FailedPrecondition, ManagerLocked, Unavailable
+from swarm.errors import FailedPrecondition, InvalidArgument, ManagerLocked, PermissionDenied, Unavailable
 from swarm.v1.control_pb2 import GetJoinTokensResponse, ListNodesResponse
 from swarm.v1.node_pb2 import LocalRejoinRequest, LocalState
 from swarm.v1.types_pb2 import NODE_ROLE_MANAGER as MANAGER
@@ -29,6 +29,8 @@ class Host:
     swarm: str = "ours"
     token: str = "of workers"
     is_locked: bool = False
+    is_alive: bool = False  # for the managers, so they refuse its token
+    has_session: bool = True
     secrets: list[str] = field(default_factory=list)
     managers: list[str] = field(default_factory=list)
 
@@ -36,10 +38,12 @@ class Host:
         if isinstance(request, LocalRejoinRequest):
             self.managers += request.addresses
             self.secrets += filter(None, (request.token, request.unlock_key))
+            if self.is_alive and request.token:
+                raise PermissionDenied("it is alive")
             if self.is_locked and not request.unlock_key:
                 raise ManagerLocked("it is locked")
             self.is_locked = False
-        return LocalState(node_id=self.node_id, cluster_id=self.swarm, role=self.role, has_session=True)
+        return LocalState(node_id=self.node_id, cluster_id=self.swarm, role=self.role, has_session=self.has_session)
 
     def manager(self, *_: object) -> GetJoinTokensResponse:
         if self.is_locked:
@@ -89,6 +93,22 @@ def test_only_workers_of_the_swarm_see_the_token_and_a_dead_host_stops_nothing(h
 def test_all_hosts_get_the_new_addresses_of_the_managers(hosts: dict[str, Host]) -> None:
     assert not run(hosts, addresses=["192.0.2.1", "192.0.2.2"])
     assert all(host.managers == ["192.0.2.1", "192.0.2.2"] for host in hosts.values())
+
+
+@pytest.mark.parametrize("address", ["", "192.0.2.1:99999", "192.0.2.1,192.0.2.2"])
+def test_no_host_gets_a_malformed_address(hosts: dict[str, Host], address: str) -> None:
+    with pytest.raises(InvalidArgument, match=f"^{address!r} is not"):
+        run(hosts, addresses=["192.0.2.3", address])
+    assert not any(host.managers for host in hosts.values())
+
+
+@pytest.mark.parametrize("is_back", [True, False])
+def test_a_refused_token_is_no_failure_if_the_host_is_back_by_itself(
+    hosts: dict[str, Host], monkeypatch: pytest.MonkeyPatch, is_back: bool
+) -> None:
+    monkeypatch.setattr(rejoin, "RETURN_TIMEOUT", -1)
+    hosts["w1"].is_alive, hosts["w1"].has_session = True, is_back
+    assert ("w1: it is alive" in run(hosts)) != is_back
 
 
 def test_a_worker_that_calls_itself_a_manager_supplies_no_token(hosts: dict[str, Host]) -> None:
