@@ -347,11 +347,14 @@ def break_hosts(
 
     kind, amount = amounts.parse(fault)
     _to_each(name, _expanded(name, hosts), partial(lab.break_host, fault=kind, amount=amount))
+    if kind == Fault.NEW_ADDRESS:
+        for host in map(_layout(name).host, _expanded(name, hosts)):
+            output.note(f"{host.name} has the address {host.switch_address} until `lab heal`")
 
 
 @app.command(short_help="Undo `lab cut` and `lab break`")
 def heal(hosts: HostsOrAll, name: Found = None) -> None:
-    """Undo `lab cut` and `lab break`. A host with a read-only disk reboots."""
+    """Undo `lab cut` and `lab break`. A host gets its first address back, and one with a read-only disk reboots."""
     from orchestrator.lab import lab
 
     _to_each(name, _expanded(name, hosts), lab.heal)

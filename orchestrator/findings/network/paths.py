@@ -24,7 +24,7 @@ from orchestrator.store.tables import node_name
 MAX_NAMED = 5  # nodes in one sentence
 TCP, TUNNEL, MTU, PUBLISHED, PROXY = "tcp", "tunnel", "mtu", "published", "proxy"
 MESH, MESH_MTU = "mesh", "mesh-mtu"  # paths through the mesh; their port is 0
-MTU_ADVICE = "give the interfaces of all hosts an MTU that the network between them can carry"
+MTU_ADVICE = "give the interfaces of all hosts an MTU that the network between them can carry; if unsure, try 1280"
 _FIREWALL = swarmctl("swarm update --firewall")
 _OPEN = f"open {{}} between all hosts, also in the provider's firewall; `{_FIREWALL}` does it on the hosts"
 _ADVICE = {

@@ -44,7 +44,7 @@ class Silence:
         if self.loses_large_packets:
             return (
                 f"the network between {own} and {other} passes small packets, but drops large ones",
-                "give the interfaces of both hosts an MTU that it can carry",
+                "give the interfaces of both hosts an MTU that it can carry; if unsure: `ip link set INTERFACE mtu 1280`",
             )
         hours = abs(self.clock_ahead) / 3600
         amount = f"{hours / 24:.0f} days" if hours >= 48 else f"{hours:.1f} hours"
