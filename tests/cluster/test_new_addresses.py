@@ -7,6 +7,7 @@ import re
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
 
@@ -42,6 +43,12 @@ class Site:
     def isolate(self, name: str) -> None:
         self.ip(name, "-4 route flush exact 0.0.0.0/0")
         self.ip(name, "-6 route flush exact ::/0")
+
+    def has_firewall(self, name: str) -> bool:
+        command = ["ip", "netns", "exec", self.lab.host(name).namespace, "nft", "list", "tables"]
+        return (
+            "swarm_firewall" in subprocess.run(command, capture_output=True, text=True, check=True, timeout=20).stdout
+        )
 
     def move(self, name: str, address: str = "") -> str:
         old = self.addresses[name]
@@ -151,8 +158,8 @@ def test_status_says_how_a_worker_finds_the_only_manager() -> None:
 def test_status_says_what_the_firewall_must_allow() -> None:
     with site_of(1, 1) as site:
         site.lab.swarmctl("swarm", "update", "--firewall")
-        for host in site.lab.layout.hosts:
-            eventually((host.state_directory / "firewall").exists)
+        for name in site.addresses:
+            eventually(partial(site.has_firewall, name))
         new = site.move("w1")
         eventually(lambda: f"--allow-from {new}" in site.says("info", node="w1"))
         site.follow_advice("swarm update --allow-from")
