@@ -147,7 +147,8 @@ def test_silence_counts_anew_when_a_tunnel_gets_another_address(moves_in_silence
     if moves_in_silence:
         assert [probe.round(()) for _ in range(tunnels.SILENT_ROUNDS)][-1]
     ends[0] = "10.0.0.2"
-    assert any([probe.round(()) for _ in range(tunnels.SILENT_ROUNDS)]) != moves_in_silence
+    verdicts = [probe.round(()) for _ in range(tunnels.SILENT_ROUNDS)]
+    assert any(verdicts) != moves_in_silence
     assert [probe.round(()) for _ in range(tunnels.START_ROUNDS + 1)][-1]
 
 
