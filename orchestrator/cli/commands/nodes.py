@@ -10,6 +10,7 @@ from typing import Annotated, Any
 import typer
 from swarm.errors import InvalidArgument, NotFound, SwarmError, Unavailable
 from swarm.specs.syntax.fields import labels
+from swarm.specs.syntax.removals import remove_keys
 from swarm.task_causes import has_left, why_unfit
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
@@ -177,8 +178,7 @@ def _changer(options: NodeFlags) -> Callable[[types.NodeSpec], None]:
             spec.desired_role = role
         if options.name is not None:
             spec.name = options.name
-        for key in options.label_rm or ():
-            spec.labels.pop(key, None)
+        remove_keys(spec.labels, options.label_rm or (), "--label-rm", output.warn)
         spec.labels.update(added)
 
     return change

@@ -13,6 +13,7 @@ from swarm.specs.networking.domains import WILDCARD, parse_domain
 from swarm.specs.networking.ports import port_range
 from swarm.specs.scheduling.constraints import parse_constraint
 from swarm.specs.syntax import quantities
+from swarm.specs.syntax.removals import what_matches
 from swarm.specs.teams.egress import parse_subnet
 from swarm.specs.teams.limits import LIMITS
 from swarm.specs.teams.ownership import gives_root, prefixes_of, show_ports
@@ -128,9 +129,8 @@ def _edit(spec: TeamSpec, flag: str, added: Iterable[str], removed: Iterable[str
     values = getattr(spec, field)
     for text in removed:
         if parse(text) not in values:  # the administrator would believe that a right is gone
-            raise NotFound(
-                f"--{flag}-rm: team {spec.name} has no entry {text[:80]!r}; see `swarmctl team inspect --pretty {spec.name}`"
-            )
+            advice = what_matches(f"--{flag}-rm", text, list(map(show_ports if flag == "port" else str, values)))
+            raise NotFound(f"--{flag}-rm: team {spec.name} has no entry {text[:80]!r}; {advice}")
         values.remove(parse(text))
     for value in map(parse, added):
         if value not in values:

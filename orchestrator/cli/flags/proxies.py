@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Annotated
 
 import typer
 from swarm.specs.networking.domains import parse_domain, parse_subnet
 from swarm.specs.syntax.checks import in_field
+from swarm.specs.syntax.removals import Warn, no_match
 from swarm.v1 import types_pb2 as types
 from swarm.v1.routes_pb2 import ProxySpec
 
@@ -87,20 +89,21 @@ class ProxyFlags:
         list[str] | None, typer.Option("--proxy-dns-rm", metavar="DOMAIN", help="Remove an entry of --proxy-dns")
     ] = None
 
-    def apply_proxy(self, spec: types.ClusterSpec) -> None:
+    def apply_proxy(self, spec: types.ClusterSpec, warn: Warn) -> None:
         """Raises InvalidArgument."""
         proxy = ProxySpec()
         proxy.CopyFrom(spec.proxy)
-        proxy.constraints[:] = _changed(
+        changed = partial(_changed, warn=warn)
+        proxy.constraints[:] = changed(
             proxy.constraints, self.proxy_constraint, self.proxy_constraint_rm, "--proxy-constraint", _constraint
         )
-        proxy.trusted[:] = _changed(
+        proxy.trusted[:] = changed(
             proxy.trusted, self.proxy_trusted, self.proxy_trusted_rm, "--proxy-trusted", parse_subnet
         )
-        proxy.addresses[:] = _changed(
+        proxy.addresses[:] = changed(
             proxy.addresses, self.proxy_address, self.proxy_address_rm, "--proxy-address", _floating_address
         )
-        proxy.dns_names[:] = _changed(proxy.dns_names, self.proxy_dns, self.proxy_dns_rm, "--proxy-dns", parse_domain)
+        proxy.dns_names[:] = changed(proxy.dns_names, self.proxy_dns, self.proxy_dns_rm, "--proxy-dns", parse_domain)
         if self.proxy_address_command is not None:
             proxy.address_command = self.proxy_address_command
         if self.proxy_address_secret is not None:
@@ -132,9 +135,14 @@ def _changed(
     removed: Iterable[str] | None,
     flag: str,
     parse: Callable[[str], str],
+    *,
+    warn: Warn,
 ) -> list[str]:
     with in_field(flag):
         kept, new = list(map(parse, current)), list(map(parse, added or ()))
     with in_field(f"{flag}-rm"):
         gone = list(map(parse, removed or ()))
+    for entry in gone:
+        if entry not in kept:
+            warn(no_match(f"{flag}-rm", entry, kept))
     return list(dict.fromkeys([*(entry for entry in kept if entry not in gone), *new]))

@@ -12,6 +12,7 @@ from swarm.errors import FailedPrecondition
 from swarm.specs.networking.firewall import parse_source
 from swarm.specs.syntax import quantities
 from swarm.specs.syntax.fields import labels
+from swarm.specs.syntax.removals import Warn, no_match, remove_keys
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
@@ -131,7 +132,7 @@ class ClusterFlags(AcmeFlags, ProxyFlags, EncryptionFlags):
         list[str] | None, typer.Option("--label-rm", metavar="KEY", help="Remove a label of the swarm")
     ] = None
 
-    def apply(self, spec: types.ClusterSpec) -> None:
+    def apply(self, spec: types.ClusterSpec, warn: Warn = output.warn) -> None:
         """Applies the flags that were given. Raises InvalidArgument."""
         if self.cert_expiry is not None:
             spec.node_certificate_validity.CopyFrom(quantities.duration(self.cert_expiry, "--cert-expiry"))
@@ -149,13 +150,14 @@ class ClusterFlags(AcmeFlags, ProxyFlags, EncryptionFlags):
             if (is_on := getattr(self, switch)) is not None:
                 setattr(spec, switch, is_on)
         removed = {parse_source(each, "--allow-from-rm") for each in self.allow_from_rm or ()}
+        for entry in sorted(removed.difference(spec.allow_from)):
+            warn(no_match("--allow-from-rm", entry, spec.allow_from))
         added = {parse_source(each, "--allow-from") for each in self.allow_from or ()}
         spec.allow_from[:] = sorted((set(spec.allow_from) - removed) | added)
         self.apply_encryption(spec)
-        self.apply_proxy(spec)
+        self.apply_proxy(spec, warn)
         self.apply_acme(spec)
-        for key in self.label_rm or ():
-            spec.labels.pop(key, None)
+        remove_keys(spec.labels, self.label_rm or (), "--label-rm", warn)
         spec.labels.update(labels(self.label_add or (), "--label-add"))
 
 

@@ -122,6 +122,10 @@ def alert(kind: str, text: str) -> None:
     long_note(f"{kind}: {text}")
 
 
+def warn(text: str) -> None:
+    alert("Warning", text)
+
+
 def long_note(text: str) -> None:
     """Prints to stderr. A terminal would break long lines within words, so they are wrapped there."""
     columns = shutil.get_terminal_size().columns if is_terminal(sys.stderr) else sys.maxsize

@@ -18,6 +18,7 @@ from typing import Annotated, Any, TypeVar
 import typer
 from swarm.packing import packed, unpacked
 from swarm.specs.syntax.fields import labels
+from swarm.specs.syntax.removals import remove_keys
 from swarm.v1 import control_pb2 as control
 
 from orchestrator.cli import completion
@@ -52,8 +53,7 @@ class ChangeFlags:
 
 def change_labels(spec: Any, flags: ChangeFlags) -> None:
     """Changes the labels of a spec as the flags say."""
-    for key in flags.label_rm or ():
-        spec.labels.pop(key, None)
+    remove_keys(spec.labels, flags.label_rm or (), "--label-rm", output.warn)
     spec.labels.update(labels(flags.label_add or (), "--label-add"))
 
 

@@ -81,6 +81,15 @@ class Parallelism(One):
         return ("all",) if self.owner(spec).all_at_once else super().show(spec, names)
 
 
+class Labels(Pairs):
+    """The labels of a service. Those that have become routes are removed by `Routes`."""
+
+    def apply(self, spec: types.ServiceSpec, given: Given, context: SettingContext) -> None:
+        of_routes = {route.label for route in spec.routes if route.label}
+        removed = [key for key in given.get(self.rm) or () if key in spec.labels or key not in of_routes]
+        super().apply(spec, {**given, self.rm: removed}, context)
+
+
 class Networks(Many):
     """The networks of a service. Stored specs use network ids; the API finds them for a new service."""
 
@@ -229,7 +238,7 @@ def _policy(kind: str, title: str, actions: Choice) -> Section:
 SECTIONS = (
     Section("", (
         Name("name", "name", Text("NAME"), "Service name (default: the image's name, numbered if it is taken)", title="Name"),
-        Pairs("label", "labels", "Label of the service", noun="a label of the service", short="l", title="Label",
+        Labels("label", "labels", "Label of the service", noun="a label of the service", short="l", title="Label",
             check=check_labels, lines=True),
         Mode(),
         Replicas(),
@@ -252,7 +261,7 @@ SECTIONS = (
             check=check_constraint, maximum=MAX_CONSTRAINTS, lines=True, completes="constraint"),
         Many("placement-pref", "task.placement.spread", "PREFERENCE", "How to spread: spread=node.labels.zone",
             noun="a preference", title="Spread over", parse=preference, parse_removed=fields.spread,
-            check=check_line, maximum=MAX_PREFERENCES),
+            show_removed="spread={}".format, check=check_line, maximum=MAX_PREFERENCES),
         Avoid("avoid", "task.placement.avoid", "SERVICE[=preferred]", "Keep the tasks off the nodes of another service",
             noun="a service to avoid", title="Avoid", removed="SERVICE", parse=avoidance, key=lambda each: each.service,
             show=show_avoidance, maximum=MAX_CONSTRAINTS, completes="service"),

@@ -15,6 +15,7 @@ from swarm.specs.services import changed_spec, flags
 from swarm.specs.syntax.setting import Given, SettingContext
 from swarm.v1 import control_pb2 as control
 
+from orchestrator.cli.formatting import output
 from orchestrator.cli.images.credentials import service_login
 from orchestrator.cli.invocation import Service, session
 from orchestrator.cli.progress.finish import DRY_RUN, finish
@@ -78,7 +79,8 @@ def update(context: typer.Context, service: Service, *, options: UpdateFlags, gi
         def network_id(name: str) -> str:
             return managers.call(lambda stub: stub.GetNetwork, control.GetRequest(reference=name)).network.id
 
-        setting_context = SettingContext(os.environ, network_id=network_id)
+        warn_once = cache(output.warn)  # the change may be applied more than once
+        setting_context = SettingContext(os.environ, warn=warn_once, network_id=network_id)
         login = None
         if options.with_registry_auth:
             current = spec_to_change(managers, get_service(managers, service), canary=bool(options.canary))

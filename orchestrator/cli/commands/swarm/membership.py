@@ -10,6 +10,7 @@ import typer
 from swarm.errors import InvalidArgument, ManagerLocked
 from swarm.names import ENROLMENT_PORT
 from swarm.specs.syntax import quantities
+from swarm.specs.syntax.removals import Warn
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 from swarm.v1 import types_pb2 as types
@@ -215,8 +216,8 @@ class UpdateFlags(BackupFlags, ClusterFlags):
         typer.Option("--autolock", metavar="true|false", help="Whether managers that restart wait for the unlock key"),
     ] = None
 
-    def apply(self, spec: types.ClusterSpec) -> None:
-        super().apply(spec)
+    def apply(self, spec: types.ClusterSpec, warn: Warn = output.warn) -> None:
+        super().apply(spec, warn)
         self.set_backups(spec)
         if self.backup_images and not spec.backups.target:
             raise InvalidArgument("--backup-images needs a place for backups; name one with --backup-to")
@@ -235,7 +236,7 @@ class UpdateFlags(BackupFlags, ClusterFlags):
 @takes(UpdateFlags)
 def update(context: typer.Context, *, options: UpdateFlags) -> None:
     """Change settings of the swarm."""
-    options.apply(types.ClusterSpec())  # reports invalid flags before the first call
+    options.apply(types.ClusterSpec(), warn=str)  # reports invalid flags before the first call
     managers = session(context).control()
     before = change_cluster(managers, options)
     output.line("Swarm updated.")

@@ -351,7 +351,8 @@ class Setup:
         def close() -> None:
             # Members need no entry, so those of an interrupted run go too.
             needless = (added | {entries[server] for server in self.nodes if server in own}) - set(keep)
-            if cluster.spec.firewall and needless & (added | set(cluster.spec.allow_from)):
+            needless &= added | set(cluster.spec.allow_from)
+            if cluster.spec.firewall and needless:
                 change_cluster(managers, ClusterFlags(allow_from_rm=sorted(needless)))
 
         try:

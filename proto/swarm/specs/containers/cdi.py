@@ -13,6 +13,7 @@ from swarm.errors import InvalidArgument
 from swarm.specs.containers import devices
 from swarm.specs.syntax.checks import check_count, refuse
 from swarm.specs.syntax.quantities import count
+from swarm.specs.syntax.removals import no_match
 from swarm.specs.syntax.setting import MAX_ITEMS, Field, Flag, Given, Many, SettingContext
 from swarm.v1.types_pb2 import GenericResource, ServiceSpec
 
@@ -98,6 +99,12 @@ class Devices(Many):
                 wanted = named(text, f"--{flag}")
                 if wanted in shared:
                     shared.remove(wanted)
+                elif flag == self.rm:
+                    context.warn(no_match(f"--{flag}", text, self.removable(spec)))
                 if flag != self.rm:
                     shared.append(wanted)
         super().apply(spec, paths, context)
+
+    def removable(self, spec: ServiceSpec) -> dict[str, str]:
+        names = (show_shared(each) for each in spec.task.reservations.shared if each.wanted_id)
+        return super().removable(spec) | {name: name for name in names}

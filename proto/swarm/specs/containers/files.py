@@ -71,6 +71,7 @@ class Files(Many):
             flag, path, flag.upper(), f"{title[:-1]} as a file: NAME or source=NAME,target=PATH,mode=0400 (also uid=, gid=)",
             noun=f"a {flag}", title=title, completes=flag, parse=file_reference, show=show_reference,
             key=lambda reference: reference.target or reference.name, check=check_reference, lines=True,
+            show_removed=lambda reference: reference.name,
         )  # fmt: skip
 
     def without(self, items: list[Any], word: str, context: SettingContext) -> list[Any]:

@@ -193,10 +193,10 @@ class Ports(Many):
                 if not _same_port(port, wanted, wanted.published_port) or wanted.host_ip not in ("", port.host_ip)
             ]
             if len(left) == len(items):
-                there = ", ".join(f"{port.published_port or '*'}:{port.target_port}" for port in items)
+                there = ", ".join(map(_as_removed, items))
                 raise FailedPrecondition(
                     f"--{self.rm} {word}: the service publishes no such port"
-                    + (f"; write one of {there}, or its target alone" if there else "")
+                    + (f"; write one of {there}" if there else "")
                 )
             items = left
         return items
@@ -220,6 +220,12 @@ class Ports(Many):
                 )
         keys = [f"{number}/{protocol}" for protocol, number in map(port_key, spec.ports) if number]
         unique(self.path, keys, "port {} is published twice")
+
+
+def _as_removed(port: types.PortConfig) -> str:
+    """`8080:80` or `53/udp`: the value of `--publish-rm` for this port."""
+    outside = f"{port.published_port}:" if port.published_port else ""
+    return f"{outside}{port.target_port}{'/udp' if _protocol(port) == 'udp' else ''}"
 
 
 def _same_port(port: types.PortConfig, other: types.PortConfig, published_port: int) -> bool:

@@ -18,6 +18,7 @@ from google.protobuf.message import Message
 from swarm.errors import InvalidArgument
 from swarm.specs.syntax.checks import check_count, refuse
 from swarm.specs.syntax.fields import assignments, labels
+from swarm.specs.syntax.removals import no_match, remove_keys
 from swarm.specs.syntax.values import Check, Text
 from swarm.v1.types_pb2 import ServiceSpec
 
@@ -172,18 +173,19 @@ class Many(Several):
         parse: Callable[[str, str], Any] = lambda text, where: text,
         key: Callable[[Any], str] = str,
         parse_removed: Callable[[str, str], str] = lambda text, where: text,
+        show_removed: Callable[[Any], str] | None = None,
         show: Callable[[Any], str] = str,
         check: Check | None = None,
         maximum: int = MAX_ITEMS,
         lines: bool = False,
     ) -> None:  # fmt: skip
         """`parse(text, where)` makes an item, `parse_removed` a key, and `check(field, item)` checks an item. With
-        `lines`, each item is shown on its own line."""
+        `lines`, each item is shown on its own line. `show_removed` gives the word that removes an item, if not its key."""
         super().__init__(
             flag, path, metavar, help_, noun=noun, title=title, short=short, removed=removed, completes=completes
         )
         self._parse, self._key, self._parse_removed = parse, key, parse_removed
-        self._show, self._check = show, check
+        self._show, self._show_removed, self._check = show, show_removed or key, check
         self._maximum, self._lines = maximum, lines
 
     def apply(self, spec: ServiceSpec, given: Given, context: SettingContext) -> None:
@@ -191,8 +193,11 @@ class Many(Several):
         if not (created or added or removed):
             return
         items = [*(self.value(spec) or ()), *self.parsed(created, f"--{self.flag}", context)]
-        for word in removed:
-            items = self.without(items, word, context)
+        entries = self.removable(spec) if removed else {}
+        for word in dict.fromkeys(removed):
+            before, items = len(items), self.without(items, word, context)
+            if len(items) == before:
+                context.warn(no_match(f"--{self.rm}", word, entries))
         self.assign(spec, self.merged(items, self.parsed(added, f"--{self.add}", context)))
 
     def parsed(self, texts: Iterable[str], where: str, context: SettingContext) -> list[Any]:
@@ -203,6 +208,10 @@ class Many(Several):
         """The items that are left after `--NAME-rm WORD`."""
         key = self._parse_removed(word, f"--{self.rm}")
         return [item for item in items if self._key(item) != key]
+
+    def removable(self, spec: ServiceSpec) -> dict[str, str]:
+        """The text of each item, by the word that removes it."""
+        return {str(self._show_removed(item)): self._show(item) for item in self.value(spec) or ()}
 
     def merged(self, items: list[Any], added: Iterable[Any]) -> list[Any]:
         """New items replace those with the same key. The others are appended."""
@@ -235,8 +244,7 @@ class Pairs(Several):
     def apply(self, spec: ServiceSpec, given: Given, context: SettingContext) -> None:
         parse = assignments if self._values_needed else labels
         held = getattr(*field_at(spec, self.path))
-        for key in given.get(self.rm) or ():
-            held.pop(key, None)
+        remove_keys(held, given.get(self.rm) or (), f"--{self.rm}", context.warn)
         for flag in (self.flag, self.add):
             if given.get(flag):
                 held.update(parse(given[flag], f"--{flag}"))

@@ -472,5 +472,5 @@ def test_removing_what_is_not_there_says_so(script: Script, swarmctl: Run, words
     result = swarmctl("service", "update", *words, "web")
     assert result.code == 10
     assert words[0] in result.err
-    assert words[0] != "--publish-rm" or "write one of 8080:80, or its target alone" in result.err
+    assert words[0] != "--publish-rm" or "write one of 8080:80" in result.err
     assert not script.asked("UpdateService")
