@@ -62,29 +62,65 @@ def role_of(snapshot: Snapshot, service: types.Service) -> Role:
     return Role(True, f"it writes to {min(data)}")
 
 
+def expected_role(snapshot: Snapshot, service: types.Service) -> Role:
+    """For users. A worker that has not run yet is protected like a database, but only until it shows that it opens no port."""
+    role, spec = role_of(snapshot, service), service.spec
+    is_unknown = not _has_been_seen(snapshot, service) and label_of(spec, DATABASE_LABEL) is None
+    if role.is_database and is_unknown and not spec.ports and _is_like_worker(snapshot, spec):
+        return Role(False, "it is a background worker, unless it opens a port")
+    return role
+
+
 def _signs_of_application(snapshot: Snapshot, service: types.Service, ports: set[int]) -> Iterator[str]:
-    spec, stack = service.spec, service.spec.labels.get(STACK_LABEL)
+    spec = service.spec
     entrances = (spec, _original_of(snapshot, spec))  # a clone loses its domains and published ports
     is_published = any(each.ports for each in entrances)
     if any(each.routes for each in entrances):
         yield "it has a domain"
     if ports and ports <= _WEB_PORTS:
         yield "it is a web server"
-    others = [each.spec for each in snapshot.services if stack and each.spec.labels.get(STACK_LABEL) == stack]
-    is_needed = any(each.service == spec.name for other in others if not is_hook(other) for each in other.depends_on)
-    is_watched = not any(each.network in PREDEFINED_NETWORKS for each in spec.task.networks)
-    is_known = any(was_ready(task, spec) for task in snapshot.tasks.of_service(service.id))
-    awaited = (snapshot.services.by_name(each.service) for each in spec.depends_on)
-    depends = any(each is None or not is_hook(each.spec) for each in awaited)  # all workloads wait for hooks
+    is_older = not has_defaults(snapshot.cluster, DATA_UPGRADES)
     # No port is not enough: a database may open its port late.
-    of_sites = {each for other in others if _original_of(snapshot, other).routes for each in written_data(other)}
-    is_worker = depends or written_data(spec) <= of_sites or not has_defaults(snapshot.cluster, DATA_UPGRADES)
-    if is_worker and is_known and is_watched and not (ports or is_needed):
+    is_worker = _is_like_worker(snapshot, spec) or (is_older and _may_be_worker(snapshot, spec))
+    if is_worker and _has_been_seen(snapshot, service) and not ports:
         yield "it accepts no connections"
-    if depends and ((is_published and not is_needed) or not has_defaults(snapshot.cluster, DATA_UPGRADES)):
+    if _is_client(snapshot, spec) and ((is_published and not _is_needed(snapshot, spec)) or is_older):
         yield "it is a client of other services"
-    if is_published and not has_defaults(snapshot.cluster, DATA_UPGRADES):
+    if is_published and is_older:
         yield "it publishes a port"
+
+
+def _has_been_seen(snapshot: Snapshot, service: types.Service) -> bool:
+    """Whether a task has shown which ports it opens."""
+    return any(was_ready(task, service.spec) for task in snapshot.tasks.of_service(service.id))
+
+
+def _is_like_worker(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
+    sites = (other for other in _stack_of(snapshot, spec) if _original_of(snapshot, other).routes)
+    of_sites = {each for site in sites for each in written_data(site)}
+    return (_is_client(snapshot, spec) or written_data(spec) <= of_sites) and _may_be_worker(snapshot, spec)
+
+
+def _may_be_worker(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
+    """Nodes know the ports of a task only if it has a network of its own."""
+    return not _is_needed(snapshot, spec) and not any(
+        each.network in PREDEFINED_NETWORKS for each in spec.task.networks
+    )
+
+
+def _is_needed(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
+    others = (other for other in _stack_of(snapshot, spec) if not is_hook(other))
+    return any(each.service == spec.name for other in others for each in other.depends_on)
+
+
+def _is_client(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
+    awaited = (snapshot.services.by_name(each.service) for each in spec.depends_on)
+    return any(each is None or not is_hook(each.spec) for each in awaited)  # all workloads wait for hooks
+
+
+def _stack_of(snapshot: Snapshot, spec: types.ServiceSpec) -> list[types.ServiceSpec]:
+    stack = spec.labels.get(STACK_LABEL)
+    return [each.spec for each in snapshot.services if stack and each.spec.labels.get(STACK_LABEL) == stack]
 
 
 def _original_of(snapshot: Snapshot, spec: types.ServiceSpec) -> types.ServiceSpec:

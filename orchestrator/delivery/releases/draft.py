@@ -9,7 +9,6 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from swarm.errors import AlreadyExists, Conflict, InUse, SwarmError
-from swarm.feature_levels import DATA_UPGRADES
 from swarm.ids import IdSource
 from swarm.names import STACK_LABEL, UNFINISHED_DEPLOY
 from swarm.packing import packed
@@ -30,13 +29,12 @@ from orchestrator.delivery.releases.reverting import as_rollback
 from orchestrator.objects import networks, plain
 from orchestrator.objects.logins import with_service_login
 from orchestrator.services import changes as services
-from orchestrator.services.databases import role_of
 from orchestrator.services.gate import Admitted, check_transaction
 from orchestrator.services.verdicts import is_held_back
 from orchestrator.stacks import plan
 from orchestrator.stacks.execution import execute, remove_objects, service_removals
 from orchestrator.stacks.model import Stack
-from orchestrator.store import Change, Create, Snapshot, Update, copy_of, features, kinds, merge_changes
+from orchestrator.store import Change, Create, Snapshot, Update, copy_of, kinds, merge_changes
 from orchestrator.store.changes import key_of_change, to_action
 from orchestrator.store.hidden import values_at
 
@@ -211,8 +209,6 @@ class Draft:
             self._entries[new.spec.name] = self.release.services.add(name=new.spec.name)
         entry = self._entries[new.spec.name]
         entry.id, entry.revision_id = new.id, new.revision_id
-        if features.level_of(self.snapshot.cluster) >= DATA_UPGRADES and new.revision_id != old.revision_id:
-            entry.role = str(role_of(self.snapshot, new))
         is_still_paused = is_held_back(self.snapshot, new)
         # If the same files are deployed again, as when CI retries, their earlier pause fails this release too.
         if new.spec != old.spec or not is_still_paused:

@@ -8,6 +8,7 @@ from typing import NamedTuple
 from swarm.advice import swarmctl
 from swarm.clock import seconds_of
 from swarm.errors import InternalError, SwarmError
+from swarm.feature_levels import DATA_UPGRADES
 from swarm.ids import IdSource
 from swarm.specs.scheduling.modes import is_job
 from swarm.v1 import stacks_pb2 as stacks
@@ -23,12 +24,13 @@ from orchestrator.delivery.releases.rollbacks import recover, undo
 from orchestrator.delivery.releases.scope import named_by, wanted_by
 from orchestrator.objects.snapshots import ask_for_snapshots
 from orchestrator.queries.clones import is_filled, stack_named
+from orchestrator.services.databases import expected_role
 from orchestrator.stacks.checks import second_writers
 from orchestrator.stacks.execution import leave_timeout, refuse
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.plan import Step, Update, plan
 from orchestrator.stacks.states import has_outcome, is_finished
-from orchestrator.store import Change, Snapshot, copy_of
+from orchestrator.store import Change, Snapshot, copy_of, features
 
 RECHECK = 1.0  # seconds after which an unfinished release is looked at without an event
 CRASH_CHECK = 2.0  # seconds between two looks at one that has served
@@ -129,6 +131,9 @@ def _mark_written(history: History, release: Release, after: Snapshot, pruned: S
     for service in release.services:
         if service.name not in release.kept:
             service.decides |= served.get(service.name) != written.get(service.name)
+        # Only now, because the role of a service depends on the others of its stack.
+        if service.decides and service.id in after.services and features.level_of(after.cluster) >= DATA_UPGRADES:
+            service.role = str(expected_role(after, after.services[service.id]))
     history.written(release, result)
     if not pruned:
         release.ClearField("pruning")

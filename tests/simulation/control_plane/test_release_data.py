@@ -226,6 +226,19 @@ def test_a_worker_without_a_port_is_an_application_only_with_the_files_of_a_site
     assert is_database(world.snapshot, worker)
 
 
+def test_a_first_release_does_not_call_a_worker_a_database() -> None:
+    web, worker = (service("shop", name, "good", volume="uploads") for name in ("web", "a-worker"))
+    web.routes.add(domain="shop.test", port=80)
+    for each in web, worker:
+        each.task.container.env.append("SHARED=1")
+    release = DataWorld(1).release_of(only(worker, web, service("shop", "db", "db:1", volume="data")))
+    assert {each.name: each.role for each in release.services} == {
+        "shop_a-worker": "an application: it is a background worker, unless it opens a port",
+        "shop_web": "an application: it has a domain",
+        "shop_db": "a database: it writes to shop_data",
+    }
+
+
 def test_the_tasks_of_databases_lose_last_with_the_new_defaults_and_those_of_teams_need_a_limit(
     world: DataWorld,
 ) -> None:
