@@ -61,6 +61,7 @@ from orchestrator.queries.update_status import IN_PROGRESS, is_paused, reason_of
 from orchestrator.services.restarts import exited_by_itself, restart_at
 from orchestrator.services.update_defaults import monitor_period
 from orchestrator.services.verdicts import start_failure
+from orchestrator.services.watching import WHY_WATCHED
 from orchestrator.store import Snapshot
 from orchestrator.store.states import is_ended, is_healthy, is_live, is_unplaceable, is_wanted
 from orchestrator.store.task_table import slot_key
@@ -193,12 +194,13 @@ def _measure(snapshot: Snapshot, service: Service, before: UpdateStatus, now: fl
         progress.pending += [task for slot in state.slots() for task in slot.leaving]
     done = 0 if main is None else mode.completed(snapshot, main)  # these pods have no sidecars any more
     if not progress.pending and len(slots) + done + len(progress.vacant) == mode.desired(snapshot, service):
-        progress.stable_in = _stable_in(service, progress.arrived, now)
+        progress.stable_in = max(_stable_in(service, progress.arrived, now), (state.watched_until or now) - now)
     waits = service.waiting and not service.stopped
     progress.outcome, progress.message = _outcome_of_waiting(state) if waits else _outcome(state, progress, before)
     if progress.outcome == OUTCOME_UNSPECIFIED and not progress.message:
         hold = "; ".join(lasting_hold(snapshot, service, now) or ())
-        progress.message = hold or stall_reason(snapshot, service, now) or _remark(state, slots)
+        watch = f"the new version {WHY_WATCHED}" if state.watched_until else ""
+        progress.message = hold or watch or stall_reason(snapshot, service, now) or _remark(state, slots)
     return progress
 
 
@@ -244,7 +246,7 @@ def measure_canary(snapshot: Snapshot, service: Service, now: float) -> RolloutP
 def _remark(state: ServiceState, slots: Sequence[Slot]) -> str:
     """Why the first slot that is being replaced has two tasks."""
     for slot in slots:
-        remark = remark_on(state.service, slot.tasks) if len(slot.tasks) > 1 else ""
+        remark = remark_on(state.snapshot, state.service, slot.tasks, state.now) if len(slot.tasks) > 1 else ""
         if remark:
             return f"{task_name(slot.newest.service_name, slot.newest.slot, slot.newest.node_id)} {remark}"
     return ""

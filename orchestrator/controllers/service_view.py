@@ -49,6 +49,7 @@ from orchestrator.scheduler.volumes.primaries import local_volumes
 from orchestrator.services.revisions import meets, only_constrains, replaces
 from orchestrator.services.update_defaults import default_order
 from orchestrator.services.upgrades import with_data_settings
+from orchestrator.services.watching import watched_until
 from orchestrator.store import Change, Create, SetDesiredState, Snapshot, copy_of
 from orchestrator.store.states import is_confirmed_stopped, is_ended, is_wanted
 from orchestrator.store.task_table import SlotKey
@@ -102,6 +103,10 @@ class ServiceState:
     @cached_property
     def default_order(self) -> UpdateOrder.ValueType:
         return default_order(self.snapshot, self.service)
+
+    @cached_property
+    def watched_until(self) -> float | None:
+        return watched_until(self.snapshot, self.service, self.now)
 
     @cached_property
     def sidecars(self) -> Sequence[Service]:

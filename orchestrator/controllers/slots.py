@@ -280,7 +280,7 @@ def _can_take_over(view: ServiceView, newest: Task, older: list[Task], plan: _Pl
         return False
     if not is_healthy(newest):
         return False
-    at = outlived_at(view.service, newest)
+    at = max(outlived_at(view.service, newest), view.watched_until or 0.0)
     plan.wakes.append(at if at > view.now else None)
     return at <= view.now
 

@@ -26,6 +26,7 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.queries.update_status import is_paused
 from orchestrator.services.update_defaults import config_of, monitor_period
+from orchestrator.services.watching import WATCH_PERIOD, watched_until
 from orchestrator.store import Snapshot
 from orchestrator.store.states import is_ended, is_wanted
 from orchestrator.store.task_table import slot_key
@@ -63,11 +64,11 @@ def reason_of(snapshot: Snapshot, task: Task, now: float) -> str:
         return _reason(snapshot, task, slot, now)
     service = snapshot.services.get(task.service_id)
     is_newest = task.id == next((other.id for other in reversed(slot) if is_wanted(other)), "")
-    remark = remark_on(service, slot) if service is not None and is_newest else ""
+    remark = remark_on(snapshot, service, slot, now) if service is not None and is_newest else ""
     return _reason(snapshot, task, slot, now) or remark
 
 
-def remark_on(service: Service, tasks: Sequence[Task]) -> str:
+def remark_on(snapshot: Snapshot, service: Service, tasks: Sequence[Task], now: float) -> str:
     """Why a slot has two tasks, although its new one makes progress. `tasks` are those of the slot, oldest first."""
     current = [task for task in tasks if is_wanted(task) and not is_ended(task)]
     new, old = current[-1] if current else None, current[0] if len(current) > 1 else None
@@ -75,7 +76,8 @@ def remark_on(service: Service, tasks: Sequence[Task]) -> str:
         return f"starts after the old task has stopped: {new.stop_first_reason}"
     if old is None or new is None or new.desired_state != TASK_STATE_RUNNING or new.status.state != TASK_STATE_RUNNING:
         return ""
-    return f"runs; the old task stops when it has run for {monitor_period(config_of(service)):g} s"
+    period = WATCH_PERIOD if watched_until(snapshot, service, now) else monitor_period(config_of(service))
+    return f"runs; the old task stops when it has run for {period:g} s"
 
 
 def _reason(snapshot: Snapshot, task: Task, slot: Sequence[Task], now: float) -> str:

@@ -8,8 +8,10 @@ The whole state of an update is in the store: in the service and its tasks. Thes
   Slots whose new task cannot be placed do not count, so that the others proceed as far as `disruption` allows.
 * *failed*: `services.verdicts` says so.
 
-An update is complete when no slot is dirty or in flight and the last monitor period is over. A rollback is complete even if
-some slots are vacant (`disruption`), but not if all are.
+An update is complete when no slot is dirty or in flight and the last monitor period is over. It does not wait for the delay
+after its last slot. A rollback is complete even if some slots are vacant (`disruption`), but not if all are.
+
+While the first new tasks of a worker are watched (`services.watching`), only slots that do not work get new tasks.
 """
 
 from __future__ import annotations
@@ -63,6 +65,7 @@ class _UpdateState:
 
     dirty: list[Slot] = field(default_factory=list)
     in_flight: int = 0
+    delayed: int = 0  # slots in flight that only wait for the update's delay
     prepared: int = 0  # slots in flight whose new task waits for the old one to stop
     settling: list[float] = field(default_factory=list)  # when the delay of an updated slot ends
     watched: list[float] = field(default_factory=list)  # when the monitor period of an updated slot ends
@@ -107,15 +110,17 @@ def _advance(view: ServiceView, service: Service, slots: Sequence[Slot], changes
         has_old_spec = _found_another_spec(view, service, slots)
         failed = after_pod_failure(view, service, reason, has_old_spec=has_old_spec)
         return UpdateDecision(tuple(map(Update, failed)), has_failed=True)
+    wake_at = earliest([*progress.settling, view.watched_until])
     if progress.dirty:
-        chosen = _chosen(view, _next_slots(view, slots, progress.dirty), progress, parallelism(config, total))
+        due = [slot for slot in progress.dirty if view.watched_until is None or not is_healthy(slot.newest)]
+        chosen = _chosen(view, _next_slots(view, slots, due), progress, parallelism(config, total))
         for slot in chosen:
             order = config.order or view.default_order or stack_rollback_order(view.snapshot, service)
             changes += begin_update(view, slot, order)
-        return UpdateDecision(tuple(changes), earliest(progress.settling), frozenset(slot.key for slot in chosen))
+        return UpdateDecision(tuple(changes), wake_at, frozenset(slot.key for slot in chosen))
     excused = progress.vacant if progress.vacant < total else 0
-    if progress.unfinished > excused or progress.in_flight or progress.watched:
-        return UpdateDecision(tuple(changes), earliest([*progress.settling, *progress.watched]))
+    if progress.unfinished > excused or progress.in_flight > progress.delayed or progress.watched or view.watched_until:
+        return UpdateDecision(tuple(changes), earliest([wake_at, *progress.watched]))
     changed = copy_of(service)
     complete(view.snapshot, changed, view.now)
     return UpdateDecision((Update(changed),))
@@ -193,6 +198,7 @@ def _count_running(view: ServiceState, service: Service, slot: Slot, delay: floa
     settled_at = max(ran_since + delay, watched_until if awaits_verdict(service, newest) else 0.0)
     if slot.older or slot.leaving or settled_at > view.now:
         progress.in_flight += 1
+        progress.delayed += not (slot.older or slot.leaving) and watched_until <= view.now
         progress.settling += [settled_at] if settled_at > view.now else []
     if watched_until > view.now:
         progress.watched.append(watched_until)

@@ -3,7 +3,8 @@
 The controllers, the progress of commands, releases and findings all ask here. The answers come from states, causes and times.
 
 * A task *fails its update* if it exits before it runs or within the monitor period, if its responses are errors (`judging`), or
-  if it stays unready for its start timeout.
+  if it stays unready for its start timeout. A later crash counts too, until the update and its release have ended. That does
+  not hold for a rollback, which has nothing better to return to, or for a canary, which may run for days.
 * A *passing failure*, such as an image that no node delivered, is retried within the start timeout, and counts only after that.
 * A revision *has served* if a rollback may return to it. That is decided when another revision replaces it.
 """
@@ -21,7 +22,7 @@ from swarm.task_causes import cause_of
 from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import Release
 
-from orchestrator.queries.update_status import is_paused
+from orchestrator.queries.update_status import is_paused, is_rollback
 from orchestrator.services.databases import has_opened_data, is_database
 from orchestrator.services.restarts import exited_by_itself, failures_up_to, restart_at, running_seconds
 from orchestrator.services.revisions import KEPT_REVISIONS
@@ -48,9 +49,32 @@ def failed_task(service: types.Service, slot: Sequence[types.Task], now: float) 
         if task.HasField("upgrade") and task.status.state == types.TASK_STATE_STARTING and task.status.error:
             return task  # it is overdue, but its node does not stop a database
         is_early = exited_by_itself(task) and running_seconds(task) <= monitor
-        if is_early and not _is_meant_to_end(service, task) and not is_retried(service, task, slot):
+        counts = (is_early and not _is_meant_to_end(service, task)) or _has_crashed_in_update(service, task)
+        if counts and not is_retried(service, task, slot):
             return task
     return None
+
+
+def _has_crashed_in_update(service: types.Service, task: types.Task) -> bool:
+    return has_crashed(task) and not task.canary and not is_rollback(service)
+
+
+def crash_after_update(snapshot: Snapshot, service: types.Service, before: types.UpdateStatus) -> str:
+    """Why an update has failed although it is complete. Only for its release, while that still waits for other services.
+
+    `before` is the update status right after the release changed the service."""
+    status = service.update_status
+    if status.state != types.UPDATE_STATE_COMPLETED or status.started_at == before.started_at:
+        return ""
+    began, slots = seconds_of(status.started_at), [tasks for _, tasks in snapshot.tasks.slots(service.id)]
+    crashed = {
+        slot_key(task): task
+        for slot in slots
+        for task in slot
+        if task.revision_id == service.revision_id and seconds_of(task.meta.created_at) >= began
+        if _has_crashed_in_update(service, task) and not is_retried(service, task, slot)
+    }
+    return update_failure(service, list(crashed.values()), sum(any(map(is_wanted, slot)) for slot in slots))
 
 
 def _is_meant_to_end(service: types.Service, task: types.Task) -> bool:

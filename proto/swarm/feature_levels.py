@@ -63,6 +63,8 @@ DOCKER_FILTERS = 9  # as a default: the filters `before` and `since` of `swarmct
 JOINED_COMMANDS = 10  # `DeployStackRequest.joined_commands`
 COMPARISONS = 10  # agents compare copies, and moves wait for that; as a default: an overdue comparison is a problem
 EXAMINED_SILENCE = 10  # as a default: managers call the ports of silent nodes, to find out why they are silent
+WATCHED_WORKERS = 10  # as a default: an update watches tasks without a port or a check for longer
+FAILED_REQUESTS = 10  # as defaults: a lasting share of failed requests is a problem, and so is an unknown state
 READ_BACK = 10  # `BackupStatus.read_backs`, and agents check repositories; as a default: backups are read back
 SILENT_HOSTS = (
     10  # as defaults: writers of shared storage wait for a silent host, and lost jobs obey their restart policy

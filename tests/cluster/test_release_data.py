@@ -38,6 +38,7 @@ services:
     image: examples
     init: true
     command: [sh, -c, "{work}"]
+    deploy: {{update_config: {{monitor: 5s}}}}
 volumes: {{data: }}
 configs: {{writer: {{file: writer.py}}}}
 secrets: {{database_password: {{file: password}}}}

@@ -9,7 +9,7 @@ from swarm.errors import Conflict, DeadlineExceeded, SwarmError
 from swarm.specs.scheduling.modes import is_job
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
-from swarm.v1.control_pb2 import OUTCOME_CONVERGED, OUTCOME_ROLLED_BACK, OUTCOME_UNSPECIFIED
+from swarm.v1.control_pb2 import OUTCOME_CONVERGED, OUTCOME_FAILED, OUTCOME_ROLLED_BACK, OUTCOME_UNSPECIFIED
 
 from orchestrator.controllers.progress import RolloutProgress, closed_port, measure, vacancy
 from orchestrator.delivery.releases.data import fallback_of
@@ -17,7 +17,7 @@ from orchestrator.delivery.releases.scope import taken_from
 from orchestrator.queries.update_status import is_automatic_rollback, is_paused, reason_of
 from orchestrator.services.crashes import last_crash
 from orchestrator.services.update_defaults import failure_action
-from orchestrator.services.verdicts import is_held_back
+from orchestrator.services.verdicts import crash_after_update, is_held_back
 from orchestrator.store import Snapshot, earliest
 from orchestrator.store.states import is_unplaceable
 
@@ -63,6 +63,9 @@ def _measure(snapshot: Snapshot, entry: stacks.ReleasedService, now: float) -> _
     if service is None or service.removing:
         raise Conflict(f"another command removed service {entry.name}")
     if service.revision_id == entry.revision_id:
+        if crash := crash_after_update(snapshot, service, entry.before):
+            message = f"service {entry.name} crashed after its update: {crash}"
+            return _Measured(entry, service, RolloutProgress(OUTCOME_FAILED, message))
         return _Measured(entry, service, measure(snapshot, service, entry.before, now))
     if not is_automatic_rollback(service):
         raise Conflict(f"another command changed service {entry.name}")
