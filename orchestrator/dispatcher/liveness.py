@@ -125,6 +125,10 @@ class Liveness:
         """The nodes that `expire` watches."""
         return list(self._deadlines)
 
+    def has_heard_all(self) -> bool:
+        """Whether each node has been heard in this term, or is down."""
+        return self._deadlines.keys() <= self._via.keys()
+
     def forget(self, node_id: str) -> None:
         """Stops watching the node."""
         self._deadlines.pop(node_id, None)

@@ -74,6 +74,12 @@ class DispatcherService:
         self._sessions.add_to(server.server)
         add_DispatcherRelayServicer_to_server(RelayServicer(self.hub, self._leading), server.server)
 
+    def knows_nodes(self) -> bool:
+        """On the leader: whether each node has connected or is down. A follower only needs to hear its leader."""
+        if not self._consensus.leadership().is_leader:
+            return self.hub.has_leader
+        return self._leader is not None and self._leader.has_heard_all()
+
     def _leading(self) -> LeaderSide | None:
         leadership = self._consensus.leadership()
         return self._leader if leadership.is_leader else None

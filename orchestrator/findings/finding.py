@@ -43,22 +43,39 @@ Kind = Literal[
     "restore-unfinished", "rolled-back", "server-errors", "size-limit", "stalled", "standby", "starting", "stopped",
     "superseded", "team-constraint", "unconnected", "unfit", "unreachable", "unstable", "untrusted-image", "update-paused",
     "out-of-memory", "upgrade-running", "upgrade-unfinished", "waits-for-data", "wireguard-go", "without-vote",
-    "backups-ahead", "runs-ahead", "not-checked", "not-compared", "set-aside", "state-differs",
+    "backups-ahead", "runs-ahead", "just-started", "not-checked", "not-compared", "set-aside", "state-differs",
 ]  # fmt: skip
 OpenKind = NewType("OpenKind", str)  # one that has a port or a role in it, or that an agent or an issuer reports
 
 Answers = Mapping[str, Running | None]  # what agents run, by node id; None: the node does not answer
 
 
+class Requests(NamedTuple):
+    """The latest requests of a service."""
+
+    responses: int
+    errors: int  # of these responses
+    closed: int  # further requests, which got no response
+    blamed: frozenset[str]  # ids of the revisions that caused the failures
+    is_silent: bool  # the proxies made all these responses
+
+    @property
+    def total(self) -> int:
+        return self.responses + self.closed
+
+    @property
+    def failed(self) -> int:
+        return self.errors + self.closed
+
+
 class Failing(NamedTuple):
-    """A service that answers mostly with server errors. Times are wall-clock times."""
+    """A service that fails many requests. It is reported if one of the two flags is set. Times are wall-clock times."""
 
     since: float
     seen_at: float
-    revisions: frozenset[str]  # ids of those that caused the errors
-    errors: int
-    requests: int
-    is_silent: bool  # the proxies made all these responses
+    requests: Requests
+    is_mostly: bool = False
+    is_lasting: bool = False
 
 
 class Compared(NamedTuple):
@@ -76,6 +93,7 @@ class Observed:
 
     consensus: ConsensusStatus
     has_expired: bool = field(default=False, kw_only=True)  # this manager's own certificate
+    has_just_started: bool = field(default=False, kw_only=True)  # so the store may still have the state from before
     losses: Mapping[str, int] = field(default_factory=dict)  # node id → how often the node went down recently
     undelivered: Mapping[str, str] = field(default_factory=dict)  # why notifications fail, by team; "" is the swarm
     stale_records: Mapping[str, SiteProblem] = field(default_factory=dict)  # by a name of `--proxy-dns`

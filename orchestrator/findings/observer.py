@@ -24,7 +24,13 @@ from orchestrator.findings.cluster.managers import lost_managers
 from orchestrator.findings.cluster.nodes import losses
 from orchestrator.findings.cluster.silence import address_to_examine, is_unheard
 from orchestrator.findings.finding import Compared, Failing
-from orchestrator.findings.routes.traffic import SHORT_WINDOW, failing_services, has_errors, newest_sufficient
+from orchestrator.findings.routes.traffic import (
+    RECENT_WINDOW,
+    SHORT_WINDOW,
+    failing_services,
+    has_errors,
+    newest_sufficient,
+)
 from orchestrator.queries.standby import may_serve_original
 from orchestrator.store import Snapshot, Store
 from orchestrator.store.faults import STRICT, Faults
@@ -34,6 +40,8 @@ TRAFFIC_INTERVAL = 5.0  # seconds between two questions to the proxies
 FOLLOWER_ROUNDS = 6  # a follower asks only once in so many intervals while no service fails
 MANAGERS_INTERVAL = 2.0  # seconds between two looks at the other managers
 SILENCE_INTERVAL = 5.0  # seconds between two rounds
+START_INTERVAL = 0.25  # seconds between two looks at the nodes after this manager has started
+FIRST_REPORTS = TRAFFIC_INTERVAL + 1.0  # seconds in which nodes that have connected report their tasks and requests
 MAX_EXAMINED = 10  # silent nodes in one round
 
 
@@ -62,6 +70,7 @@ class Observer:
         self.control_faults, self.assignment_faults = Faults(), Faults()
         self.compared: dict[Member, Compared] = {}
         self._failing: dict[str, Failing] = {}
+        self._has_just_started = False
         self._reached_at: dict[str, float] = {}
         self._silences: dict[str, Silence] = {}  # by node id; the node that was examined last comes last
 
@@ -70,6 +79,7 @@ class Observer:
         return Observed(
             self._consensus.status(),
             has_expired=self._certificate_expiry() <= self._clock.wall(),
+            has_just_started=self._has_just_started,
             losses=lost,
             undelivered=self.undelivered,
             stale_records=dict(self.stale_records),
@@ -87,12 +97,25 @@ class Observer:
         for number in itertools.count():
             leadership = self._consensus.leadership()
             if leadership.is_leader or not leadership.leader_id or self._failing or number % FOLLOWER_ROUNDS == 0:
-                traffic = await read(self._store.snapshot(), WINDOW)
+                traffic, recent = await read(self._store.snapshot(), WINDOW), Traffic()
                 if has_errors(traffic):
                     traffic = newest_sufficient(traffic, await read(self._store.snapshot(), SHORT_WINDOW))
-                decide = partial(failing_services, traffic=traffic, before=self._failing, now=self._clock.wall())
+                    recent = await read(self._store.snapshot(), RECENT_WINDOW)
+                before, now = self._failing, self._clock.wall()
+                decide = partial(failing_services, traffic=traffic, recent=recent, before=before, now=now)
                 self._failing = await in_thread(self._store.snapshot(), decide)
             await asyncio.sleep(TRAFFIC_INTERVAL)
+
+    async def watch_start(self, knows_nodes: Callable[[], bool]) -> None:
+        """Notes when the store has caught up with what happened while no manager ran.
+
+        A change of the leader among running managers leaves no such gap, so this happens once in a process."""
+        self._has_just_started = True
+        while not knows_nodes():  # no event announces it
+            await sleep_about(START_INTERVAL)
+        if any(self._store.snapshot().tasks.service_ids()):
+            await asyncio.sleep(FIRST_REPORTS)
+        self._has_just_started = False
 
     async def watch_managers(self) -> None:
         """Notes when each manager was last reachable. Without a quorum, the store cannot record that."""

@@ -18,6 +18,7 @@ from orchestrator.store.states import is_wanted
 from orchestrator.store.tables import node_name
 from orchestrator.teams.sight import Sight
 
+_UNKNOWN = (("swarm", "not-checked"), ("swarm", "just-started"))
 _FREE_SPACE = "delete files that your services no longer need, or ask an administrator to free space on {node}"
 # The problems of a node that harm its tasks, with advice for members. The texts of others may name the things of other teams.
 _NODE_ADVICE = {
@@ -46,15 +47,11 @@ def with_teams(snapshot: Snapshot, findings: list[Finding]) -> list[Finding]:
 def seen_findings(snapshot: Snapshot, findings: Sequence[Finding], caller: Peer, now: float) -> list[Finding]:
     """A member gets those of the own teams, and those of the nodes that hold their tasks.
 
-    A member also learns of a check that has failed as a whole, because it may hide problems of the team."""
+    A member also learns what the managers do not know, because that may hide problems of the team."""
     if not is_member(caller):
         return list(findings)
     sight = Sight(snapshot, caller)
-    own = (
-        each
-        for each in findings
-        if sight.sees(each.type, each.name) or (each.type, each.kind) == ("swarm", "not-checked")
-    )
+    own = (each for each in findings if sight.sees(each.type, each.name) or (each.type, each.kind) in _UNKNOWN)
     return most_urgent_first([*_of_nodes(snapshot, findings, sight.view(), now), *own])
 
 

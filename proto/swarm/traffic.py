@@ -23,11 +23,6 @@ def errors(responses: Responses) -> int:
     return responses.classes.get(5, 0)
 
 
-def are_mostly_errors(responses: Responses, at_least: int = MIN_REQUESTS) -> bool:
-    """Whether there are enough responses, and more than half of them are 5xx."""
-    return count(responses) >= at_least and 2 * errors(responses) > count(responses)
-
-
 def add(into: Responses, more: Responses) -> None:
     for digit, number in more.classes.items():
         into.classes[digit] += number
@@ -36,6 +31,7 @@ def add(into: Responses, more: Responses) -> None:
 
 
 def add_service(into: ServiceTraffic, more: ServiceTraffic) -> None:
+    into.closed += more.closed
     for sums, parts in ((into.routes, more.routes), (into.tasks, more.tasks), (into.revisions, more.revisions)):
         for key, responses in parts.items():
             add(sums[key], responses)

@@ -125,11 +125,9 @@ class Team:
         roles = ("postgres", "replicator") if self._shop.has_standbys else ("postgres",)
         statements = "".join(f"ALTER ROLE {role} PASSWORD '{password}';" for role in roles)
         self._await(self.healed.is_set)  # or the approval would wait for that, while the site is down
-        # The tasks stay healthy and uploads succeed. With the crowd most requests fail, so `status` must report it.
-        with self._clients.crowd():
-            self._shop.sql(self._shop.primary(), statements)
-            self._approve()
-            self._insist(self._outcome(commit), commit)
+        self._shop.sql(self._shop.primary(), statements)
+        self._approve()
+        self._insist(self._outcome(commit), commit)
         edit(compose, "rehearse: false", "rehearse: true")
         self._new += "-rehearsed"
         self._release()

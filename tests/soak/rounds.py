@@ -332,7 +332,7 @@ class Soak:
     def _check_readings(self, round_: Round, began: float, report: Report) -> None:
         probes = self._clients.since(began)
         readings = self._clients.readings
-        report.trials += rules.noticed(probes, readings, self._limits.notice, is_blackout=round_.is_blackout)
+        report.trials += rules.noticed(probes, readings, self._limits.notice)
         for client, own in probes.items():
             errors = {each.began: each.error for each in own}
             for outage in rules.outages(own):

@@ -85,13 +85,8 @@ def settled(stack: str, newest_good: str, serving: Collection[str]) -> Iterator[
 # ---------------------------------------------------------------------------------------------------------- 3: status
 
 
-def noticed(
-    probes: Probes, readings: Sequence[Reading], limit: float = NOTICE, *, is_blackout: bool = False
-) -> Iterator[Trial]:
-    """A problem that only describes the past explains no outage, so it counts as "healthy".
-
-    After a blackout, all managers know only the state from before, so their first response does not count."""
-    just_started = [each for before, each in itertools.pairwise(readings) if is_blackout and _has_no_response(before)]
+def noticed(probes: Probes, readings: Sequence[Reading], limit: float = NOTICE) -> Iterator[Trial]:
+    """A problem that only describes the past explains no outage, so it counts as "healthy"."""
     for client, own in probes.items():
         for outage in outages(own):
             # The site may have returned while the last request waited for its timeout.
@@ -99,14 +94,10 @@ def noticed(
             during = [each for each in readings if certain.covers(each.span)]
             if not during or during[-1].span.began < outage.began + NOTICE:
                 continue
-            healthy = [each for each in during if all(map(_is_past, each.problems)) and each not in just_started]
+            healthy = [each for each in during if all(map(_is_past, each.problems))]
             late = max((each.span.began - outage.began for each in healthy), default=0.0)
             violation = f"status had no current problem after {client} had failed for {late:.0f} s"
             yield Trial(Promise.NOTICES, violation if late > limit else "", late)
-
-
-def _has_no_response(reading: Reading) -> bool:
-    return any(each.kind == "no-response" for each in reading.problems)
 
 
 def _is_past(problem: Problem) -> bool:

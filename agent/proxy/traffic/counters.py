@@ -3,6 +3,9 @@
 HAProxy has no histograms, so a stick table serves as one. Its key names server, backend, status class and latency bucket,
 and tracking a key counts it. Version 2.6 cannot track a key in a response that HAProxy makes itself. A second table counts
 those by backend, and the servers' own statistics say which task caused them.
+
+If a task closes the connection without a response, HAProxy often closes that of the client too, so that the client may retry.
+No counter has these requests. They are the requests of a backend that have ended, minus those that got a status.
 """
 
 from __future__ import annotations
@@ -39,13 +42,17 @@ RULES = (
     ),
 )
 
-SHOW_TABLES = "show table responses; show table own_responses"
+SHOW_TABLES = "show table responses; show table own_responses; show stat -1 2 -1"
 SHOW_SERVERS = "show stat -1 4 -1"
 SHOW_INFO = "show info"
+CLOSED = 0  # in place of a status class: the request got no response
 
 _RESPONSES = re.compile(r"key=([^/ ]+)/([^/ ]+)/(\d+)/(\d+) .*conn_cnt=(\d+)")
 _OWN_RESPONSES = re.compile(r"key=(\S+) .*gpc3=(\d+) gpc4=(\d+) gpc5=(\d+)")
 _SERVER_ERRORS = re.compile(r"^([^#,\n]+),([^,]+),(?:[^,]*,){11}(\d+),(\d+),", re.MULTILINE)  # econ and eresp
+_BACKENDS = re.compile(  # scur, stot, and the six columns hrsp_*
+    r"^([^#,\n]+),BACKEND,(?:[^,]*,){2}(\d+),(?:[^,]*,){2}(\d+),(?:[^,]*,){31}((?:\d+,){6})", re.MULTILINE
+)
 _WRAP = 2**32  # of the counters in stick tables
 
 
@@ -69,7 +76,15 @@ def parse_tables(text: str) -> dict[Series, int]:
     for backend, *numbers in _OWN_RESPONSES.findall(text):
         for digit, number in enumerate(numbers, 3):
             found[Series(backend, "", digit)] += int(number)
+    for backend, current, begun, statuses in _BACKENDS.findall(text):
+        found[Series(backend, "", CLOSED)] = int(begun) - int(current) - sum(map(int, statuses.split(",")[:-1]))
     return +found
+
+
+def without_dips(before: Mapping[Series, int], now: Mapping[Series, int]) -> dict[Series, int]:
+    """HAProxy does not read its counters at one instant. So their difference can dip, which would look like a new count."""
+    closed = (series for series in before if series.status_class == CLOSED)
+    return {**now, **{series: max(before[series], now.get(series, 0)) for series in closed}}
 
 
 def parse_servers(text: str) -> dict[Series, int]:

@@ -151,7 +151,7 @@ class Meter:
         if not self._pid:
             self._last = await self._baseline()
         before = self._last if self._pid in (0, pid) else {}
-        found = counters.parse_tables(await self._proxy.ask(counters.SHOW_TABLES))
+        found = counters.without_dips(before, counters.parse_tables(await self._proxy.ask(counters.SHOW_TABLES)))
         if any(number != before.get(series) for series, number in found.items()):
             found |= counters.parse_servers(await self._proxy.ask(counters.SHOW_SERVERS))
         else:  # the statistics of all servers are long, and cannot have changed
@@ -176,7 +176,7 @@ class Meter:
             is_cause = bool(task_id) and not bucket  # the route has this response already, as one of the proxy
             key = "" if is_cause else route.name, task_id, self._revisions.get(task_id, ""), status_class, bucket
             self._step(route.service_id, now).counts[key] += number
-            if not is_cause:
+            if not is_cause and status_class != counters.CLOSED:
                 _count(self._totals.setdefault(backend, Responses()), status_class, bucket, number)
                 _count(self._untaken.setdefault(route.service_id, Responses()), status_class, bucket, number)
 
@@ -202,6 +202,9 @@ def _sum(steps: list[_Step], into: ServiceTraffic) -> None:
     for step in steps:
         counts.update(step.counts)
     for (route, task_id, revision_id, status_class, bucket), number in counts.items():
+        if status_class == counters.CLOSED:
+            into.closed += number
+            continue
         for sums, key in ((into.routes, route), (into.tasks, task_id), (into.revisions, revision_id)):
             if key:
                 _count(sums[key], status_class, bucket, number)

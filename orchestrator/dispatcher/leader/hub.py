@@ -113,6 +113,9 @@ class LeaderSide:
         """The current heartbeat period in seconds."""
         return self._liveness.period
 
+    def has_heard_all(self) -> bool:
+        return self._liveness.has_heard_all()
+
     # ------------------------------------------------------------------------------------------ this manager's sessions
 
     def session_started(self, session: Session, *, resumed: bool) -> None:

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from swarm.advice import quotation, swarmctl
 from swarm.clock import seconds_of
+from swarm.feature_levels import FAILED_REQUESTS, has_defaults
 from swarm.rpc.silence import Silence
 from swarm.task_causes import why_unfit
 from swarm.v1 import types_pb2 as types
@@ -35,6 +36,11 @@ def manager_findings(snapshot: Snapshot, observed: Observed, now: float) -> Iter
         problem = "The managers have no leader, so the swarm cannot be changed and replaces no tasks"
         advice = "if this lasts, see on their hosts why: /var/lib/swarm/logs/manager.log"
         yield finding("manager", "", "no-leader", problem, advice, severity=CRITICAL)
+    if consensus.leader_id and observed.has_just_started:
+        problem = "The managers have just started, and do not know yet whether the nodes and services work"
+        advice = "wait a few seconds for the nodes' reports, and look again"
+        severity = WARNING if has_defaults(snapshot.cluster, FAILED_REQUESTS) else NOTE
+        yield finding("swarm", "", "just-started", problem, advice, severity=severity)
     yield from _lost(snapshot, observed, now)
     yield from _without_vote(snapshot, consensus, now)
     yield from _too_few(snapshot, consensus)

@@ -4,6 +4,7 @@
 | --- | --- |
 | any path | JSON: task, version, method, path, headers, peer, and the size of the body |
 | /echo | the request's body |
+| /close | none: it closes the connection |
 | /status/N | that status |
 | /slow/SECONDS | the JSON, that much later |
 | /stream/N | N lines, ten a second |
@@ -79,6 +80,8 @@ class Application:
             body += event.data
         action, _, argument = request.target.decode().partition("?")[0][1:].partition("/")
         await asyncio.sleep(float(argument) if action == "slow" else self.delay)
+        if action == "close":
+            raise ConnectionAbortedError
         if action == "errors":
             self.errors = int(argument)
         failed, self.owed = divmod(self.owed + self.errors, 100)

@@ -85,12 +85,6 @@ def test_3_status_is_not_healthy_after_30_s_of_failures(failed, said, words):
     assert_verdict(rules.noticed({"pages": probes(failed)}, readings), words)
 
 
-@pytest.mark.parametrize(("second", "words"), [([DOWN], HELD), ([], "failed for 45 s")])
-def test_3_after_a_blackout_only_the_first_response_may_be_healthy(second, words):
-    readings = [Reading(Span(45, 46), [NO_RESPONSE]), Reading(Span(50, 51), []), Reading(Span(55, 56), second)]
-    assert_verdict(rules.noticed({"pages": probes(60)}, readings, is_blackout=True), words)
-
-
 def test_3_status_may_be_healthy_while_the_last_request_of_an_outage_times_out():
     own = [*probes(60, then=0), Probe(70, 75, "timed out"), Probe(75, 76, "")]
     readings = [Reading(Span(50, 51), [DOWN]), Reading(Span(72, 73), [])]

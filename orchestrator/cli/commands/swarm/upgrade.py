@@ -44,6 +44,7 @@ from orchestrator.servers.upgrade.rollout import POLL_INTERVAL, Reached, Rollout
 from orchestrator.wording.objects import name_of
 
 MAX_PARALLELISM = 100  # each host costs this machine two processes
+START_POLLS = 20  # looks at `status`, a second apart
 SshDestinations = Annotated[
     list[str] | None,
     typer.Option("--ssh", metavar="[USER@]HOST", help="How to reach one of the nodes; may be repeated"),
@@ -155,10 +156,15 @@ class Managers:
         raise errors[0]
 
     def problems(self) -> list[str]:
-        try:
-            status = session(self.context).overview().call(lambda stub: stub.GetStatus, GetStatusRequest())
-        except FailedPrecondition:  # the first release has no findings
-            return []
+        """An interrupted run may have just restarted the managers, so it waits a little until they know the state."""
+        for _ in range(START_POLLS):
+            try:
+                status = session(self.context).overview().call(lambda stub: stub.GetStatus, GetStatusRequest())
+            except FailedPrecondition:  # the first release has no findings
+                return []
+            if all(one.note or one.kind != "just-started" for one in status.findings):
+                break
+            time.sleep(1.0)
         return [
             f"{one.type} {one.name} {one.problem}" if one.name else one.problem
             for one in status.findings

@@ -8,7 +8,7 @@ import re
 import socket
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from itertools import islice
 from pathlib import Path
 
@@ -23,16 +23,15 @@ from swarm.v1.traffic_pb2 import ServiceTraffic, Traffic
 from agent.logs.files import size_and_time
 from agent.proxy import process
 from agent.proxy.traffic.access_log import AccessLines, AccessLog
-from agent.proxy.traffic.counters import Series, increase
+from agent.proxy.traffic.counters import CLOSED, Series, increase, without_dips
 from agent.proxy.traffic.meter import Meter
-from orchestrator.findings.routes.traffic import failing_services
 from tests.integration.agent.proxy.support import Node, reserved_port, service, snapshot, task
 from tests.integration.orchestrator.monitoring.test_rules import promtool
 from tests.support.clock import ManualClock
 from tests.support.metrics import check_format, samples
 from tests.support.prometheus import grafana_queries
 from tests.support.waiting import eventually
-from tests.unit.orchestrator.findings.routes.test_traffic import running
+from tests.unit.orchestrator.findings.routes.test_traffic import judged, running
 from tests.unit.orchestrator.findings.test_findings import NOW
 
 pytestmark = pytest.mark.root
@@ -81,6 +80,7 @@ def test_responses_are_counted_by_route_task_and_revision(node: Node, one: int, 
     assert found.tasks["a"].classes == {2: 3, 4: 1, 5: 2}, "the timeout is the task's error"
     assert found.revisions[str(one)] == found.tasks["a"]
     assert (percentile(found.routes["shop.test/slow"], 1) or 0) >= 0.1
+    assert not any(metered.of(name).closed for name in ("shop", "empty", "closed"))
     assert metered.of("empty").routes["empty.test"].classes == {5: 1}
     assert metered.of("closed").routes["closed.test"].classes == {4: 1}
 
@@ -103,7 +103,28 @@ def test_requests_that_wait_in_vain_count_for_no_task_and_become_a_finding(node:
         assert list(visitors.map(lambda _: statuses(node, "db.test", "/"), range(4))) == [[503]] * 4
     found = metered.of("db")
     assert set(found.tasks) <= {"t"}
-    assert failing_services(running(str(closed)), Traffic(services={"db": found}), {}, NOW)["db"].errors == 4
+    assert judged(running(str(closed)), Traffic(services={"db": found}), {}, NOW)["db"].requests.failed == 4
+
+
+def test_requests_that_get_no_response_are_counted_apart(node: Node, one: int) -> None:
+    metered = Metered(node)
+    metered.clock.advance(3600)
+    node.apply(snapshot([service("shop", "shop.test")], [task("shop", "a", one)]))
+    for _ in range(3):  # with HTTP/1.1, only the first request of a connection would get a 502
+        with closing(node.site("shop.test").connection()) as connection:
+            connection.request("GET", "/")
+            assert connection.getresponse().read()
+            connection.request("GET", "/close")
+            with pytest.raises(OSError):
+                connection.getresponse()
+    eventually(lambda: metered.of("shop").closed == 3)
+    assert metered.of("shop").routes["shop.test"].classes == {2: 3}
+    assert samples(metered.page())[GOOD] == 3 and b"0xx" not in metered.page()
+
+
+def test_a_dip_in_the_closed_connections_counts_nothing() -> None:
+    series = Series("shop", "", CLOSED)
+    assert not increase({series: 9}, without_dips({series: 9}, {series: 8}))
 
 
 def test_counters_survive_reloads_and_go_with_their_routes(node: Node, one: int, tmp_path: Path) -> None:
