@@ -105,6 +105,7 @@ class TaskWorker:
         self._upgrade: DataUpgrade | None = None
         self._restarts = InPlaceRestarts(host, self.container)
         self._may_start = asyncio.Event()
+        self._has_short_grace = asyncio.Event()
         self._stops_with_host = False
         self._pre_stop_lock = asyncio.Lock()
         self._grace_left: float | None = None  # known when the pre-stop hook has run
@@ -125,6 +126,8 @@ class TaskWorker:
         self.task, self.spec = task, mirror.spec_of(task) or self.spec
         if task.desired_state == types.TASK_STATE_RUNNING:
             self._may_start.set()
+        if task.has_short_grace:
+            self._has_short_grace.set()
         attached = (attachment.network_id for attachment in task.attachments)
         self._networks |= {id_: mirror.networks[id_] for id_ in attached if id_ in mirror.networks}
         if desired_before != task.desired_state and desired_before and not self._stops_with_host:
@@ -223,6 +226,7 @@ class TaskWorker:
             case events.WatchExit():
                 self._spawn(self._watch_exit, failures.lost)
                 self._spawn(self._watch_partner, failures.unhealthy)
+                self._spawn(self._limit_grace, failures.lost)
                 self._spawn(self._record_ports, failures.unhealthy)
                 self._spawn(self._record_anonymous_data, failures.unhealthy)
             case events.WatchReadiness():
@@ -478,6 +482,12 @@ class TaskWorker:
         left = await self._pre_stop()
         stop = partial(self.container.stop, self.record.stop_signal, left)
         await self.container.retry("it cannot be stopped", stop)
+
+    async def _limit_grace(self) -> None:
+        """The managers may shorten the grace period while it runs. The limit includes the connections and the hook."""
+        await self._has_short_grace.wait()
+        await self._backends.sleep(settings.DEFAULT_GRACE_PERIOD)
+        await self.container.retry("it cannot be stopped", partial(self.container.kill, signal.SIGKILL))
 
     async def _clean_up(self) -> None:
         """Retries after any exception, because other tasks may get this one's addresses as soon as it has finished."""

@@ -147,8 +147,8 @@ def _health_of(snapshot: Snapshot) -> dict[str, Health]:
     for service in snapshot.services:
         counted = counts.of(service)
         revision = snapshot.revisions.get(service.revision_id)
-        failing = counted.healthy < counted.left and bool(counts.problem(service))
-        wanted = counted.left if failing or not is_job(service.spec) else counted.healthy
+        failing = counted.healthy < counted.expected and bool(counted.abandoned or counts.problem(service))
+        wanted = counted.expected if failing or not is_job(service.spec) else counted.healthy
         found[service.id] = Health(wanted, counted.healthy, 0 if revision is None else revision.number, failing)
     return found
 

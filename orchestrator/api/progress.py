@@ -16,7 +16,7 @@ MAX_TASKS = 2000  # in one message; failed and pending tasks come first
 def summarize(counts: TaskCounts, service: types_pb2.Service) -> control_pb2.ServiceSummary:
     """The data for one line of `service ls`."""
     found = counts.of(service)
-    problem = counts.problem(service) if found.running < found.left else ""
+    problem = counts.problem(service) if found.running < found.expected else ""
     return control_pb2.ServiceSummary(
         service=service, problem=problem, canary_running=len(counts.canary_tasks(service)), **found._asdict()
     )

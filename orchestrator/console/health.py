@@ -11,7 +11,7 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.wording.health import service_problems
+from orchestrator.wording.health import expected_of, service_problems
 from orchestrator.wording.objects import problem_of
 
 GOOD, WAIT, BAD, DONE = "good", "wait", "bad", "done"  # classes in page.css
@@ -87,13 +87,22 @@ class Health:
         service = summary.service
         if (found := self.problem(summary)) is not None:
             return Badge(BAD, "✕", "failing") if found.severity == "critical" else Badge(BAD, "!", "needs attention")
+        if service.stopped and summary.expected:
+            return Badge(BAD, "!", "down for a restore")
         if service.removing or service.stopped:
             return Badge(DONE, "■", "being removed" if service.removing else "stopped")
         if not self._is_known:
             return Badge(WAIT, "?", "health unknown")
-        if summary.completed >= summary.desired > 0:
-            return Badge(DONE, "■", "completed")
-        if is_job(service.spec):
-            return Badge(DONE, "■", "job")
-        is_whole = summary.healthy + summary.completed >= summary.desired
-        return Badge(GOOD, "✓", "healthy") if is_whole else Badge(WAIT, "…", "starting")
+        return _by_tasks(summary)
+
+
+def _by_tasks(summary: control.ServiceSummary) -> Badge:
+    expected = expected_of(summary)
+    if summary.completed and summary.desired and not expected:
+        return Badge(DONE, "■", "completed")
+    if is_job(summary.service.spec):
+        return Badge(DONE, "■", "job")
+    if summary.healthy >= expected:
+        return Badge(GOOD, "✓", "healthy")
+    is_starting = expected <= summary.desired - summary.completed  # otherwise `status` has at least a note
+    return Badge(WAIT, "…", "starting") if is_starting else Badge(WAIT, "!", "lacks tasks")

@@ -1,9 +1,9 @@
 """Measures the progress of a service after a change, up to its outcome. `services.verdicts` says what has failed.
 
 A slot has converged if its task has the current spec and is healthy (for a job: completed). So has a slot whose task
-completed and is not restarted. A change has converged when all slots have, no update is in progress, and the tasks have run
-for the monitor period. The monitor period catches processes that fail soon after their start. A change does not wait for
-vacant slots (`disruption`), and its outcome names one.
+completed and is not restarted, unless that task is still expected (`expected_tasks`). A change has converged when all slots
+have, no update is in progress, and the tasks have run for the monitor period. The monitor period catches processes that fail
+soon after their start. A change does not wait for vacant slots (`disruption`), and its outcome names one.
 
 The managers decide this, so that clients need no copy of the rules for restarts.
 """
@@ -17,6 +17,7 @@ from heapq import nsmallest
 from typing import NamedTuple
 
 from swarm.clock import seconds_of
+from swarm.feature_levels import EXPECTED_TASKS, has_defaults
 from swarm.listeners import STARTED_ALTHOUGH
 from swarm.names import task_name
 from swarm.specs.scheduling.modes import is_job
@@ -49,6 +50,7 @@ from swarm.v1.types_pb2 import (
 from orchestrator.controllers.canaries import canary_state
 from orchestrator.controllers.dependencies import describe, unmet_dependency
 from orchestrator.controllers.disruption import is_vacant, lasting_hold
+from orchestrator.controllers.expected_tasks import expected_tasks
 from orchestrator.controllers.modes import Mode, mode_of
 from orchestrator.controllers.outages import is_lost_for_good
 from orchestrator.controllers.pace import awaits_verdict, outlived_at
@@ -82,11 +84,17 @@ class Counts(NamedTuple):
     running: int
     healthy: int
     completed: int = 0  # and not restarted; of a job: in its last run
+    expected: int = 0  # see `expected_tasks`
 
     @property
     def left(self) -> int:
-        """How many tasks should be running: the desired ones that have not completed."""
+        """How many tasks the controllers try to keep running: the desired ones that have not completed."""
         return max(0, self.desired - self.completed)
+
+    @property
+    def abandoned(self) -> int:
+        """How many of the expected tasks the controllers do not try to start."""
+        return max(0, self.expected - max(self.left, self.running))
 
 
 class TaskCounts:
@@ -109,7 +117,13 @@ class TaskCounts:
             running=running - self._lost[service.id, "running"],
             healthy=healthy - self._lost[service.id, "healthy"],
             completed=mode_of(service).completed(self._snapshot, service),
+            expected=expected_tasks(self._snapshot, service),
         )
+
+    def required(self, service: Service) -> int:
+        """How many tasks commands wait for. Without the defaults of level 10, only those that the controllers try to start."""
+        found = self.of(service)
+        return found.expected if has_defaults(self._snapshot.cluster, EXPECTED_TASKS) else found.left
 
     def canary_tasks(self, service: Service) -> list[Task]:
         """The running tasks of the service's canary, except on lost nodes. The other counts leave them out."""
@@ -190,17 +204,27 @@ def _measure(snapshot: Snapshot, service: Service, before: UpdateStatus, now: fl
         slots = [slot for slot in slots if slot.newest.id not in excused]
     for slot in slots:
         _list_for(state, mode, slot, progress).append(slot.newest)
+    is_strict = has_defaults(snapshot.cluster, EXPECTED_TASKS) and not service.stopped
+    desired, expected = mode.desired(snapshot, service), expected_tasks(snapshot, service)
+    if is_strict and expected > max(
+        0, desired - mode.completed(snapshot, service)
+    ):  # the completed tasks are still expected
+        progress.failed += filter(is_ended, progress.arrived)
+        progress.arrived = [task for task in progress.arrived if not is_ended(task)]
     if service.stopped:
         progress.pending += [task for slot in state.slots() for task in slot.leaving]
     done = 0 if main is None else mode.completed(snapshot, main)  # these pods have no sidecars any more
-    if not progress.pending and len(slots) + done + len(progress.vacant) == mode.desired(snapshot, service):
+    lacks_node = is_strict and expected > desired
+    if not progress.pending and len(slots) + done + len(progress.vacant) == desired and not lacks_node:
         progress.stable_in = max(_stable_in(service, progress.arrived, now), (state.watched_until or now) - now)
     waits = service.waiting and not service.stopped
     progress.outcome, progress.message = _outcome_of_waiting(state) if waits else _outcome(state, progress, before)
     if progress.outcome == OUTCOME_UNSPECIFIED and not progress.message:
         hold = "; ".join(lasting_hold(snapshot, service, now) or ())
         watch = f"the new version {WHY_WATCHED}" if state.watched_until else ""
-        progress.message = hold or watch or stall_reason(snapshot, service, now) or _remark(state, slots)
+        progress.message = (
+            hold or watch or stall_reason(snapshot, service, now) or _remark(state, slots) or _no_node(state)
+        )
     return progress
 
 
@@ -252,6 +276,12 @@ def _remark(state: ServiceState, slots: Sequence[Slot]) -> str:
     return ""
 
 
+def _no_node(state: ServiceState) -> str:
+    mode = mode_of(state.service)
+    is_empty = mode.follows_nodes and not mode.desired(state.snapshot, state.service)
+    return "it has no task, because no node can run it" if is_empty else ""
+
+
 def _next_run(service: Service, now: float) -> str:
     schedule = service.spec.schedule
     at = next_firing(schedule.cron, schedule.time_zone, now)
@@ -301,7 +331,7 @@ def _outcome(state: ServiceState, progress: RolloutProgress, before: UpdateStatu
     remark = (
         "its update is still paused"
         if is_paused(service)
-        else vacancy(progress.vacant) or _ended(progress.arrived) or closed_port(progress.arrived)
+        else vacancy(progress.vacant) or _ended(progress.arrived) or closed_port(progress.arrived) or _no_node(state)
     )
     return OUTCOME_CONVERGED, f"service {name} {verb}" + (f": {remark}" if remark else "")
 

@@ -15,8 +15,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from itertools import chain
 
-from swarm.v1.types_pb2 import NODE_STATE_DOWN, TASK_STATE_REMOVE, Service, Task
+from swarm.v1.types_pb2 import NODE_STATE_DOWN, TASK_STATE_ASSIGNED, TASK_STATE_REMOVE, Service, Task
 
+from orchestrator.queries.update_status import IN_PROGRESS
 from orchestrator.scheduler.volumes.primaries import local_volumes
 from orchestrator.services.databases import may_be_database, may_have_written, was_ready
 from orchestrator.services.revisions import KEPT_REVISIONS
@@ -83,7 +84,8 @@ def _forgettable(snapshot: Snapshot, service: Service, tasks: tuple[Task, ...], 
         keep = max(keep, revision.spec.task.restart.max_attempts)  # the restart policy counts these tasks
     # Tasks of removed nodes hold their addresses until they leave the store, so remove all of them.
     unconfirmed = [task for task in finished if not is_confirmed_stopped(task)]
-    confirmed = [task for task in finished if is_confirmed_stopped(task)]
+    unplaced = [task for task in finished if _is_noise(service, task)]
+    confirmed = [task for task in finished if is_confirmed_stopped(task) and not _is_noise(service, task)]
     last_run = next((task for task in reversed(confirmed) if has_run(task)), None)
     surplus = [task for task in confirmed[: max(0, len(confirmed) - keep)] if task is not last_run]
     if surplus and may_be_database(service.spec):
@@ -91,7 +93,12 @@ def _forgettable(snapshot: Snapshot, service: Service, tasks: tuple[Task, ...], 
         last_writer = next((task for task in reversed(confirmed) if may_have_written(task)), None)
         last_upgrade = next((task for task in reversed(tasks) if task.upgrade.HasField("snapshot_at")), None)
         surplus = [task for task in surplus if task not in (last_ready, last_writer, last_upgrade)]
-    return unconfirmed + surplus
+    return unconfirmed + unplaced + surplus
+
+
+def _is_noise(service: Service, task: Task) -> bool:
+    """Whether a replaced task never reached a node, so that it would stay pending. Updates and runs still count it."""
+    return task.status.state < TASK_STATE_ASSIGNED and not task.run and service.update_status.state not in IN_PROGRESS
 
 
 def history_limit(snapshot: Snapshot) -> int:

@@ -11,7 +11,7 @@ from orchestrator.controllers.canaries import reconcile_canary
 from orchestrator.controllers.dependencies import HOOK_POLL, follows_workloads, unmet_dependency
 from orchestrator.controllers.losses import ReplacementBudget
 from orchestrator.controllers.modes import mode_of
-from orchestrator.controllers.modes.stopped import starts_at, with_stopped
+from orchestrator.controllers.modes.stopped import shorten_grace, starts_at, with_stopped
 from orchestrator.controllers.one_offs import abandoned_at
 from orchestrator.controllers.pace import HandoverLimiter
 from orchestrator.controllers.pods.tasks import reconcile_sidecar, update_lists
@@ -64,7 +64,14 @@ def _reconcile(view: ServiceView, agenda: Agenda) -> Decision:
         released = copy_of(service)
         released.waiting = False
         return Decision((Update(released),))  # the next round deploys the service
-    if (main := main_of(view.snapshot, service.id)) is not None:
+    if shortened := shorten_grace(view, slots):
+        agenda.reopen(slots)
+        return Decision(tuple(shortened))
+    return _reconcile_pod(view, slots, agenda)
+
+
+def _reconcile_pod(view: ServiceView, slots: list[Slot], agenda: Agenda) -> Decision:
+    if (main := main_of(view.snapshot, view.service.id)) is not None:
         return reconcile_sidecar(view, main)
     if any(_has_waited(view, sidecar) for sidecar in view.sidecars):
         return Decision()  # this round releases the sidecar, and the next one deploys the whole pod

@@ -24,6 +24,7 @@ from swarm.v1.types_pb2 import (
     Task,
 )
 
+from orchestrator.controllers.modes.global_mode import kept_nodes
 from orchestrator.queries.update_status import is_paused
 from orchestrator.services.update_defaults import config_of, monitor_period
 from orchestrator.services.watching import WATCH_PERIOD, watched_until
@@ -46,7 +47,7 @@ def stall_reason(snapshot: Snapshot, service: Service, now: float) -> str:
         reason = "" if newest is None or is_of_earlier_run(service, newest) else _reason(snapshot, newest, tasks, now)
         if newest is not None and reason:
             return f"{task_name(newest.service_name, newest.slot, newest.node_id)}: {reason}"
-    return ""
+    return "no node can run its new version, so the old tasks continue" if kept_nodes(snapshot, service) else ""
 
 
 def is_of_earlier_run(service: Service, task: Task) -> bool:

@@ -34,6 +34,7 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.controllers.disruption import is_stuck, is_vacant, serves
+from orchestrator.controllers.modes.global_mode import keeps_old_tasks, kept_nodes
 from orchestrator.controllers.pace import awaits_verdict, outlived_at
 from orchestrator.controllers.pods.updates import after_pod_failure, failed_in_pod
 from orchestrator.controllers.service_view import ServiceState, ServiceView, Slot
@@ -44,7 +45,7 @@ from orchestrator.services.rollbacks import stack_rollback_order
 from orchestrator.services.update_defaults import config_of, parallelism
 from orchestrator.services.verdicts import is_retried, unready_until, update_failure
 from orchestrator.store import Change, Decision, Update, copy_of, earliest
-from orchestrator.store.states import is_ended, is_healthy, is_unplaceable, is_unready, needs_old_address
+from orchestrator.store.states import is_ended, is_healthy, is_live, is_unplaceable, is_unready, needs_old_address
 from orchestrator.store.task_table import SlotKey
 
 MAX_UNPLACED = 100  # new tasks of a service that wait for placement; more would only repeat the reason
@@ -78,7 +79,7 @@ class _UpdateState:
 def reconcile_update(view: ServiceView, slots: Sequence[Slot]) -> UpdateDecision:
     """Begins, continues or ends the update of a service. `slots` are the slots that the service keeps."""
     state = view.service.update_status.state
-    if state in _IDLE and not any(view.is_dirty(slot.newest) for slot in slots):
+    if state in _IDLE and not any(view.is_dirty(slot.newest) for slot in slots) and not _changes_nodes(view):
         return UpdateDecision()
     if state in _IDLE:
         started = copy_of(view.service)
@@ -87,6 +88,17 @@ def reconcile_update(view: ServiceView, slots: Sequence[Slot]) -> UpdateDecision
     if state in IN_PROGRESS:
         return _advance(view, view.service, slots, [])
     return UpdateDecision()  # paused
+
+
+def _changes_nodes(view: ServiceView) -> bool:
+    """Whether a global service has a new spec that may only choose other nodes. That is an update too, so that `kept_nodes`
+    can tell it from a later change of a node's labels."""
+    service = view.service
+    if service.update_status.state or view.revision.number == 1 or not keeps_old_tasks(view.snapshot, service):
+        return False
+    return any(
+        is_live(task) and view.spec_is_old(task.revision_id) for task in view.snapshot.tasks.of_service(service.id)
+    )
 
 
 def is_watched(view: ServiceView, slot: Slot) -> bool:
@@ -119,7 +131,8 @@ def _advance(view: ServiceView, service: Service, slots: Sequence[Slot], changes
             changes += begin_update(view, slot, order)
         return UpdateDecision(tuple(changes), wake_at, frozenset(slot.key for slot in chosen))
     excused = progress.vacant if progress.vacant < total else 0
-    if progress.unfinished > excused or progress.in_flight > progress.delayed or progress.watched or view.watched_until:
+    is_under_way = progress.unfinished > excused or progress.in_flight > progress.delayed
+    if is_under_way or progress.watched or view.watched_until or kept_nodes(view.snapshot, service):
         return UpdateDecision(tuple(changes), earliest([wake_at, *progress.watched]))
     changed = copy_of(service)
     complete(view.snapshot, changed, view.now)

@@ -43,10 +43,9 @@ def maintenance_of(snapshot: Snapshot, node: types.Node, consensus: ConsensusSta
 def _missing_tasks(snapshot: Snapshot, node: types.Node) -> Iterator[Shortage]:
     counts, here = TaskCounts(snapshot), {task.service_id for task in snapshot.tasks.on_node(node.id)}
     for service in sorted(snapshot.services, key=lambda each: each.spec.name):
-        found = counts.of(service)
-        if found.healthy < found.left and not is_job(service.spec):
-            problem = f"service {service.spec.name} has {found.healthy} of {found.left} tasks ready"
-            missing = found.left - found.healthy
+        ready, required = counts.of(service).healthy, counts.required(service)
+        if (missing := required - ready) > 0 and not is_job(service.spec):
+            problem = f"service {service.spec.name} has {ready} of {required} tasks ready"
             yield Shortage(id=service.id, missing=missing, problem=problem, involves_node=service.id in here)
 
 

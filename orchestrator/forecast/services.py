@@ -31,7 +31,7 @@ def service_effects(play: Play, services: Sequence[types.Service]) -> list[Effec
         effect = effects[service.spec.name] = Effect(type="service", name=service.spec.name, outcome=UNAFFECTED)
         effect.ready_before, effect.ready_after = before.of(service).healthy, after.of(service).healthy
         lost = lost_volumes(play, service)
-        is_idle = service.stopped or not (service.spec.schedule.cron or before.of(service).left)
+        is_idle = service.stopped or not (service.spec.schedule.cron or before.required(service))
         if not is_idle:
             _judge(play, service, effect, lost, after.problem(service))
         for volume in lost:

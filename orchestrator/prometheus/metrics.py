@@ -139,6 +139,7 @@ def _add_services(page: Page, snapshot: Snapshot, counters: TaskCounters) -> Non
         labels = service.spec.name, service.spec.labels.get(STACK_LABEL, "")
         counted = tasks_of.of(service)
         page.add(table.TASKS_DESIRED, 0 if is_job(service.spec) else counted.left, *labels)
+        page.add(table.TASKS_EXPECTED, 0 if is_job(service.spec) else counted.expected, *labels)
         page.add(table.TASKS_RUNNING, counted.running, *labels)
         page.add(table.TASKS_HEALTHY, counted.healthy, *labels)
         page.add(table.TASKS_SERVING, snapshot.tasks.serving(service.id), *labels)

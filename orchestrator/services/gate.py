@@ -20,6 +20,7 @@ from orchestrator.services.databases import downgrade_warning, endangers_data
 from orchestrator.services.downtime import downtime_warnings
 from orchestrator.services.guard_warnings import guard_warnings
 from orchestrator.services.isolation import check_clones, yielded_domains
+from orchestrator.services.placement_warnings import placement_warnings
 from orchestrator.services.quotas import check_quotas
 from orchestrator.services.routes import check_routes
 from orchestrator.services.single_writers import check_regained_volumes, check_writers, writer_warnings
@@ -101,6 +102,8 @@ def _warnings(snapshot: Snapshot, proposal: Proposal, changes: Sequence[Change])
         yield from split_warnings(snapshot.with_changes(changes), new)
     if proposal.is_rollback and endangers_data(snapshot, old, new.spec):
         yield downgrade_warning(new.spec)
+    if new.revision_id != old.revision_id:
+        yield from placement_warnings(snapshot, old, new)
     if proposal.is_rollback or new.revision_id == old.revision_id:
         return
     if old.canary.tasks and new.revision_id != old.canary.revision_id:

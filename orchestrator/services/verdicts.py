@@ -133,7 +133,7 @@ def start_failure(
     elif ended:
         failed = list(ended)
         revision = snapshot.revisions.get(failed[0].revision_id) or service
-        rest = f"and is not restarted: {_why_not_restarted(revision.spec.task.restart)}"
+        rest = f"and is not restarted: {_why_not_restarted(failed[0], revision.spec.task.restart)}"
     else:
         return ""
     first, others = failed[0], len(failed) - 1
@@ -144,9 +144,11 @@ def start_failure(
     return f"task {_name(first)} {what} {rest}{more}"
 
 
-def _why_not_restarted(policy: types.RestartPolicy) -> str:
+def _why_not_restarted(task: types.Task, policy: types.RestartPolicy) -> str:
     if policy.condition == types.RESTART_CONDITION_NONE:
         return "its restart condition is none"
+    if policy.condition == types.RESTART_CONDITION_ON_FAILURE and task.status.state == types.TASK_STATE_COMPLETE:
+        return "its restart condition is on-failure"
     attempts = "restart attempt" if policy.max_attempts == 1 else f"{policy.max_attempts} restart attempts"
     return f"it has used up its {attempts}"
 

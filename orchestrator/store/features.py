@@ -56,6 +56,7 @@ NAMED_PROXIES = 10  # `Cluster.named_proxies`: an older manager would select pro
 GIVEN_VOLUMES = 10  # `Node.given`: an older leader would not keep it up to date
 VOLUME_ROOM = 10  # `NodeDescription.volume_room`
 MOVES = 10  # `NodeStatus.moved_at`
+SHORT_GRACE = 10  # `Task.has_short_grace`
 SUPPORTED = 10  # the highest level that this program reads and writes
 
 

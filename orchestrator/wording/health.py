@@ -4,7 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
+from swarm.v1.control_pb2 import ServiceSummary
 from swarm.v1.overview_pb2 import Finding
+
+
+def expected_of(summary: ServiceSummary) -> int:
+    """How many tasks should be running. Older managers do not say."""
+    return summary.expected or max(0, summary.desired - summary.completed)
 
 
 def service_problems(findings: Sequence[Finding]) -> Mapping[str, Finding]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
@@ -10,14 +11,44 @@ import pytest
 from playwright.sync_api import expect
 
 from orchestrator.lab.monitoring import IMPORT_FLAGS, image_archive
+from tests.cluster.test_backups import PASSWORD
 from tests.cluster.test_dashboard import opened
-from tests.support.lab import TestLab
+from tests.support.lab import TestLab, temporary_lab
 from tests.support.prometheus import Prometheus, grafana_queries, hurried
 from tests.support.waiting import eventually
 
 NODE = "m1"
 PUBLISHED = "services: {prometheus: {ports: ['9090:9090']}}"
 EXPORTER = "echo umbrellas 3 >/www/metrics; exec httpd -f -p 9100 -h /www"
+SHOP = """
+services:
+  db:
+    image: web
+    entrypoint: [sh, -c, "trap 'exit 0' TERM; httpd -f -p 5432 & wait"]
+    stop_signal: TERM
+    restart: on-failure
+    volumes: ["data:/data"]
+    deploy: {{placement: {{constraints: [node.hostname==m1]}}}}
+  edge:
+    image: web
+    deploy: {{mode: global, placement: {{constraints: [node.labels.edge==true]}}}}
+  worker:
+    image: web
+    entrypoint: [sh, -c, "until [ -e /jobs/poison$$FIX ]; do sleep 1; done; exit 1"]
+    init: true
+    volumes: ["jobs:/jobs"]
+    deploy: {{placement: {{constraints: [node.hostname==m1]}}}}
+  slow:
+    image: web
+    entrypoint: [sleep, "100000"]
+    stop_signal: TERM
+    stop_grace_period: 1h
+    deploy: {{placement: {{constraints: [node.hostname==w1]}}}}
+volumes:
+  jobs:
+  data:
+    x-backups: {{to: "{backups}", secret: vault}}
+"""
 
 
 def queries() -> list[str]:
@@ -26,16 +57,21 @@ def queries() -> list[str]:
     return [query for query in grafana_queries("web", NODE) if not re.search(others, query)]
 
 
-@pytest.mark.essential
-def test_a_changed_stack_finds_everything_and_alerts_fire_and_clear(lab: TestLab, tmp_path: Path) -> None:
-    prometheus = Prometheus(partial(lab.get, "m1", 9090, timeout=10))
+def monitored(lab: TestLab, tmp_path: Path) -> Prometheus:
+    """Starts a Prometheus whose alerts fire soon."""
     lab.swarmctl("image", "import", *IMPORT_FLAGS, str(image_archive(tmp_path)), "prometheus", timeout=300)
     printed, more = tmp_path / "printed.yaml", tmp_path / "more.yaml"
     printed.write_text(hurried(lab.swarmctl("monitoring", "config", "--image=prometheus")))
     more.write_text(PUBLISHED)
+    lab.swarmctl("monitoring", "enable", "--quiet", "--image=prometheus", timeout=300)
+    lab.swarmctl("stack", "deploy", "--detach", "-c", str(printed), "-c", str(more))
+    return Prometheus(partial(lab.get, "m1", 9090, timeout=10))
+
+
+@pytest.mark.essential
+def test_a_changed_stack_finds_everything_and_alerts_fire_and_clear(lab: TestLab, tmp_path: Path) -> None:
     try:
-        lab.swarmctl("monitoring", "enable", "--quiet", "--image=prometheus", timeout=300)
-        lab.swarmctl("stack", "deploy", "--detach", "-c", str(printed), "-c", str(more))
+        prometheus = monitored(lab, tmp_path)
         # The dashboard of a node shows its containers, so the chosen one needs one.
         lab.swarmctl(
             "service", "create", "--name=web", "--detach", f"--constraint=node.hostname=={NODE}",
@@ -63,3 +99,60 @@ def test_a_changed_stack_finds_everything_and_alerts_fire_and_clear(lab: TestLab
         lab.remove_services()
         lab.swarmctl("monitoring", "disable")
         lab.swarmctl("volume", "rm", "--force", "swarm-monitoring_prometheus")
+
+
+def test_outages_that_no_visitor_reports_fire_alerts_and_show_on_the_dashboard(
+    provide_web_image: Callable[[TestLab], None], tmp_path: Path
+) -> None:
+    vault, file = tmp_path / "vault.txt", tmp_path / "compose.yaml"
+    vault.write_text(PASSWORD)
+    (backups := tmp_path / "backups").mkdir()
+    file.write_text(SHOP.format(backups=backups))
+    with temporary_lab(1, 1) as lab:
+
+        def is_shown(outages: set[tuple[str, str]], missing: dict[str, int]) -> None:
+            def fire() -> bool:
+                assert outages <= prometheus.problems()
+                return True
+
+            eventually(fire, timeout=120)
+            with opened(lab) as page:
+                page.get_by_role("link", name="Dashboards").click()
+                for name, kind in outages:
+                    expect(page.locator("#alerts")).to_contain_text(f"{name}: {kind}", timeout=60_000)
+                for name, count in missing.items():
+                    row = page.locator("#table-service tr", has_text=name)
+                    expect(row.locator(".bad").first).to_have_text(re.compile(rf"{count}$"), timeout=60_000)
+                    assert prometheus.ask(f'service:swarm_service_tasks_missing:max{{service="{name}"}} == {count}')
+
+        provide_web_image(lab)
+        prometheus = monitored(lab, tmp_path)
+        lab.swarmctl("secret", "create", "vault", str(vault))
+        lab.swarmctl("node", "update", "--label-add", "edge=true", "m1")
+        lab.swarmctl("stack", "deploy", "-c", str(file), "shop", timeout=240)
+        lab.swarmctl("stack", "backups", "--now", "shop", timeout=240)
+
+        lab.swarmctl("stop", lab.running("shop_db")[0].id)
+        eventually(lambda: not lab.running("shop_db"))
+        code, said = lab.refused("stack", "deploy", "-c", str(file), "shop")
+        assert code == 7 and "swarmctl service restart shop_db" in said
+        lab.swarmctl("node", "update", "--label-rm", "edge", "m1")
+        lab.run("exec", "shop_worker", "touch", "/jobs/poison")  # the task's exit may end this command
+        outages = {("shop_db", "down"), ("shop_edge", "down"), ("shop_worker", "crashing")}
+        is_shown(outages, {"shop_db": 1, "shop_edge": 1})
+        assert not prometheus.ask('swarm_service_tasks_desired{service=~"shop_db|shop_edge"} > 0')
+
+        lab.swarmctl("service", "update", "--env-add", "FIX=1", "shop_worker")
+        lab.swarmctl("service", "restart", "shop_db")
+        lab.swarmctl("node", "update", "--label-add", "edge=true", "m1")
+        eventually(lambda: not outages & prometheus.problems(), timeout=120)
+
+        # A node that is silent but not down holds the restore for as long as this test looks at it.
+        lab.swarmctl("swarm", "update", "--dispatcher-heartbeat", "1m")
+        lab.cut("w1")
+        lab.swarmctl("stack", "restore", "--yes", "--keep-release", "--detach", "shop", timeout=240)
+        is_shown({("shop", "restoring")}, {"shop_db": 1, "shop_worker": 1})
+        eventually(lambda: "waits until shop_slow.1 has stopped" in " ".join(lab.run("status").stdout.split()))
+        lab.heal("w1")
+        lab.wait_running("shop_db", 1, timeout=180)  # long before the grace period of `slow` is over
+        eventually(lambda: ("shop", "restoring") not in prometheus.problems(), timeout=120)

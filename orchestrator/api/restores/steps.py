@@ -13,7 +13,7 @@ from swarm.ids import IdSource
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.control_pb2 import PromoteVolumeRequest
 from swarm.v1.stacks_pb2 import Release, Stack, StackRestore
-from swarm.v1.types_pb2 import NODE_STATE_DOWN, Rewind, Service, Volume
+from swarm.v1.types_pb2 import Rewind, Service, Volume
 
 from orchestrator.api.restores.plan import differs, needs_promotion
 from orchestrator.api.volumes.moves import promote
@@ -23,11 +23,11 @@ from orchestrator.delivery.releases.options import ReleaseOptions
 from orchestrator.delivery.requests.rollbacks import roll_back
 from orchestrator.objects.backups import rewound
 from orchestrator.objects.volumes import services_using
+from orchestrator.queries.restores import is_stopping, stopped_for
 from orchestrator.queries.stacks import services_of
 from orchestrator.scheduler.volumes.placement import copies_of
 from orchestrator.scheduler.volumes.remedies import volume_named
 from orchestrator.store import Change, Snapshot, Update, copy_of, merge_changes
-from orchestrator.store.states import is_confirmed_stopped, is_live
 
 _FAILED = (stacks.RELEASE_STATE_FAILED, stacks.RELEASE_STATE_ROLLED_BACK)
 
@@ -50,15 +50,12 @@ def stop(snapshot: Snapshot, stack: Stack) -> Commits:
 
 
 def have_stopped(snapshot: Snapshot, stack: Stack) -> bool:
-    """A task on a lost node only has to be marked for shutdown. Raises Conflict if a service was started meanwhile."""
+    """Raises Conflict if a service was started meanwhile."""
     for service in affected(snapshot, stack):
         if not service.stopped:
             raise Conflict(f"another command has started service {service.spec.name}")
-        for task in snapshot.tasks.of_service(service.id):
-            node = snapshot.nodes.get(task.node_id)
-            is_up = node is not None and node.status.state != NODE_STATE_DOWN
-            if is_live(task) or (is_up and not is_confirmed_stopped(task)):
-                return False
+        if any(is_stopping(snapshot, task) for task in snapshot.tasks.of_service(service.id)):
+            return False
     return True
 
 
@@ -150,9 +147,7 @@ def resume(snapshot: Snapshot, stack: Stack) -> Commits:
     """Starts the services again, as long as no volume has changed."""
     if stack.restore.stage != StackRestore.STAGE_FETCHING:
         return []
-    return [
-        [Update(with_stopped(each, False)) for each in snapshot.services if each.restore_stop.stack == stack.spec.name]
-    ]
+    return [[Update(with_stopped(each, False)) for each in stopped_for(snapshot, stack)]]
 
 
 def give_up(snapshot: Snapshot, stack: Stack, error: SwarmError) -> Commits:

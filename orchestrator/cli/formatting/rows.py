@@ -10,6 +10,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.cli.formatting.tables import Cell
 from orchestrator.client import lab_ports
 from orchestrator.wording import words
+from orchestrator.wording.health import expected_of
 from orchestrator.wording.objects import name_of
 
 _STATUS_STYLES = {types.NODE_STATE_READY: "green", types.NODE_STATE_DOWN: "red"}
@@ -35,13 +36,13 @@ def node_row(node: types.Node, manager_status: str, here: str) -> list[str | Cel
 def service_row(summary: control.ServiceSummary, whole: bool) -> list[str | Cell]:
     """A line of `service ls`."""
     service = summary.service
-    all_run = summary.running + summary.completed >= summary.desired and summary.healthy >= summary.running
+    all_run = summary.running >= expected_of(summary) and summary.healthy >= summary.running
     style = "green" if all_run else "yellow" if summary.running else "red"
     return [
         words.short_id(service.id, whole),
         Cell(service.spec.name, "bold"),
         mode_name(service.spec),
-        Cell(_replicas(summary), style if summary.desired else ""),
+        Cell(_replicas(summary), style if summary.desired or summary.expected else ""),
         Cell(service.spec.task.container.image, short=words.short_image(service.spec.task.container.image)),
         ", ".join(filter(None, (_domains(service.spec), ports.describe(_ports(service))))),
     ]

@@ -26,6 +26,7 @@ from orchestrator.console.traffic import routes_line
 from orchestrator.console.usage import TaskUsage, meters
 from orchestrator.wording import words
 from orchestrator.wording.encryption import coverage
+from orchestrator.wording.health import expected_of
 from orchestrator.wording.objects import name_of, problem_of
 
 MAX_LABELLED = 16  # nodes with at most this many tasks show their names; the others only their signs
@@ -307,6 +308,6 @@ def service_row(
 
 def counted(summary: control.ServiceSummary) -> str:
     """Healthy and wanted tasks."""
-    if is_job(summary.service.spec) or summary.completed >= summary.desired > 0:
+    if is_job(summary.service.spec) or (summary.completed and summary.desired and not expected_of(summary)):
         return f"{summary.completed} completed"
-    return f"{summary.healthy}/{summary.desired}"
+    return f"{summary.healthy}/{max(summary.desired, summary.expected)}"

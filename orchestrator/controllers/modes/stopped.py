@@ -15,7 +15,7 @@ from swarm.v1.types_pb2 import Service
 
 from orchestrator.controllers.modes.mode import Arrangement, Mode
 from orchestrator.controllers.service_view import ServiceView, Slot, stop
-from orchestrator.store import Snapshot, copy_of
+from orchestrator.store import Change, Snapshot, Update, copy_of, features
 
 
 class Stopped(Mode):
@@ -26,6 +26,16 @@ class Stopped(Mode):
 
     def arrange(self, view: ServiceView, slots: Sequence[Slot]) -> Arrangement:
         return Arrangement([stop(task) for slot in slots for task in slot.current], [], starts_at(view.service))
+
+
+def shorten_grace(view: ServiceView, slots: Sequence[Slot]) -> list[Change]:
+    """The restore of a stack discards what its stopping tasks still do, so the site does not stay down for that."""
+    if not view.service.restore_stop.stack or features.level_of(view.snapshot.cluster) < features.SHORT_GRACE:
+        return []
+    tasks = [copy_of(task) for slot in slots for task in slot.leaving if not task.has_short_grace]
+    for task in tasks:
+        task.has_short_grace = True
+    return list(map(Update, tasks))
 
 
 def starts_at(service: Service) -> float | None:

@@ -6,8 +6,10 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from copy import deepcopy
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Any
 
+from swarm.advice import swarmctl
 from swarm.errors import AlreadyExists, Conflict, InUse, SwarmError
 from swarm.ids import IdSource
 from swarm.names import STACK_LABEL, UNFINISHED_DEPLOY
@@ -20,6 +22,7 @@ from swarm.v1.control_pb2 import UpdateObjectRequest
 from swarm.v1.stacks_pb2 import Release, ReleasedService
 
 from orchestrator.controllers.modes.stopped import with_stopped
+from orchestrator.controllers.progress import TaskCounts
 from orchestrator.delivery.releases.contents import current_objects, service_named
 from orchestrator.delivery.releases.data import former_writer, last_opened
 from orchestrator.delivery.releases.history import TRANSACTION_BYTES
@@ -222,7 +225,15 @@ class Draft:
                 *warnings,
                 f"the update of service {new.spec.name} is still paused; correct it, or roll it back",
             ]
+        if new.spec == old.spec and not new.stopped and (found := self._counts.of(new)).abandoned:
+            advice = swarmctl("service restart {}" if found.desired else "service explain {}", new.spec.name)
+            lack = f"{found.running} of {found.expected} tasks running"
+            warnings = [*warnings, f"service {new.spec.name} has {lack}, and this deployment starts none: {advice}"]
         self.release.warnings.extend(each for each in dict.fromkeys(warnings) if each not in self.release.warnings)
+
+    @cached_property
+    def _counts(self) -> TaskCounts:
+        return TaskCounts(self.base)
 
     def _has_worked(self, old: types.Service) -> bool:
         """Whether the service may return to this revision if the rollback breaks it. That happens only once."""

@@ -7,18 +7,18 @@ from collections.abc import Iterator
 
 from swarm.advice import swarmctl
 from swarm.clock import seconds_of, timestamp
-from swarm.feature_levels import BACKUP_SETS, has_defaults
+from swarm.feature_levels import BACKUP_SETS, EXPECTED_TASKS, has_defaults
 from swarm.names import some_of
 from swarm.specs.scheduling.schedules import show_time
 from swarm.specs.storage.backups import left_behind
 from swarm.v1.overview_pb2 import BackupAge, Finding
-from swarm.v1.stacks_pb2 import StackRestore
+from swarm.v1.stacks_pb2 import Stack, StackRestore
 from swarm.v1.types_pb2 import Volume
 
 from orchestrator.controllers.volumes.backup_sets import groups, has_sets, last_complete
 from orchestrator.controllers.volumes.backups import backed_up_at, due_at, obstacle, subjects
 from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, Kind, finding
-from orchestrator.queries.restores import is_half_restored, is_running
+from orchestrator.queries.restores import awaited_by, is_half_restored, is_running, stopped_for
 from orchestrator.queries.standby import is_on_standby
 from orchestrator.store import Snapshot, kinds
 
@@ -75,8 +75,7 @@ def restore_findings(snapshot: Snapshot) -> Iterator[Finding]:
     for stack in snapshot.table(kinds.STACK):
         name, restore = stack.spec.name, stack.restore
         if is_running(restore):
-            doing = "fetches its backups" if restore.stage == StackRestore.STAGE_FETCHING else "replaces its volumes"
-            yield finding("stack", name, "restoring", f"is being restored; the swarm {doing}", "", severity=NOTE)
+            yield _restoring(snapshot, stack)
         elif is_half_restored(snapshot, stack):
             at = max(each.contents_at.seconds for each in restore.volumes if each.backup_id)
             repeat = swarmctl(
@@ -86,6 +85,16 @@ def restore_findings(snapshot: Snapshot) -> Iterator[Finding]:
             yield finding(
                 "stack", name, "restore-unfinished", problem, f"remove the cause; then: {repeat}", severity=CRITICAL
             )
+
+
+def _restoring(snapshot: Snapshot, stack: Stack) -> Finding:
+    name, stopped = stack.spec.name, stopped_for(snapshot, stack)
+    if not stopped and stack.restore.stage == StackRestore.STAGE_FETCHING:
+        problem = "is being restored; its services run while the swarm fetches its backups"
+        return finding("stack", name, "restoring", problem, "", severity=NOTE)
+    severity = CRITICAL if stopped and has_defaults(snapshot.cluster, EXPECTED_TASKS) else NOTE
+    problem = f"is down for its restore, which waits until {awaited_by(snapshot, stack)}"
+    return finding("stack", name, "restoring", problem, "wait, because it starts again by itself", severity=severity)
 
 
 def backup_ages(snapshot: Snapshot, now: float) -> list[BackupAge]:

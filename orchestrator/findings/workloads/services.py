@@ -17,13 +17,14 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.controllers.disruption import lasting_hold
+from orchestrator.controllers.modes.global_mode import kept_nodes
 from orchestrator.controllers.progress import Counts, TaskCounts
 from orchestrator.controllers.runs import is_skipped
 from orchestrator.controllers.stall_reason import is_of_earlier_run, stall_reason
 from orchestrator.findings.finding import CRITICAL, NOTE, STEP, WARNING, finding
 from orchestrator.findings.stacks.releases import crashing_finding, paused_advice
 from orchestrator.findings.storage.volumes import copy_that_takes_over, has_conflict, other_contents
-from orchestrator.findings.workloads.outages import start_timeout, unready_task, why_down
+from orchestrator.findings.workloads.outages import abandoned_findings, start_timeout, unready_task, why_down
 from orchestrator.queries.advice import origin_of, reference
 from orchestrator.queries.update_status import IN_PROGRESS, cause_of, is_paused, reason_of, was_rolled_back
 from orchestrator.scheduler.volumes import placement
@@ -58,7 +59,7 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
     name, found = service.spec.name, counts.of(service)
     tasks = [task for task in snapshot.tasks.of_service(service.id) if not task.canary]
     current = [task for task in tasks if not is_of_earlier_run(service, task)]
-    missing = found.running < found.left
+    missing = _is_missing(found)
     unplaced, severity = _unplaced(tasks), _severity(service, found)
     waits_since = _oldest(unplaced)
     loop = None if is_skipped(snapshot, service) else crash_loop(service, current, now)
@@ -112,6 +113,7 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
         )
     else:
         yield from _progress(snapshot, service, tasks, found, now)
+    yield from abandoned_findings(snapshot, service, tasks, found)
     may_be_held = found.healthy < found.left or service.spec.mode.HasField("global")  # `left` omits drained nodes
     if may_be_held and (hold := lasting_hold(snapshot, service, now)):
         yield finding("service", name, "held", f"waits: {hold.reason}", hold.advice)
@@ -122,16 +124,16 @@ def _progress(
     snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], found: Counts, now: float
 ) -> Iterator[Finding]:
     """A service whose tasks have not failed, but do not all serve."""
-    name, missing, unplaced = service.spec.name, found.running < found.left, _unplaced(tasks)
+    name, missing, unplaced = service.spec.name, _is_missing(found), _unplaced(tasks)
     reason = stall_reason(snapshot, service, now) if missing or _is_updating(service) else ""
-    explain = swarmctl("service explain {}", name)
-    advice, since = explain if unplaced else swarmctl("service ps {}", name), _oldest(unplaced)
-    if reason and (unplaced or _is_stalled(service, tasks, now)):
+    lacks_node = bool(unplaced or (reason and kept_nodes(snapshot, service)))
+    advice = swarmctl("service explain {}", name) if lacks_node else swarmctl("service ps {}", name)
+    since = _oldest(unplaced)
+    if reason and (lacks_node or _is_stalled(service, tasks, now)):
         verb = "cannot continue its update" if _is_updating(service) else "does not start"
         problem = f"{verb} ({_running(found)}): {reason}"
         yield finding("service", name, "stalled", problem, advice, severity=_severity(service, found), since=since)
     elif why := why_down(snapshot, service, tasks, found, now):
-        advice = advice if found.desired else explain
         yield finding("service", name, "down", f"is down: {why}", advice, severity=CRITICAL)
     elif (unready := unready_task(snapshot, service, found, now)) is not None:
         which = task_name(name, unready.slot, unready.node_id)
@@ -143,6 +145,11 @@ def _progress(
     elif missing and not is_job(service.spec):  # a job may wait for its time, or run a few tasks at a time
         waits = "waits for another service" if service.waiting else f"is starting ({_running(found)})"
         yield finding("service", name, "starting", waits, advice, severity=NOTE)
+
+
+def _is_missing(found: Counts) -> bool:
+    """Whether an expected task that the controllers want does not run. `abandoned_findings` has the others."""
+    return found.running < min(found.left, found.expected)
 
 
 def _unplaced(tasks: Sequence[types.Task]) -> list[types.Task]:

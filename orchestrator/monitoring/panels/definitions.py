@@ -13,9 +13,12 @@ DAY = 86400
 
 _SERVICE, _NODE = 'service=~"$service"', 'instance=~"$node"'
 _FAILED = f'swarm_service_tasks_ended_total{{{_SERVICE}, state!="complete"}}'
-_DESIRED = f"max by (service) (swarm_service_tasks_desired{{{_SERVICE}}})"
+# Older managers, and the history from their time, have only the desired number.
+_EXPECTED = (
+    f"max by (service) (swarm_service_tasks_expected{{{_SERVICE}}} or swarm_service_tasks_desired{{{_SERVICE}}})"
+)
 _HEALTHY = f"max by (service) (swarm_service_tasks_healthy{{{_SERVICE}}})"
-_MISSING = f"clamp_min({_DESIRED} - {_HEALTHY}, 0)"
+_MISSING = f"clamp_min({_EXPECTED} - {_HEALTHY}, 0)"
 
 _NONE_WANTED, _FEW_WANTED = Limits(((1, CRITICAL),)), Limits(((1, WARNING),))
 _ERROR_LIMITS = Limits(((0.01, WARNING), (0.05, CRITICAL)))  # the alert fires at the second
@@ -91,7 +94,7 @@ _OUT_OF_MEMORY = Figure(
     "Out of memory", Unit.COUNT, _increase(f"swarm_service_oom_kills_total{{{_SERVICE}}}"), _FEW_WANTED
 )
 _TASK_CHARTS = (
-    Chart("Tasks", Unit.COUNT, {"desired": f"sum({_DESIRED})", "up": f"sum({_HEALTHY})"}),
+    Chart("Tasks", Unit.COUNT, {"expected": f"sum({_EXPECTED})", "up": f"sum({_HEALTHY})"}),
     Chart("Failed tasks", Unit.PER_MINUTE, {"{{service}}": _top(f"60 * {_rate(_FAILED, 'service')}")}),
     Chart(
         "Failed health checks",
@@ -143,7 +146,7 @@ _SERVICES = Table(
     "service",
     "service",
     (
-        Figure("Tasks", Unit.COUNT, _DESIRED),
+        Figure("Tasks", Unit.COUNT, _EXPECTED),
         Figure("Missing", Unit.COUNT, _MISSING, _NONE_WANTED),
         Figure("Failed", Unit.COUNT, _increase(_FAILED, "service"), _FEW_WANTED),
         *_request_figures("service"),
@@ -245,7 +248,7 @@ STACK = Dashboard(
     (_SERVICES,),
 )
 SERVICE = Dashboard(
-    (Figure("Desired tasks", Unit.COUNT, f"sum({_DESIRED})"), *STACK.figures),
+    (Figure("Expected tasks", Unit.COUNT, f"sum({_EXPECTED})"), *STACK.figures),
     {
         "Requests": _request_charts("route"),
         "Tasks": _TASK_CHARTS,

@@ -104,6 +104,11 @@ TASK_STATE = _cluster.histogram(
 TASKS_DESIRED = _cluster.gauge(
     "swarm_service_tasks_desired", "Tasks that the service should have, without completed ones. 0 for jobs.", *SERVICE
 )
+TASKS_EXPECTED = _cluster.gauge(
+    "swarm_service_tasks_expected",
+    "Tasks that the service should be running. Unlike the desired number, it does not fall in an outage. 0 for jobs.",
+    *SERVICE,
+)
 TASKS_RUNNING = _cluster.gauge("swarm_service_tasks_running", "Running tasks of the service.", *SERVICE)
 TASKS_HEALTHY = _cluster.gauge(
     "swarm_service_tasks_healthy", "Running tasks whose health check, if they have one, succeeds.", *SERVICE

@@ -16,7 +16,7 @@ from tests.simulation.advice.cases import CASES, FOLLOWED
 
 NOT_RUN = {
     "its command only shows something": """
-        node:cloned plugin:plugin-failed service:down service:job-failed service:not-ready service:restarting
+        node:cloned plugin:plugin-failed service:job-failed service:no-node service:not-ready service:restarting
         service:server-errors service:stalled service:starting volume:copy-in-use""",
     "it has no command: users wait, or repair their program, image or files": """
         certificate:ca-rotation image:image-lost image:image-one-holder service:anonymous-data service:not-listening

@@ -32,6 +32,7 @@ from tests.simulation.control_plane.databases import DataWorld, forum
 from tests.simulation.control_plane.health import findings_of
 from tests.simulation.control_plane.releases import ReleaseWorld, routed_spec
 from tests.simulation.control_plane.stacks import StackWorld
+from tests.simulation.control_plane.test_expected_tasks import exit_with_0, on_failure
 from tests.simulation.control_plane.test_scenarios import image
 from tests.simulation.control_plane.world import World, service_spec
 
@@ -86,6 +87,18 @@ def workers_are_killed_at_their_limit(limit: int = 32 << 20) -> World:
 @case("service:out-of-memory", "--reserve-memory", SIZE="64m")
 def workers_without_a_limit_are_killed() -> World:
     return workers_are_killed_at_their_limit(0)
+
+
+@case("service:down", "service restart")
+@case("service:down", "service stop")
+def a_database_has_exited_with_0(replicas: int = 1) -> World:
+    world = swarm(defaults_level=10)
+    return exit_with_0(world, start(world, on_failure(replicas)), 5432)
+
+
+@case("service:exited", "service restart")
+def one_of_two_servers_has_exited_with_0() -> World:
+    return a_database_has_exited_with_0(replicas=2)
 
 
 @case("service:stopped", "service start")

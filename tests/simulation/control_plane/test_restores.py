@@ -12,7 +12,9 @@ from swarm.v1.stacks_pb2 import StackRestore
 
 from orchestrator.api.restores import steps
 from orchestrator.api.restores.plan import plan_restore
+from orchestrator.controllers.expected_tasks import expected_tasks
 from orchestrator.delivery.releases.history import KEPT_RELEASES
+from orchestrator.findings.storage.backups import restore_findings
 from orchestrator.queries.clones import stack_named
 from orchestrator.store import Create, Update, copy_of, kinds
 from tests.simulation.control_plane.stacks import OWN, StackWorld
@@ -81,6 +83,30 @@ def test_a_service_that_the_release_brings_back_waits_for_its_stopped_dependency
     world._write(steps.finish(world.snapshot, stack_named(world.snapshot, "shop")))
     world.finish()
     assert world.versions() == {"B"} and world.task_ids("extra")
+
+
+@pytest.mark.parametrize(("defaults", "severity"), [(10, "critical"), (9, "note")])
+def test_a_restore_says_that_the_stack_is_down_and_shortens_grace_periods(
+    world: StackWorld, defaults: int, severity: str
+) -> None:
+    def shown() -> tuple[str, str]:
+        (found,) = restore_findings(world.snapshot)
+        return found.severity, found.problem
+
+    stack, cluster = copy_of(stack_named(world.snapshot, "shop")), copy_of(world.snapshot.cluster)
+    stack.restore.CopyFrom(plan_restore(world.snapshot, back_up(world)))
+    stack.restore.id, cluster.spec.defaults_level = "r1", defaults
+    world._api([Update(stack), Update(cluster)])
+    assert shown() == ("note", "is being restored; its services run while the swarm fetches its backups")
+    (worker,) = world.serving(world.service("worker").id)
+    world.agents[worker.node_id].busy.add(worker.id)  # so it does not stop
+    world._write(steps.stop(world.snapshot, stack))
+    world.run(5)
+    assert shown() == (severity, "is down for its restore, which waits until shop_worker.1 has stopped")
+    assert world.snapshot.tasks[worker.id].has_short_grace
+    assert expected_tasks(world.snapshot, world.service("web")) == 2
+    world.agent_step(world.agents[worker.node_id], worker.id)
+    assert shown()[1].endswith("waits until the swarm has replaced the files of shop_data")
 
 
 def test_a_manual_change_is_undone_only_if_it_came_after_the_set(world: StackWorld) -> None:

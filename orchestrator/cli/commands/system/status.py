@@ -118,7 +118,8 @@ def explain(context: typer.Context, service: Service, output_format: Format = "t
         output.print_document(output_format, as_json(response))
         return
     summary = response.summary
-    output.line(f"Service {summary.service.spec.name}: {summary.running} of {summary.desired} tasks running")
+    wanted = max(summary.desired, summary.expected)
+    output.line(f"Service {summary.service.spec.name}: {summary.running} of {wanted} tasks running")
     if summary.service.stopped:
         output.line(f"It is stopped; `swarmctl service start {summary.service.spec.name}` starts it.")
     elif summary.service.waiting:

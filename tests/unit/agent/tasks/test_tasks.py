@@ -183,6 +183,20 @@ async def test_a_container_that_ignores_its_stop_signal_is_killed_after_the_grac
     assert status.container.exit_code == 137
 
 
+async def test_a_restore_shortens_a_grace_period_that_has_begun(agents: Agents) -> None:
+    host, tasks = agents.host, await agents.start()
+    host.runtime.obeys = False
+    container = types.ContainerSpec(image="web", stop_grace_period=duration(3600))
+    tasks.apply(world(make_task(), container=container))
+    await host.sink.until("t1", RUNNING)
+    held, stopping = host.runtime.held["t1"], make_task(desired=SHUTDOWN)
+    tasks.apply(world(stopping, container=container, index=2))
+    await until(lambda: held.signals == [15])
+    stopping.has_short_grace = True
+    tasks.apply(world(stopping, container=container, index=3))
+    assert (await host.sink.until("t1", SHUTDOWN)).container.exit_code == 137
+
+
 @pytest.mark.parametrize("outcome", ["passes", "fails", "cannot run", "hangs"])
 async def test_a_pre_stop_hook_runs_before_the_signal_and_never_prevents_it(agents: Agents, outcome: str) -> None:
     host, tasks = agents.host, await agents.start()

@@ -25,7 +25,7 @@ def test_each_metric_in_the_panels_of_members_is_filtered_by_service(type_: str)
         *(query for charts in panels.sections.values() for each in charts for query in each.lines.values()),
     ]
     for query in queries:
-        rest = re.sub(r'\w+\{service=~"\$service"[^}]*\}|\w+ (by|on) \([^)]*\)|\[\S+?\]|\w+\(|\band\b', "", query)
+        rest = re.sub(r'\w+\{service=~"\$service"[^}]*\}|\w+ (by|on) \([^)]*\)|\[\S+?\]|\w+\(|\b(and|or)\b', "", query)
         assert not re.search("[A-Za-z{]", rest), query
 
 

@@ -1,0 +1,55 @@
+"""Says how many tasks a service should be running, by what its user asked for. Pure.
+
+A mode's `desired` says what the controllers work towards, and that shrinks in some outages: a task exits with 0 and is not
+restarted, a global service loses its last node, or a restore stops the service. The expected number stays. So progress,
+findings, metrics and forecasts compare what runs with this one.
+
+Only these lower it: the user stops, scales or removes the service, or its tasks finish and are meant to.
+"""
+
+from __future__ import annotations
+
+from swarm.names import UNFINISHED_DEPLOY
+from swarm.specs.scheduling.modes import is_job
+from swarm.v1.types_pb2 import TASK_STATE_COMPLETE, Service
+
+from orchestrator.controllers.modes import mode_of
+from orchestrator.controllers.modes.stopped import with_stopped
+from orchestrator.queries.pods import main_of
+from orchestrator.store import Snapshot
+from orchestrator.store.states import has_run
+
+
+def expected_tasks(snapshot: Snapshot, service: Service) -> int:
+    """For a job, the tasks of its last run that have not completed."""
+    if service.removing or UNFINISHED_DEPLOY in service.spec.task.placement.constraints:
+        return 0  # an unfinished deployment has a finding of its own
+    mode = mode_of(with_stopped(service, False) if service.HasField("restore_stop") else service)
+    desired = mode.desired(snapshot, service)
+    if mode.follows_nodes and not desired and not is_job(service.spec):
+        return int(_is_missed(snapshot, service))
+    pod = filter(None, (service, main_of(snapshot, service.id)))  # a sidecar ends with its main task
+    return max(0, desired - max(_finished(snapshot, each) for each in pod))
+
+
+def is_server(snapshot: Snapshot, service: Service) -> bool:
+    """Whether it is not meant to finish: it is no job, and it has a domain or a published port, or has listened on a port."""
+    tasks = snapshot.tasks.of_service(service.id)
+    has_listened = (task.status.open_ports or task.expected.ports for task in tasks)
+    return not is_job(service.spec) and (is_public(service) or any(has_listened))
+
+
+def is_public(service: Service) -> bool:
+    return bool(service.spec.routes or service.spec.ports)
+
+
+def _finished(snapshot: Snapshot, service: Service) -> int:
+    completed = mode_of(service).completed(snapshot, service)
+    return 0 if completed and is_server(snapshot, service) else completed
+
+
+def _is_missed(snapshot: Snapshot, service: Service) -> bool:
+    """For a global service that fits no node. One that has never run may be waiting for its first node on purpose."""
+    ran = filter(has_run, snapshot.tasks.of_service(service.id))
+    last = max(ran, key=lambda task: task.meta.created_index, default=None)
+    return is_server(snapshot, service) or (last is not None and last.status.state != TASK_STATE_COMPLETE)
