@@ -109,11 +109,20 @@ def manager_removed_by_a_restore() -> None:
 
 
 def partition_heals() -> None:
-    """The failover has begun, so the task is replaced although its node returns in time."""
+    """The lease has expired, so the task is replaced although its node returns before the failover."""
     world, _ = running_on("n3", data={"copies", "failover"})
     world.cut("n3")
-    world.run(5)
+    world.run(22)
     world.heal("n3")
+    world.run(60)
+    assert set(world.containers().values()) == {"n3"}
+
+
+def redeploy_at_once() -> None:
+    """The task of the removed service is still stopping when the new service wants its volume."""
+    world, _ = running_on("n3", data=set())
+    world.remove_service(world.db.id)
+    world.deploy()
     world.run(60)
     assert set(world.containers().values()) == {"n3"}
 
@@ -164,6 +173,7 @@ def test_a_restore_after_a_move_waits_also_if_the_newer_node_is_down() -> None:
         node_removed_after_a_move,
         manager_removed_by_a_restore,
         partition_heals,
+        redeploy_at_once,
     ],
 )
 def test_a_second_failure_loses_nothing(story) -> None:
@@ -184,7 +194,7 @@ DEFECTS = {
         (restore_after_a_move, "no conflicts", "data lacks .* known writes"),
         (redeploy_after_a_failover, "no admission", "logs lacks .* known writes"),
         (older_disk, "no versions", "data lacks .* known writes"),
-        (partition_heals, "no wait", "two containers write"),
+        (redeploy_at_once, "no wait", "two containers write"),
     ],
 )
 def test_the_model_notices_a_planted_defect(story, defect, noticed, monkeypatch) -> None:
