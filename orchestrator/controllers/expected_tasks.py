@@ -16,6 +16,7 @@ from swarm.v1.types_pb2 import TASK_STATE_COMPLETE, Service
 from orchestrator.controllers.modes import mode_of
 from orchestrator.controllers.modes.stopped import with_stopped
 from orchestrator.queries.pods import main_of
+from orchestrator.queries.servers import is_server
 from orchestrator.store import Snapshot
 from orchestrator.store.states import has_run
 
@@ -32,24 +33,13 @@ def expected_tasks(snapshot: Snapshot, service: Service) -> int:
     return max(0, desired - max(_finished(snapshot, each) for each in pod))
 
 
-def is_server(snapshot: Snapshot, service: Service) -> bool:
-    """Whether it is not meant to finish: it is no job, and it has a domain or a published port, or has listened on a port."""
-    tasks = snapshot.tasks.of_service(service.id)
-    has_listened = (task.status.open_ports or task.expected.ports for task in tasks)
-    return not is_job(service.spec) and (is_public(service) or any(has_listened))
-
-
-def is_public(service: Service) -> bool:
-    return bool(service.spec.routes or service.spec.ports)
-
-
 def _finished(snapshot: Snapshot, service: Service) -> int:
     completed = mode_of(service).completed(snapshot, service)
-    return 0 if completed and is_server(snapshot, service) else completed
+    return 0 if completed and is_server(service, snapshot.tasks.of_service(service.id)) else completed
 
 
 def _is_missed(snapshot: Snapshot, service: Service) -> bool:
     """For a global service that fits no node. One that has never run may be waiting for its first node on purpose."""
-    ran = filter(has_run, snapshot.tasks.of_service(service.id))
-    last = max(ran, key=lambda task: task.meta.created_index, default=None)
-    return is_server(snapshot, service) or (last is not None and last.status.state != TASK_STATE_COMPLETE)
+    tasks = list(snapshot.tasks.of_service(service.id))
+    last = max(filter(has_run, tasks), key=lambda task: task.meta.created_index, default=None)
+    return is_server(service, tasks) or (last is not None and last.status.state != TASK_STATE_COMPLETE)

@@ -22,6 +22,7 @@ from swarm.task_causes import cause_of
 from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import Release
 
+from orchestrator.queries.servers import is_server
 from orchestrator.queries.update_status import is_paused, is_rollback
 from orchestrator.services.databases import has_opened_data, is_database
 from orchestrator.services.restarts import exited_by_itself, failures_up_to, restart_at, running_seconds
@@ -49,7 +50,7 @@ def failed_task(service: types.Service, slot: Sequence[types.Task], now: float) 
         if task.HasField("upgrade") and task.status.state == types.TASK_STATE_STARTING and task.status.error:
             return task  # it is overdue, but its node does not stop a database
         is_early = exited_by_itself(task) and running_seconds(task) <= monitor
-        counts = (is_early and not _is_meant_to_end(service, task)) or _has_crashed_in_update(service, task)
+        counts = (is_early and not _is_meant_to_end(service, task, slot)) or _has_crashed_in_update(service, task)
         if counts and not is_retried(service, task, slot):
             return task
     return None
@@ -77,9 +78,10 @@ def crash_after_update(snapshot: Snapshot, service: types.Service, before: types
     return update_failure(service, list(crashed.values()), sum(any(map(is_wanted, slot)) for slot in slots))
 
 
-def _is_meant_to_end(service: types.Service, task: types.Task) -> bool:
+def _is_meant_to_end(service: types.Service, task: types.Task, slot: Sequence[types.Task]) -> bool:
     always = (types.RESTART_CONDITION_UNSPECIFIED, types.RESTART_CONDITION_ANY)
-    return task.status.state == types.TASK_STATE_COMPLETE and service.spec.task.restart.condition not in always
+    may_end = service.spec.task.restart.condition not in always and not is_server(service, slot)
+    return may_end and task.status.state == types.TASK_STATE_COMPLETE
 
 
 def is_retried(service: types.Service, task: types.Task, slot: Sequence[types.Task]) -> bool:

@@ -12,11 +12,11 @@ from swarm.specs.scheduling.modes import is_job
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.controllers.expected_tasks import is_public, is_server
 from orchestrator.controllers.modes import mode_of
 from orchestrator.controllers.progress import Counts
 from orchestrator.controllers.stall_reason import stall_reason
 from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, finding
+from orchestrator.queries.servers import is_public, is_server
 from orchestrator.queries.update_status import IN_PROGRESS
 from orchestrator.store import Snapshot
 from orchestrator.store.states import has_run, is_live, is_unready, is_wanted
@@ -38,7 +38,7 @@ def why_down(
     if counts.running or not counts.left or not counts.expected or is_job(service.spec):
         return ""
     has_clients, last = is_public(service), _last_run(tasks)
-    is_missed = is_server(snapshot, service) if has_defaults(snapshot.cluster, EXPECTED_TASKS) else has_clients
+    is_missed = is_server(service, tasks) if has_defaults(snapshot.cluster, EXPECTED_TASKS) else has_clients
     if last is not None and last.status.state == types.TASK_STATE_COMPLETE and not is_missed:
         return ""  # it is used like a job, with a restart delay
     age = now - seconds_of(service.meta.created_at)

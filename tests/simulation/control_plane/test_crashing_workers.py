@@ -140,3 +140,11 @@ def test_a_crash_after_its_own_update_fails_a_release_that_waits_for_another_ser
     release = world.snapshot.releases[submitted.id]
     assert release.state == stacks.RELEASE_STATE_ROLLED_BACK and "shop_worker crashed after its update" in release.error
     assert world.versions() == {"A"}
+
+
+def test_a_server_that_exits_with_0_fails_its_update_at_the_first_replica() -> None:
+    world = Workers({"restart-condition": "on-failure", "publish": ["80:80"]})
+    world.crashing_images["quits"] = 1.0
+    world.container_ends = lambda agent, task_id: world._end(agent, task_id, types.TASK_STATE_COMPLETE, "")
+    world.update("quits")
+    assert world.status.state == types.UPDATE_STATE_PAUSED and world.survivors() == 2

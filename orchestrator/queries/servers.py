@@ -1,0 +1,19 @@
+"""Tells servers from programs that may be meant to finish. Exit code 0 of a server is an outage. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from swarm.specs.scheduling.modes import is_job
+from swarm.v1.types_pb2 import Service, Task
+
+
+def is_public(service: Service) -> bool:
+    """Whether the service has a domain or a published port."""
+    return bool(service.spec.routes or service.spec.ports)
+
+
+def is_server(service: Service, tasks: Iterable[Task]) -> bool:
+    """Whether the service is no job, and is public or has listened on a port. `tasks` are some or all of its tasks."""
+    has_listened = (task.status.open_ports or task.expected.ports for task in tasks)
+    return not is_job(service.spec) and (is_public(service) or any(has_listened))
