@@ -5,7 +5,8 @@ can continue it.
 
 * *Prepared* (stop-first updates, drained nodes): the successor's desired state is READY. Its node prepares it while the old
   task still serves. When it is ready and the `HandoverLimiter` allows it, the old task stops. Then the successor's desired
-  state becomes RUNNING. If the successor cannot be prepared, the old task keeps running, unless its node is drained.
+  state becomes RUNNING. If the successor cannot be prepared, the old task keeps running, unless its node is drained
+  or its volume moves.
 * *Start-first*: the successor's desired state is RUNNING from the beginning. The old task stops when the successor has
   outlived its monitor period. If no node has room for both, the scheduler makes the successor a prepared one.
 * *Immediate* (failed tasks, lost nodes): the old task is marked for shutdown. The successor's desired state is RUNNING,
@@ -100,6 +101,9 @@ def reconcile_slot(view: ServiceView, slot: Slot, limiter: HandoverLimiter) -> D
         # The update was reverted during the replacement, so the old task has the wanted spec again.
         plan.changes += [stop(task) for task in slot.current if task.id != keeper.id]
         return plan.decision()
+    # The newest task may wait for the volume, which leaves only when all its tasks have stopped.
+    plan.changes += [stop(task) for task in older if view.node_condition(task) is NodeCondition.DATA_MOVING]
+    older = [task for task in older if view.node_condition(task) is not NodeCondition.DATA_MOVING]
     condition = view.node_condition(newest)
     if is_ended(newest):
         _restart(view, slot, older, plan, limiter)

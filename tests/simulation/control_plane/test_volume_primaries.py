@@ -7,7 +7,16 @@ import random
 import pytest
 from swarm.clock import seconds_of
 from swarm.leases import CLOCK_ERROR, LEASE
-from swarm.v1.types_pb2 import AVAILABILITY_ACTIVE, AVAILABILITY_DRAIN, NODE_STATE_DOWN, Volume
+from swarm.v1.types_pb2 import (
+    AVAILABILITY_ACTIVE,
+    AVAILABILITY_DRAIN,
+    NODE_STATE_DOWN,
+    UPDATE_ORDER_START_FIRST,
+    UPDATE_ORDER_STOP_FIRST,
+    UPDATE_STATE_COMPLETED,
+    ServiceSpec,
+    Volume,
+)
 
 from orchestrator.controllers.volumes import primaries
 from orchestrator.store import Update, copy_of
@@ -100,6 +109,37 @@ def test_a_drained_node_sends_its_volume_away_while_the_tasks_run() -> None:
     world.run(30)
     assert primary_of(world) != primary
     assert not world.volume.home.HasField("contents_at"), "nothing was lost"
+
+
+@pytest.mark.parametrize("order", [UPDATE_ORDER_STOP_FIRST, UPDATE_ORDER_START_FIRST], ids=["stop", "start"])
+@pytest.mark.parametrize("cause", ["move", "drain", "failover"])
+@pytest.mark.parametrize("moment", ["update first", "volume first", "same round"])
+def test_an_update_finishes_while_its_volume_changes_the_node(order: int, cause: str, moment: str) -> None:
+    world = CopyingWorld(1, failover=30)
+    world.run(70)
+    source, target = primary_of(world), world.volume.copies[0].node_id
+    leave = {
+        "move": lambda: decide(world, next_node_id=target),
+        "drain": lambda: world.set_availability(source, AVAILABILITY_DRAIN),
+        "failover": lambda: world.cut(source),
+    }[cause]
+
+    def change(spec: ServiceSpec) -> None:
+        spec.task.container.image, spec.update.order, spec.update.monitor.seconds = "better", order, 20
+
+    if moment == "update first":
+        world.update_service(world.db, change)
+        world.run(0.1)
+    leave()
+    while moment != "update first" and not world.volume.home.HasField("leaving_since"):
+        world.run(0.001 if moment == "same round" else 1)
+    world.update_service(world.db, change)
+    world.run(90)
+    service = world.snapshot.services[world.db]
+    assert service.update_status.state == UPDATE_STATE_COMPLETED
+    assert [(task.node_id, task.revision_id) for task in world.serving(world.db) if task.node_id != source] == [
+        (target, service.revision_id)
+    ]
 
 
 def test_a_move_whose_target_is_lost_leaves_the_service_where_it_is() -> None:
