@@ -271,12 +271,18 @@ class ImageStore(Protocol):
         ...
 
     async def keep(
-        self, *, used: Collection[str], published: Collection[str], expendable: Collection[str] = ()
+        self,
+        *,
+        used: Collection[str],
+        published: Collection[str],
+        expendable: Collection[str] = (),
+        awaited: Collection[tuple[str, float]] = (),
     ) -> set[str]:
         """Protects the images with these ids, also after a restart, and no others. Returns the stored ones of `published`.
 
         Nothing removes the `used` ones. The others are removed only by `remove`, and by `prune` with `every`.
-        The `expendable` ones also go if the disk fills."""
+        The `expendable` ones also go if the disk fills. The `awaited` ones, each with the time of its build, are not
+        pruned while their deployment may still be submitted."""
         ...
 
     async def remove(self, reference: str, *, force: bool) -> str: ...

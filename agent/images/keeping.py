@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from typing import NamedTuple
 
+from swarm.clock import seconds_of
 from swarm.errors import SwarmError
 from swarm.names import UNNAMED_IMAGE
 from swarm.pulse import Pulse
@@ -36,6 +37,17 @@ class _Duty(NamedTuple):
     @property
     def name(self) -> str:
         return self.image.names[0].name if self.image.names else UNNAMED_IMAGE
+
+    @property
+    def unused_builds(self) -> list[float]:
+        """When deployments published the image, unless the swarm has used it since. Another node may have built it."""
+        if (
+            self.image.used
+            or self.image.expendable
+            or not all(each.HasField("last_build") for each in self.image.names)
+        ):
+            return []
+        return [seconds_of(each.published_at) for each in self.image.names]
 
 
 class ImageKeeper:
@@ -108,6 +120,7 @@ class ImageKeeper:
             published=published,
             # An image with several platforms may have the same variant.
             expendable=published - {duty.variant.image_id for duty in duties if not duty.image.expendable},
+            awaited=[(duty.variant.image_id, at) for duty in duties for at in duty.unused_builds],
         )
         reports = [
             types.ImageReport(image_id=variant.image_id, since=holder.since, present=not holder.confirmed)

@@ -156,7 +156,7 @@ class Removal:
 
         An image stays if it gets used, held or named before its step."""
         layers, filesystems = await self._storage.open()
-        needed = {*filesystems.image_users(), *held()}
+        needed = self._needed(filesystems, held())
         chosen = await asyncio.to_thread(lambda: [(record, layers.last_used(record)) for record in choose(needed)])
         gone, freed = list[StoredImage](), 0
         for first in range(0, len(chosen), step):
@@ -167,7 +167,7 @@ class Removal:
                 self._storage.prune_lock.exclusive(),
                 self._in_use_lock,
             ):
-                needed = {*filesystems.image_users(), *held()}
+                needed = self._needed(filesystems, held())
                 going = [
                     record
                     for record, used_at in chosen[first : first + step]
@@ -177,6 +177,9 @@ class Removal:
                 gone += layers.stored(going)
                 freed += await self._storage.remove_images([record.id for record in going], aside)
         return Pruned(tuple(gone), freed)
+
+    def _needed(self, filesystems: RootFilesystems, held: Collection[str]) -> set[str]:
+        return {*filesystems.image_users(), *held, *self._storage.holds.awaited}
 
 
 def _replaceable(layers: Layers, used: Collection[str]) -> list[Record]:

@@ -492,7 +492,12 @@ class BuildahImages:
         return self.storage.stamp()
 
     async def keep(
-        self, *, used: Collection[str], published: Collection[str], expendable: Collection[str] = ()
+        self,
+        *,
+        used: Collection[str],
+        published: Collection[str],
+        expendable: Collection[str] = (),
+        awaited: Collection[tuple[str, float]] = (),
     ) -> set[str]:
         """See `ImageStore`."""
         layers, filesystems = await self.storage.open()
@@ -500,6 +505,8 @@ class BuildahImages:
             before = self.storage.holds.used
             held = ([id_.removeprefix("sha256:") for id_ in ids] for ids in (used, published, expendable))
             await carried_through(asyncio.to_thread(self.storage.holds.replace, *held))
+            for image_id, built_at in awaited:
+                self.storage.holds.await_deployment(image_id.removeprefix("sha256:"), built_at)
         for record in filter(None, map(layers.by_id, before - self.storage.holds.used)):
             if record.names and not record.visible_names:  # it was removed while the swarm needed it
                 await self._removal.remove_kept(layers, filesystems, record)
@@ -515,7 +522,7 @@ class BuildahImages:
         layers, filesystems = await self.storage.open()
         cache = await self.builder.records()
         results = {record.id for record in await _nameless_results(layers, layers.records())}
-        users, held = filesystems.image_users(), self.storage.holds.used
+        users, held = filesystems.image_users(), self.storage.holds.used | self.storage.holds.awaited
         return disk_usage(layers.records(), layers.sizes(), users, cache, results, held=held)
 
     async def pull_plugin(self, reference: str, digest: str, changes: list[str]) -> str:

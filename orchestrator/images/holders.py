@@ -19,6 +19,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from itertools import chain, islice
 
+from swarm.builds.limits import DEPLOY_TIMEOUT
 from swarm.clock import seconds_of, timestamp
 from swarm.feature_levels import LIMITED_GARBAGE, has_defaults
 from swarm.names import DISK_FULL
@@ -55,7 +56,6 @@ MAX_HOLDERS = 12  # of one variant, including those that have not confirmed
 FETCH_TIMEOUT = 120.0  # seconds after which one more node is asked; the slow one continues
 SETTLE_DELAY = 20.0  # seconds in which a node that came back reports the images that it lost
 REMOVAL_DELAY = 60.0  # seconds that an image stays without a name, for requests that have just resolved it
-DEPLOY_TIMEOUT = 3600.0  # seconds in which a deployment uses an image that it has built; it may build others first
 KEPT_EXPENDABLE, EXPENDABLE_AGE = 50, 7 * 86400.0  # images, and seconds
 KEPT_WITHOUT_DEFAULTS = 5_000  # in an upgraded swarm, so that deployments never reach `publishing.MAX_IMAGES`
 MAX_EXPIRING = 100  # images in one round

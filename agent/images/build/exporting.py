@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Sequence
 from contextlib import aclosing
 
@@ -34,6 +35,7 @@ async def export_image(
     workspace: Workspace,
     progress: Progress,
     for_deployment: bool = False,
+    is_pushed: bool = False,
 ) -> BuildResult:
     """Packs only the layers that the store lacks. Raises SwarmError and OSError."""
     layers = await storage.intact_layers()
@@ -58,6 +60,8 @@ async def export_image(
             layers.record_use(image_id.removeprefix("sha256:"))
             tags = [name.pullable for name in names]
             layers.mark_deployed(image_id.removeprefix("sha256:"), tags, by_deployment=for_deployment)
+            if for_deployment and not is_pushed:
+                storage.holds.await_deployment(image_id.removeprefix("sha256:"), time.time())
             for record in before:
                 if f"sha256:{record.id}" != image_id:
                     layers.mark_superseded(record.id)

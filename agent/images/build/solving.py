@@ -115,6 +115,7 @@ class Solver:
                 workspace=workspace,
                 progress=progress,
                 for_deployment=options.for_deployment,
+                is_pushed=options.push,
             )
             layers, _ = await self.store.storage.open()
             layers.note_steps(built.image_id.removeprefix("sha256:"), (entry.id for entry in execution.taken))

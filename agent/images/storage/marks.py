@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
+import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Collection, Iterable
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 
+from swarm.builds.limits import DEPLOY_TIMEOUT
 from swarm.errors import SwarmError
 from swarm.host import durable
 from swarm.rpc.cancellation import carried_through
@@ -25,6 +27,7 @@ class Holds:
 
     Nothing removes the `used` ones. The `published` ones include them; the others go only if a user asks for it.
     The `expendable` ones also go if the disk fills. Only the managers know these, so there are none after a restart.
+    The `awaited` ones belong to deployments that are not submitted yet. They go only if a user names them.
     """
 
     def __init__(self, path: Path) -> None:
@@ -33,6 +36,7 @@ class Holds:
         self._is_saved = True
         self.writes = 0  # also failed ones, which the next `replace` repeats
         self._expendable: set[str] = set()
+        self._awaited: dict[str, float] = {}  # id → until when, as wall-clock time
 
     @property
     def used(self) -> set[str]:
@@ -46,9 +50,22 @@ class Holds:
     def needed(self) -> set[str]:
         return self.used | (self.published - self._expendable)
 
+    @property
+    def awaited(self) -> set[str]:
+        return {id_ for id_, until in self._awaited.items() if time.time() < until}
+
+    def await_deployment(self, image_id: str, built_at: float) -> None:
+        """Holds an image until the swarm uses it, or its deployment must have failed. `built_at` is a wall-clock time."""
+        if not self._held.get(image_id):
+            until = max(built_at + DEPLOY_TIMEOUT, self._awaited.get(image_id, 0.0))
+            self._awaited = self._awaited | {image_id: until}  # another thread may read it
+
     def replace(self, used: Iterable[str], published: Iterable[str], expendable: Iterable[str] = ()) -> None:
         self._expendable = set(expendable)
         held = dict.fromkeys(published, False) | dict.fromkeys(used, True)
+        self._awaited = {
+            id_: until for id_, until in self._awaited.items() if time.time() < until and not held.get(id_)
+        }
         if held != self._held or not self._is_saved:
             self._held, self._is_saved = held, _write(self._path, held)
             self.writes += 1

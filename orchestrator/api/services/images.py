@@ -100,6 +100,7 @@ async def pin_image(
     if resolve is None and before.container.image_in_swarm and BUILT in container.labels:
         given = ""  # `stack deploy` built a newer image that stays on its host
     warnings: list[str] = []
+    is_built = has_digest and container.image_in_swarm and given == container.image_digest
     container.image_in_swarm = False
     if given and given == before.container.image_digest:
         found = _pin_of(before)
@@ -107,6 +108,8 @@ async def pin_image(
     elif own and (given or resolve) and (ours := await own(container.image, given)):
         found, container.image_in_swarm = ours, True
         container.labels.pop(BUILT, None)  # the digest does its job
+    elif given and is_built:  # no registry has it, and none may learn its name
+        raise NotFound(f'the swarm no longer has the image "{container.image}" of this build; deploy again')
     elif resolve is None:
         found = ResolveImageResponse(digest=given)
     elif given:

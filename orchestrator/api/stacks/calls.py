@@ -242,11 +242,8 @@ class StackCalls(ServiceCalls):
                 no_resolve_image=resolve == "never",
                 login=logins.get(spec.name),
             )
-            built = spec.task.container
             try:
-                warnings = await self._pin(one, stored, has_digest=bool(built.image_digest))
-                if built.image_in_swarm and not one.spec.task.container.image_in_swarm:
-                    raise NotFound(f'the swarm no longer has the image "{built.image}" of this build; deploy again')
+                warnings = await self._pin(one, stored, has_digest=bool(spec.task.container.image_digest))
             except SwarmError as error:
                 keeps_code = isinstance(error, PermissionDenied | Unavailable)  # the client repeats the latter
                 failures[spec.name] = error if keeps_code else FailedPrecondition(str(error))

@@ -103,9 +103,7 @@ def choose_parts(wanted: Sequence[str], hosts: Sequence[ImageHost]) -> tuple[lis
     return [Part(show_platform(host.platform), host) for host in needed if host.node_id], warnings
 
 
-def build_parts(
-    client: Session, build: ImageBuild, parts: Sequence[Part], progress: str, *, for_deployment: bool = False
-) -> BuildResult:
+def build_parts(client: Session, build: ImageBuild, parts: Sequence[Part], progress: str) -> BuildResult:
     """Builds the parts, then publishes or pushes them as one image. Only a single pushed part has an image id.
 
     If one part fails, the others are cancelled, and no name moves."""
@@ -119,7 +117,8 @@ def build_parts(
     if not build.options.push:
         names = [name for name in map(swarm_name, tags) if name]
         # Inputs mark the names as those of a deployment. These equal no others, so no earlier image is kept instead.
-        inputs = sha256("".join(result.image_id for result in results).encode()).hexdigest() if for_deployment else ""
+        ids = "".join(result.image_id for result in results)
+        inputs = sha256(ids.encode()).hexdigest() if build.options.for_deployment else ""
         digest = publish_sources(client, names, sources, inputs, [base for result in results for base in result.bases])
         if not quiet:
             output.note(f"Published to the swarm: {', '.join(names)} ({', '.join(part.platform for part in parts)})")

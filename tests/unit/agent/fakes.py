@@ -279,7 +279,12 @@ class FakeImages:
         return frozenset(self.stored)
 
     async def keep(
-        self, *, used: Collection[str], published: Collection[str], expendable: Collection[str] = ()
+        self,
+        *,
+        used: Collection[str],
+        published: Collection[str],
+        expendable: Collection[str] = (),
+        awaited: Collection[tuple[str, float]] = (),
     ) -> set[str]:
         self.kept = set(used), set(published)
         return self.stored.intersection(published)

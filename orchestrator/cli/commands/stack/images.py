@@ -69,15 +69,13 @@ def build_images(made: Session, stack: Stack, cluster: types.Cluster, *, quiet: 
             (build.image, *build.tags),
             "quiet" if quiet else "auto",
         )
+        wanted.options.for_deployment = (push or publishes) and cluster.feature_level >= DEPLOYMENT_HINTS
         placements = [spec.task.placement for spec in stack.services if spec.task.container.image in names]
         if parts := plan_parts(made, wanted, publish=publishes and not push, placements=placements):
-            result = build_parts(
-                made, wanted, parts, progress, for_deployment=cluster.feature_level >= DEPLOYMENT_HINTS
-            )
+            result = build_parts(made, wanted, parts, progress)
             _note_recipe(recipes, names, result.parts)
             built |= _pushed(names, result) if push else dict.fromkeys(names, Built(result.digest, in_swarm=True))
             continue
-        wanted.options.for_deployment = (push or publishes) and cluster.feature_level >= DEPLOYMENT_HINTS
         wanted.options.patch_layers = takes_patches(cluster, names)
         result = build_image(made, wanted, progress=progress, images=builder)
         _note_recipe(recipes, names, [result])

@@ -30,6 +30,7 @@ class Node:
         self.offered: set[str] = set()
         self.used: set[str] | None = None
         self.expendable: set[str] = set()
+        self.awaited: list[tuple[str, float]] = []
         self.fetched: list[str] = []
         self.session = asyncio.Event()
         self._reported: list[tuple[str, bool]] = []
@@ -39,8 +40,8 @@ class Node:
     def stamp(self) -> object:
         return frozenset(self.stored)
 
-    async def keep(self, *, used: set[str], published: set[str], expendable: set[str]) -> set[str]:
-        self.used, self.expendable = used, expendable
+    async def keep(self, *, used: set[str], published: set[str], expendable: set[str], awaited: list) -> set[str]:
+        self.used, self.expendable, self.awaited = used, expendable, awaited
         return self.stored & published
 
     async def ensure(self, reference: str, digest: str, **_: object) -> None:
@@ -164,3 +165,14 @@ async def test_a_full_disk_may_take_what_the_managers_call_expendable(node: Node
     holds = Holds(tmp_path / "held")
     holds.replace((), ("old", "named"), node.expendable)
     assert holds.needed == {"named"} and Holds(tmp_path / "held").needed == {"old", "named"}
+
+
+async def test_a_holder_awaits_the_deployment_that_has_published_its_image(node: Node) -> None:
+    new, used, old, named = (image(id_, used=id_ == "used", me=True) for id_ in ("new", "used", "old", "named"))
+    for each in (new, used, old):
+        each.names[0].MergeFrom(types.ImageName(published_at={"seconds": 7}, last_build={"inputs": "same"}))
+    old.expendable = True
+    node.session.set()
+    node.assign(new, used, old, named)
+    await until(lambda: node.used)
+    assert node.awaited == [("new", 7.0)]

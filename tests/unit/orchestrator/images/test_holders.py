@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Callable
 
 import pytest
+from swarm.builds.limits import DEPLOY_TIMEOUT
 from swarm.feature_levels import LIMITED_GARBAGE
 from swarm.v1 import types_pb2 as types
 
@@ -13,7 +14,7 @@ from orchestrator.api.nodes.changes import lost_with
 from orchestrator.findings.cluster.limits import NEAR
 from orchestrator.findings.workloads.images import image_findings
 from orchestrator.images import catalog, holders, publishing
-from orchestrator.images.holders import DEPLOY_TIMEOUT, FETCH_TIMEOUT, REMOVAL_DELAY, SETTLE_DELAY
+from orchestrator.images.holders import FETCH_TIMEOUT, REMOVAL_DELAY, SETTLE_DELAY
 from orchestrator.store import Remove, Update, copy_of, features, kinds
 from tests.unit.orchestrator.images.swarm import Swarm, image_id, variant
 

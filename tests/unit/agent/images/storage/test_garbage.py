@@ -12,6 +12,7 @@ from pathlib import Path
 from unittest.mock import AsyncMock
 
 import pytest
+from swarm.builds.limits import DEPLOY_TIMEOUT
 
 from agent.host import disk
 from agent.images.removal import STEP
@@ -88,6 +89,22 @@ async def test_what_rollbacks_need_and_what_users_pulled_or_named_stays(tmp_path
     assert left(layers, 30) == [0, 1, 2, 3, 4, 5, *range(30 - KEPT_FOR_ROLLBACKS, 30)]
     await images.evict(lambda: False)
     assert left(layers, 30) == [0, 1, 2, 3]
+
+
+async def test_the_images_of_a_deployment_stay_until_it_is_submitted_or_must_have_failed(tmp_path: Path) -> None:
+    images, layers = store(tmp_path, 3)
+    holds = images.storage.holds
+    for number, built_at in enumerate((NOW, NOW, NOW - DEPLOY_TIMEOUT)):
+        holds.await_deployment(id_of(number), built_at)
+    await images.prune(every=True)
+    await images.remove_surplus((), NOW + 2 * UNUSED_AGE)
+    await images.evict(lambda: False)
+    assert left(layers, 3) == [0, 1]
+    holds.replace([id_of(0)], [id_of(0)])
+    holds.await_deployment(id_of(0), NOW)  # the same files are deployed again
+    holds.replace((), [id_of(0)])  # the stack is removed
+    await images.prune(every=True)
+    assert left(layers, 3) == [1]
 
 
 async def test_tasks_start_between_two_steps_and_keep_their_images(

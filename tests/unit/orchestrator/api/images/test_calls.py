@@ -6,6 +6,7 @@ import json
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from swarm.errors import (
@@ -403,6 +404,22 @@ def test_a_deployment_gets_its_own_build_and_its_release_keeps_that(
     (revision,) = swarm.api.snapshot.revisions
     pruned = swarm.api.snapshot.with_changes([Remove(kinds.REVISION, revision.id)])
     assert catalog.is_used(pruned, catalog.by_digest(pruned, ONE)) == (level == features.RELEASES)
+
+
+@pytest.mark.parametrize("has_parts", [False, True])
+def test_a_deployment_tells_its_builders_and_asks_no_registry_for_a_lost_image(
+    swarm: Swarm, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], has_parts: bool
+) -> None:
+    build = Mock(return_value=BuildResult(image_id=ONE, digest=ONE))
+    monkeypatch.setattr(stack_images, "plan_parts", lambda *_, **__: has_parts)
+    monkeypatch.setattr(stack_images, "build_parts" if has_parts else "build_image", build)
+    monkeypatch.setattr(stack_images, "publish", lambda *_, **__: ONE)  # and a user removes it at once
+    swarm.set_cluster(features.SUPPORTED)
+    (file := tmp_path / "compose.yaml").write_text("services: {web: {image: app, build: {dockerfile_inline: FROM x}}}")
+    assert main.run(["--host", swarm.served.host, "stack", "deploy", "--detach", "-c", str(file), "shop"])
+    assert 'no longer has the image "app" of this build' in capsys.readouterr().err
+    assert build.call_args.args[1].options.for_deployment
+    assert swarm.api.asked == []
 
 
 @pytest.mark.slow
