@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from swarm.names import UNFINISHED_DEPLOY
 from swarm.specs.networking.networks import partner_of
 from swarm.specs.scheduling.modes import current_replicas, mode_name
 from swarm.v1.types_pb2 import Service, ServiceSpec
@@ -11,7 +12,7 @@ from orchestrator.stacks.model import CurrentObjects, Stack
 
 def keep_replicas(stack: Stack, current: CurrentObjects) -> list[str]:
     """Changes the stack. Returns a note for each service that keeps another count than a new one would get."""
-    stored = {name: each for name, each in current.by_name("service").items() if mode_name(each.spec) == "replicated"}
+    stored = {name: each for name, each in current.by_name("service").items() if _has_count(each.spec)}
     specs = {
         spec.name: spec for spec in stack.services if spec.name in stack.uncounted and mode_name(spec) == "replicated"
     }
@@ -29,6 +30,11 @@ def keep_replicas(stack: Stack, current: CurrentObjects) -> list[str]:
                 least = "at least " if count and spec.autoscale.max_replicas else ""
                 notes.append(f"{name} keeps {least}{count} replicas, because the files state no number")
     return notes
+
+
+def _has_count(spec: ServiceSpec) -> bool:
+    """An unfinished deployment leaves 0 replicas, which no user has asked for."""
+    return mode_name(spec) == "replicated" and UNFINISHED_DEPLOY not in spec.task.placement.constraints
 
 
 def _kept(stored: Service, spec: ServiceSpec) -> int:
