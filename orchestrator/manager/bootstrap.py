@@ -50,15 +50,7 @@ def initialize(options: InitOptions, *, clock: Clock, ids: IdSource) -> dict[str
         raise AlreadyExists(
             f"{paths.state} holds the state of a swarm already; leave that swarm first (`swarmctl swarm leave`)"
         )
-    spec = _read_spec(options.spec)
-    if not spec.HasField("safe_updates"):
-        spec.safe_updates = True
-    if not spec.HasField("team_limits"):
-        spec.team_limits = True
-    if not spec.HasField("patch_layers"):
-        spec.patch_layers = True
-    if not spec.HasField("defaults_level"):
-        spec.defaults_level = max(DEFAULTS_LEVELS)
+    spec = with_defaults(_read_spec(options.spec))
     cluster_id, node_id = ids(), ids()
     authority = RootAuthority.create(cluster_id, clock.wall())
     changes = bootstrap_objects(
@@ -79,6 +71,15 @@ def initialize(options: InitOptions, *, clock: Clock, ids: IdSource) -> dict[str
     write_bootstrap(paths.bootstrap, changes)
     paths.certificates.write(keys.key_pem, chain, authority.certificate_pem)
     return {"node_id": node_id, "cluster_id": cluster_id}
+
+
+def with_defaults(given: types_pb2.ClusterSpec) -> types_pb2.ClusterSpec:
+    """The spec of a new swarm. An upgraded swarm has to opt in to these settings."""
+    spec = types_pb2.ClusterSpec(
+        safe_updates=True, team_limits=True, patch_layers=True, defaults_level=max(DEFAULTS_LEVELS)
+    )
+    spec.MergeFrom(given)
+    return spec
 
 
 def _read_spec(path: Path | None) -> types_pb2.ClusterSpec:

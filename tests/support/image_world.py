@@ -5,13 +5,14 @@ from __future__ import annotations
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.images.publishing import image_of
+from orchestrator.manager.bootstrap import with_defaults
 from orchestrator.store import Change, Create, Snapshot, Update, copy_of, features
 
 
 class World:
     def __init__(self, level: int = features.SUPPORTED) -> None:
         self.snapshot = Snapshot()
-        self.apply(Create(types.Cluster(id="cluster1", feature_level=level)))
+        self.apply(Create(types.Cluster(id="cluster1", feature_level=level, spec=with_defaults(types.ClusterSpec()))))
 
     def apply(self, *changes: Change) -> None:
         self.snapshot = self.snapshot.with_changes(changes)

@@ -67,7 +67,7 @@ def change(world: World, stored: Any, **fields: Any) -> None:
 
 def swarm(**spec: Any) -> World:
     world = World(1, nodes=3)
-    change(world, world.snapshot.cluster, spec={"defaults_level": 9, "safe_updates": True} | spec)
+    change(world, world.snapshot.cluster, spec=spec)
     return world
 
 

@@ -202,7 +202,6 @@ def test_reading_back_after_the_target_works_again(terminal: CommandLine, world:
 def test_an_older_node_and_a_period_of_zero_read_nothing_back(terminal: CommandLine, world: BackupWorld) -> None:
     primary = world.volume.home.node_id
     change(world, world.snapshot.nodes[primary], description={"feature_level": 9})
-    change(world, world.snapshot.cluster, spec={"defaults_level": 10})
     back_up_data(terminal)
     assert world.volume.backup.stored_in and not world.volume.backup.read_backs
 

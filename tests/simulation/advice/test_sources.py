@@ -63,7 +63,6 @@ def commit(version: str, volume: str = "shop_data", **images: str) -> Stack:
 def world() -> Shop:
     made = Shop(1)
     made.requests = 0
-    made.set_level(9, defaults=9)
     return made
 
 

@@ -33,6 +33,7 @@ from tests.simulation.control_plane.mesh_agents import MeshWorld
 from tests.simulation.control_plane.releases import routed_spec
 from tests.simulation.control_plane.stacks import StackWorld
 from tests.simulation.control_plane.world import World, service_spec
+from tests.unit.orchestrator.api.support import upgraded
 
 OLD_RECEIVER, NEW_RECEIVER = "https://chat.test/old", "https://chat.test/new"
 
@@ -125,6 +126,7 @@ def a_swarm_was_restored() -> World:
 @case("swarm:no-team-limits", "--team-limits")
 def teams_have_no_limits() -> World:
     world = swarm()
+    world._api([Update(upgraded(world.snapshot.cluster, world.snapshot.cluster.feature_level))])
     world._api([Create(Team(id="t", spec={"name": "shop"}))])
     return world
 

@@ -27,6 +27,7 @@ from orchestrator.api.health_history import HealthHistory
 from orchestrator.consensus import Member
 from orchestrator.identity.membership import bootstrap_objects
 from orchestrator.identity.revocation import is_revoked
+from orchestrator.manager.bootstrap import with_defaults
 from orchestrator.raft import RaftConfig, RaftNode
 from orchestrator.raft.admission import join_cluster
 from orchestrator.store import Create, Store, Transactions
@@ -118,7 +119,7 @@ async def _begin(authority: TestAuthority, manager: Manager) -> None:
         await asyncio.wait_for(ready.wait(), TIMEOUT)
     await manager.transactions.commit(
         bootstrap_objects(
-            types_pb2.ClusterSpec(),
+            with_defaults(types_pb2.ClusterSpec()),
             cluster_id="cluster1",
             authority=authority.root,
             node_id="m1",

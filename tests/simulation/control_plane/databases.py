@@ -20,7 +20,6 @@ from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.stacks.model import Stack
-from orchestrator.store import Update, copy_of
 from tests.simulation.control_plane.stacks import StackWorld
 from tests.simulation.control_plane.world import Agent
 
@@ -64,9 +63,6 @@ class DataWorld(StackWorld):
         self.failing_steps_until = 0.0
         super().__init__(seed, **options)
         self.crashing_images["slow"] = 20.0
-        cluster = copy_of(self.snapshot.cluster)
-        cluster.spec.defaults_level = 8
-        self._api([Update(cluster)])
 
     def release_of(self, stack: Stack, *, prune: bool = True) -> stacks.Release:
         """Deploys, waits, and returns the release as it has ended."""

@@ -12,14 +12,14 @@ from agent.node.fitness.tunnels import TunnelProbe
 from orchestrator.dispatcher.leader.fitness import Fitness
 from orchestrator.dispatcher.leader.nodes import Judged, NodeIntents, Ready
 from orchestrator.dispatcher.liveness import TICK
-from orchestrator.store import Update, copy_of
+from orchestrator.store import copy_of
 from tests.simulation.control_plane.world import World
 
 HUNG = HostFault(kind=HostFault.KIND_DISK_HANGS, detail="/var/lib/swarm")
 
 
 class Hosts:
-    def __init__(self, world: World, defaults_level: int = 8) -> None:
+    def __init__(self, world: World) -> None:
         self.world, self.fitness, self._intents = world, Fitness(), NodeIntents()
         self.blocked: set[str] = set()  # their tunnels
         self.hung: set[str] = set()  # their disks
@@ -28,9 +28,6 @@ class Hosts:
         self.reports = self.probes = 0
         self._requests: dict[str, set[bytes]] = defaultdict(set)
         self._replies: dict[str, set[bytes]] = defaultdict(set)
-        cluster = copy_of(world.snapshot.cluster)
-        cluster.spec.defaults_level = defaults_level
-        world.commit("api", [Update(cluster)])
         for node_id in world.agents:
             others = {other.encode(): other for other in world.agents if other != node_id}
             world.after(world.rng.random(), partial(self._round, node_id, TunnelProbe(others.copy)))

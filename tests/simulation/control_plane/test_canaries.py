@@ -12,6 +12,7 @@ from swarm.v1.types_pb2 import (
     AVAILABILITY_ACTIVE,
     AVAILABILITY_DRAIN,
     FAILURE_ACTION_CONTINUE,
+    FAILURE_ACTION_PAUSE,
     FAILURE_ACTION_ROLLBACK,
     PUBLISH_MODE_HOST,
     UPDATE_ORDER_START_FIRST,
@@ -141,6 +142,7 @@ def test_a_usual_update_promotes_the_same_spec_and_supersedes_another(name: str,
 @pytest.mark.parametrize("name", ["broken", "crashing", "bad"])
 def test_a_failed_canary_is_paused_or_ended_by_the_failure_action(name: str) -> None:
     spec = routed_spec(3)
+    spec.update.failure_action = FAILURE_ACTION_PAUSE
     world, web, old = with_canary(spec, name)
     assert canary_percent(world.snapshot.services[web]) == 0
     assert outcome(world, web)[0] == OUTCOME_PAUSED and findings(world) == ["canary-failed"]
@@ -157,7 +159,9 @@ def test_a_failed_canary_is_paused_or_ended_by_the_failure_action(name: str) -> 
 
 
 def test_a_canary_is_judged_until_it_ends_but_not_without_a_share() -> None:
-    world, web, _ = with_canary(routed_spec(3))
+    spec = routed_spec(3)
+    spec.update.failure_action = FAILURE_ACTION_PAUSE
+    world, web, _ = with_canary(spec)
     world.request(web, image("better"), canary_tasks=1, canary_percent=0)
     world.is_broken = lambda task: task.canary
     world.run(10)

@@ -211,6 +211,7 @@ def test_a_rehearsal_has_the_rights_and_the_quota_of_its_team(world: CloneWorld,
     )
     world.team = "shop"
     if replicas == 7:
+        world.set_defaults(7)  # with later ones, clones take no quota from production
         with pytest.raises(FailedPrecondition, match="the quota of team shop"):
             world.rehearse(with_database("B"))
     else:

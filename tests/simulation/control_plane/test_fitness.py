@@ -90,7 +90,8 @@ def test_at_most_a_third_is_out_of_service_whatever_breaks_and_whoever_leads(see
     [(2, 1, 8, "too few"), (6, 3, 8, "too few"), (6, 6, 8, "too few"), (3, 1, 7, "earlier version")],
 )
 def test_a_spared_node_is_only_reported(nodes: int, blocked: int, level: int, reason: str) -> None:
-    hosts = Hosts(world := World(1, nodes=nodes), level)
+    hosts = Hosts(world := World(1, nodes=nodes))
+    world.set_defaults(level)
     hosts.blocked = set(sorted(world.agents)[:blocked])
     world.run(60)
     assert not hosts.out() and reason in said(world, "n1")

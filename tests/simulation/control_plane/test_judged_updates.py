@@ -8,6 +8,7 @@ import pytest
 from swarm.names import STACK_LABEL
 from swarm.v1.types_pb2 import (
     FAILURE_ACTION_CONTINUE,
+    FAILURE_ACTION_PAUSE,
     FAILURE_ACTION_ROLLBACK,
     UPDATE_ORDER_START_FIRST,
     UPDATE_ORDER_STOP_FIRST,
@@ -67,7 +68,9 @@ def test_a_paused_update_leaves_the_requests_to_the_old_revision(order: UpdateOr
 
 
 def test_a_paused_update_keeps_a_bad_task_if_no_old_one_is_left() -> None:
-    world, web = updating(routed_spec(1))
+    spec = routed_spec(1)
+    spec.update.failure_action = FAILURE_ACTION_PAUSE
+    world, web = updating(spec)
     world.run(20)
     assert status(world, web).state == UPDATE_STATE_PAUSED and status(world, web).message.endswith("old one before")
     assert current_images(world, web) == {"broken": 1}
@@ -85,7 +88,7 @@ def test_the_failure_action_continue_completes_the_update(order: UpdateOrder.Val
 @pytest.mark.parametrize(("ratio", "end"), [(0.0, UPDATE_STATE_PAUSED), (0.3, UPDATE_STATE_COMPLETED)])
 def test_one_bad_task_counts_towards_the_failure_ratio(ratio: float, end: int) -> None:
     spec = routed_spec(4)
-    spec.update.max_failure_ratio = ratio
+    spec.update.max_failure_ratio, spec.update.failure_action = ratio, FAILURE_ACTION_PAUSE
     world, web = updating(spec, "better")
     world.is_broken = lambda task: task.slot == 2 and world.image_of(task) == "better"
     world.run(40)

@@ -117,7 +117,7 @@ def test_a_paused_pod_continues_when_its_sidecar_is_mended(remedy: str) -> None:
     def tuned(*versions: str, **images: str) -> Stack:
         stack = pod(*versions, **images)
         for spec in stack.services:
-            spec.update.parallelism = 1  # Docker's defaults: stop-first, and pause
+            spec.update.failure_action = types.FAILURE_ACTION_PAUSE  # the order is then stop-first, as in Docker
         return stack
 
     world = deployed(tuned("A", "A"))

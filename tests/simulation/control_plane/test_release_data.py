@@ -250,10 +250,9 @@ def test_the_tasks_of_databases_lose_last_with_the_new_defaults_and_those_of_tea
             found += [key] * with_data_settings(world.snapshot, each, types.Task(slot=1)).is_database
         return found
 
+    world.set_defaults(8)
     assert databases() == []
-    cluster = copy_of(world.snapshot.cluster)
-    cluster.spec.defaults_level = 9
-    world.commit("api", [Update(cluster)])
+    world.set_defaults(9)
     assert databases() == ["db"]
     world.commit("api", [Create(Team(id="t", spec=TeamSpec(name="shop")))])
     assert (databases(), databases(1 << 30)) == ([], ["db"])

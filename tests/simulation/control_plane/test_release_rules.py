@@ -34,7 +34,6 @@ pytestmark = [pytest.mark.slow, pytest.mark.essential]
 def world() -> RequestWorld:
     """Release 1 has the version A, and release 2 has B. The user is ann."""
     made = RequestWorld(1)
-    made.set_level(9, defaults=9)
     made.user = "ann"
     made.submit(files("B"))
     made.finish()

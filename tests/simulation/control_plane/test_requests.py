@@ -71,7 +71,7 @@ class RequestWorld(CloneWorld):
         self._api([Update(cluster)])
 
 
-@pytest.fixture(params=[9, 8])
+@pytest.fixture(params=[features.SUPPORTED, 8])
 def world(request: pytest.FixtureRequest) -> RequestWorld:
     made = RequestWorld(1)
     made.set_level(request.param, defaults=request.param)

@@ -9,7 +9,7 @@ from swarm.v1.control_pb2 import OUTCOME_CONVERGED, OUTCOME_UNSPECIFIED
 
 from orchestrator.controllers.progress import RolloutProgress, measure
 from orchestrator.stacks.model import Stack
-from orchestrator.store import Update, copy_of
+from orchestrator.store import copy_of, features
 from orchestrator.store.states import is_serving
 from tests.simulation.control_plane.health import findings_of
 from tests.simulation.control_plane.pods import PodWorld, pod
@@ -22,13 +22,11 @@ SHAPES = ["stop-first", "start-first", "volumes", "ordered", "global", "pod", "s
 class Outage(PodWorld):
     """The service `web` has one replica on each node. Version B has replaced version A."""
 
-    def __init__(self, shape: str, nodes: int = 3, defaults: int = 8) -> None:
+    def __init__(self, shape: str, nodes: int = 3, defaults: int = features.SUPPORTED) -> None:
         super().__init__(1, nodes=nodes)
         self.shape, self.size = shape, nodes
         self.changed = "proxy" if shape == "sidecar" else "web"
-        cluster = copy_of(self.snapshot.cluster)
-        cluster.spec.defaults_level = defaults
-        self._api([Update(cluster)])
+        self.set_defaults(defaults)
         for version in "AB":
             self.deploy(self.stack(version))
             self.finish()

@@ -669,10 +669,9 @@ def test_an_update_that_fails_does_not_return_to_a_removed_network() -> None:
 
     world.update_service(web, detach)
     world.run(10)
-    with_defaults = copy_of(world.snapshot.cluster)
-    with_defaults.spec.defaults_level = 9
     with pytest.raises(InUse, match="may roll back"):
-        remove_network(world.snapshot.with_changes([Update(with_defaults)]), world.snapshot.networks[network])
+        remove_network(world.snapshot, world.snapshot.networks[network])
+    world.set_defaults(8)
     world.commit("api", remove_network(world.snapshot, world.snapshot.networks[network]))
     task = world.serving(web)[0]
     world.container_ends(world.agents[task.node_id], task.id)

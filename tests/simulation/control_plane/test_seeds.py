@@ -17,7 +17,7 @@ from swarm.v1.types_pb2 import (
     ServiceSpec,
 )
 
-from orchestrator.store import Update, copy_of, kinds
+from orchestrator.store import kinds
 from tests.simulation.control_plane.world import World, service_spec
 
 SEEDS = (
@@ -40,10 +40,8 @@ def draw_needs(rng: random.Random, spec: ServiceSpec, port: int) -> None:
 def test_a_random_day_keeps_the_rules_and_converges(seed: int) -> None:
     small = seed % 3 / 2  # so that services share trees, also on four nodes
     world = World(seed, nodes=4, crash_rate=0.1, reject_rate=0.02, small=small)
-    if seed % 2 == 0:
-        cluster = copy_of(world.snapshot.cluster)
-        cluster.spec.defaults_level = 8
-        world.commit("api", [Update(cluster)])
+    if seed % 2:
+        world.set_defaults(7)
     rng = world.rng
     services: list[str] = []
     cut: set[str] = set()

@@ -6,7 +6,7 @@ import pytest
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.controllers.rebalancing import plan_moves
-from orchestrator.store import Update, copy_of
+from orchestrator.store import Update, copy_of, features
 from orchestrator.store.states import is_serving
 from tests.simulation.control_plane.health import findings_of
 from tests.simulation.control_plane.test_forecast import predicted
@@ -18,12 +18,10 @@ BETTER = {"container": {"image": "better"}}
 class Members(World):
     """A service `db` with one member and one volume on each of three nodes."""
 
-    def __init__(self, seed: int = 1, defaults: int = 8) -> None:
+    def __init__(self, seed: int = 1, defaults: int = features.SUPPORTED) -> None:
         super().__init__(seed, nodes=3)
         self.starts_hang = False
-        cluster = copy_of(self.snapshot.cluster)
-        cluster.spec.defaults_level = defaults
-        self.commit("api", [Update(cluster)])
+        self.set_defaults(defaults)
         spec = service_spec(3)
         spec.task.placement.max_replicas_per_node = 1
         spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source="db-{{.Task.Slot}}", target="/data")

@@ -7,7 +7,7 @@ from contextlib import suppress
 import pytest
 from swarm.errors import FailedPrecondition
 from swarm.v1 import stacks_pb2 as stacks
-from swarm.v1.types_pb2 import MOUNT_TYPE_VOLUME, UPDATE_ORDER_START_FIRST
+from swarm.v1.types_pb2 import FAILURE_ACTION_PAUSE, MOUNT_TYPE_VOLUME, UPDATE_ORDER_START_FIRST
 
 from orchestrator.delivery.releases import draft, history
 from orchestrator.findings.workloads.services import service_findings
@@ -33,6 +33,7 @@ def test_a_failed_release_rolls_back_as_a_whole(world: StackWorld, fault: dict[s
     if fault.keys() & {"web", "migrate"}:
         assert world.task_ids("web") == web
 
+    world.set_defaults(8)  # with later ones, only the failed request of the same user disarms a rollback
     for name in ("web", "worker", "migrate"):  # as `deploy || rollback` does
         world.roll_back(world.service(name).id)
     world.roll_back_stack()
@@ -250,7 +251,7 @@ def test_a_paused_service_can_be_scaled_and_a_later_failure_keeps_that() -> None
     world = StackWorld(1)
     for replicas, web, worker in ((2, "good", "good"), (2, "bad", "good"), (1, "bad", "next"), (1, "bad", "bad")):
         stack = shop("A", web=web, worker=worker)
-        stack.services[1].update.parallelism = 1
+        stack.services[1].update.failure_action = FAILURE_ACTION_PAUSE
         stack.services[1].mode.replicated.replicas = replicas
         world.deploy(stack)
         world.finish()

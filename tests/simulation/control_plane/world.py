@@ -59,6 +59,7 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.api.services.requests import set_stopped
 from orchestrator.controllers import ControlCore
+from orchestrator.manager.bootstrap import with_defaults
 from orchestrator.objects import plain
 from orchestrator.scheduler.node_cache import SMALL, NodeCache
 from orchestrator.services import changes as services
@@ -132,7 +133,7 @@ class World:
         self.core = ControlCore(self.new_id, node_cache=NodeCache(self.small))
         self.core.touch_all(self.snapshot)
         self.wake_scheduled = float("inf")
-        spec = ClusterSpec(name="default", task_history_limit=3)
+        spec = with_defaults(ClusterSpec(name="default", task_history_limit=3))
         self.commit("api", [Create(Cluster(id="c", spec=spec, feature_level=features.SUPPORTED))])
         self.commit(
             "api",
@@ -470,6 +471,12 @@ class World:
     def _api(self, changes: Sequence[Change]) -> None:
         result = self.commit("api", changes)
         assert not result.error_kind, result.error
+
+    def set_defaults(self, level: int) -> None:
+        """For a test of an upgraded swarm that has not opted in to the later defaults."""
+        cluster = copy_of(self.snapshot.cluster)
+        cluster.spec.defaults_level = level
+        self._api([Update(cluster)])
 
     def scale(self, service_id: str, replicas: int) -> None:
         def change(spec: ServiceSpec) -> None:

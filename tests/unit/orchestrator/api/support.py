@@ -32,9 +32,10 @@ from orchestrator.client.target import Target
 from orchestrator.findings.observer import Observer
 from orchestrator.identity.authority import RootAuthority
 from orchestrator.identity.membership import bootstrap_objects
+from orchestrator.manager.bootstrap import with_defaults
 from orchestrator.notifications.notifier import Notifier
 from orchestrator.notifications.webhook import receiver
-from orchestrator.store import Change, Snapshot, Store, Transactions
+from orchestrator.store import Change, Snapshot, Store, Transactions, copy_of
 from tests.support.clock import ManualClock
 from tests.support.consensus import LocalConsensus
 from tests.support.supervision import StrictSupervisor
@@ -55,6 +56,15 @@ class _OnlyImageConfigs:
         return call
 
     unary_stream = stream_unary = stream_stream = unary_unary
+
+
+def upgraded(cluster: types_pb2.Cluster, level: int) -> types_pb2.Cluster:
+    """A copy at this feature level, without the defaults of a new swarm."""
+    older = copy_of(cluster)
+    older.feature_level = level
+    for field, _ in with_defaults(types_pb2.ClusterSpec()).ListFields():
+        older.spec.ClearField(field.name)
+    return older
 
 
 def no_agents(node: types_pb2.Node) -> Any:
@@ -140,7 +150,7 @@ class Api:
     async def start(self) -> Api:
         await self.transactions.commit(
             bootstrap_objects(
-                types_pb2.ClusterSpec(name="default"),
+                with_defaults(types_pb2.ClusterSpec(name="default")),
                 cluster_id="cluster1",
                 authority=self.authority,
                 node_id="m1",

@@ -10,6 +10,7 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.dispatcher.assignments.wire import Key
+from orchestrator.manager.bootstrap import with_defaults
 from orchestrator.store import Change, Create, Snapshot, Store, Transactions, features
 from tests.support.clock import ManualClock
 from tests.support.consensus import LocalConsensus
@@ -32,7 +33,9 @@ class World:
 
     async def initialize(self, nodes: int = 3) -> Snapshot:
         """A cluster with nodes n1, n2 … and the networks ingress, back and front."""
-        cluster = types.Cluster(id="c1", epoch=1, feature_level=features.SUPPORTED)
+        cluster = types.Cluster(
+            id="c1", epoch=1, feature_level=features.SUPPORTED, spec=with_defaults(types.ClusterSpec())
+        )
         cluster.ca.certificate_pem = b"the CA"
         return await self.commit(
             Create(cluster),

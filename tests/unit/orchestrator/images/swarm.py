@@ -12,6 +12,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.images import catalog, publishing
 from orchestrator.images.holders import ImageHolders
+from orchestrator.manager.bootstrap import with_defaults
 from orchestrator.store import Change, Create, Remove, Snapshot, Update, copy_of, features, kinds
 from orchestrator.store.snapshot import Stamp, apply_changes
 
@@ -47,7 +48,7 @@ class Swarm:
         self.disks: dict[str, set[str]] = defaultdict(set)  # node → image ids
         self.stuck: set[str] = set()  # nodes whose fetches never end
         self._numbers = 0
-        self.commit([Create(types.Cluster(id="cluster", feature_level=level))])
+        self.commit([Create(types.Cluster(id="cluster", feature_level=level, spec=with_defaults(types.ClusterSpec())))])
         self.join(*names)
 
     def commit(self, changes: Sequence[Change]) -> None:

@@ -263,9 +263,9 @@ def test_a_full_node_does_not_pass_an_expendable_image_on_and_the_name_goes_with
     assert catalog.by_name(swarm.snapshot, "shop:1") is None
 
 
-def opt_in(swarm: Swarm) -> Swarm:
+def set_defaults(swarm: Swarm, level: int) -> Swarm:
     cluster = copy_of(swarm.snapshot.cluster)
-    cluster.spec.defaults_level = LIMITED_GARBAGE
+    cluster.spec.defaults_level = level
     swarm.commit([Update(cluster)])
     return swarm
 
@@ -285,7 +285,7 @@ def names(swarm: Swarm, repository: str) -> set[str]:
 
 
 def test_deployments_leave_a_limited_number_of_images_and_names_for_a_week() -> None:
-    swarm = opt_in(Swarm("a", "b", level=features.SUPPORTED))
+    swarm = Swarm("a", "b", level=features.SUPPORTED)
     deploy_many(swarm, range(1))
     swarm.publish("shop:good", "0", "a")
     swarm.deploy("old", "worker:0")
@@ -303,11 +303,11 @@ def test_an_upgraded_swarm_keeps_old_images_until_it_opts_in_or_nears_its_limit(
 ) -> None:
     assert holders.KEPT_WITHOUT_DEFAULTS < NEAR * publishing.MAX_IMAGES
     monkeypatch.setattr(holders, "KEPT_WITHOUT_DEFAULTS", 5)
-    swarm = Swarm("a", "b", level=features.SUPPORTED)
+    swarm = set_defaults(Swarm("a", "b", level=features.SUPPORTED), LIMITED_GARBAGE - 1)
     deploy_many(swarm, range(20))
     swarm.settle(2 * holders.EXPENDABLE_AGE)
     assert len(expendable(swarm)) == 5
-    opt_in(swarm).settle()
+    set_defaults(swarm, LIMITED_GARBAGE).settle()
     assert not expendable(swarm)
 
 
@@ -322,7 +322,7 @@ def test_a_deployed_image_with_several_platforms_becomes_expendable() -> None:
 
 @pytest.mark.slow
 def test_deployments_and_previews_leave_nothing_that_grows() -> None:
-    swarm, sizes = opt_in(Swarm("a", "b", level=features.SUPPORTED)), []
+    swarm, sizes = Swarm("a", "b", level=features.SUPPORTED), []
     for number in range(0, 320, 4):
         swarm.build(f"preview-{number}:latest", f"preview {number}", "b")
         swarm.deploy("preview", f"preview-{number}:latest")

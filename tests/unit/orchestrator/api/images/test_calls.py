@@ -34,7 +34,7 @@ from orchestrator.images import catalog
 from orchestrator.images.publishing import own_bases
 from orchestrator.stacks.plan import BUILT, merged
 from orchestrator.store import Create, Remove, Snapshot, Update, copy_of, features, kinds
-from tests.unit.orchestrator.api.support import DIGEST, ServedApi, web
+from tests.unit.orchestrator.api.support import DIGEST, ServedApi, upgraded, web
 from tests.unit.orchestrator.images.swarm import image_id, ready_node
 
 ONE, TWO, ARM = map(image_id, ("one", "two", "arm"))
@@ -74,8 +74,8 @@ class Swarm:
 
     def set_cluster(self, level: int = features.IMAGES, registry: str = "") -> None:
         assert self.api.snapshot.cluster is not None
-        cluster = copy_of(self.api.snapshot.cluster)
-        cluster.feature_level, cluster.spec.default_registry = level, registry
+        cluster = upgraded(self.api.snapshot.cluster, level)
+        cluster.spec.default_registry = registry
         self.served.commit([Update(cluster)])
 
     def publish(self, name: str, *ids: str, on: str = "w1", inputs: str = "") -> messages.PublishImageResponse:

@@ -31,7 +31,7 @@ from orchestrator.client.caller import Caller
 from orchestrator.controllers import ControlCore
 from orchestrator.store import Create, SetTaskStatus, Update, copy_of, features, kinds
 from orchestrator.store.states import is_ended, is_serving, is_wanted
-from tests.unit.orchestrator.api.support import DIGEST, ServedApi, web
+from tests.unit.orchestrator.api.support import DIGEST, ServedApi, upgraded, web
 
 COMPOSE = """\
 services:
@@ -78,8 +78,9 @@ class Swarm:
         return {spec.task.container.image for spec in specs}
 
     def set_level(self, level: int, *, safe_updates: bool = True) -> None:
-        cluster = copy_of(self.api.snapshot.cluster)
-        cluster.feature_level, cluster.spec.safe_updates = level, safe_updates
+        """Makes it an upgraded swarm, which has opted in only to safe updates."""
+        cluster = upgraded(self.api.snapshot.cluster, level)
+        cluster.spec.safe_updates = safe_updates
         self.served.commit([Update(cluster)])
 
     def set_defaults(self, level: int) -> None:
@@ -119,7 +120,6 @@ class Swarm:
 def swarm(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Iterator[Swarm]:
     with ServedApi(tmp_path / "control.sock", lambda _: SilentAgent()) as served:
         made = Swarm(served, tmp_path, capsys)
-        made.set_level(features.SUPPORTED)
         work = served.run(made.start())
         yield made
         served.run(cancelled(work))
@@ -135,7 +135,7 @@ def test_a_failed_release_names_its_cause_and_changes_nothing(swarm: Swarm) -> N
     assert swarm.history()[:2] == ["3|current|back to 1", "2|rolled back|web, worker, config site"]
     assert f"app:2@{DIGEST[7:14]}" in swarm.run("stack history s")
     assert "app:1@" in swarm.run("stack history s").splitlines()[1]
-    assert len(swarm.run("stack rollback s").splitlines()) == 1
+    assert "no earlier release that served" in swarm.run("stack rollback s", 10), "a second call goes further back"
     assert "has not served" in swarm.run("stack rollback --to 2 s", 10)
     assert "has no release 9" in swarm.run("stack rollback --to 9 s", 3)
 
@@ -318,6 +318,7 @@ def test_a_deployment_that_scales_a_paused_service_succeeds_but_never_counts_as_
     swarm.deploy(good)
     bad = good.replace("web:1", "bad")
     assert swarm.deploy(bad, code=7).count("s_web is paused") == 1
+    swarm.set_defaults(8)  # so the deployment returns to one replica
     swarm.run("service scale -d s_web=2")
     printed = swarm.deploy(bad.replace("site", "other"), "-q --prune")
     assert "s_web is still paused" in printed and "Removing config s_site" in printed

@@ -6,6 +6,7 @@ import pytest
 from swarm.feature_levels import has_defaults
 
 from orchestrator.cli.commands.swarm import recommended
+from orchestrator.store import features
 from tests.unit.orchestrator.cli.commands.stack.test_releases import Swarm, swarm
 
 __all__ = ["swarm"]
@@ -25,6 +26,7 @@ def test_a_script_changes_nothing_without_yes(swarm: Swarm, monkeypatch: pytest.
 
 
 def test_a_terminal_asks_for_each_setting(swarm: Swarm, monkeypatch: pytest.MonkeyPatch) -> None:
+    swarm.set_level(features.SUPPORTED)
     monkeypatch.setattr(recommended, "sys", Mock())
     monkeypatch.setattr("typer.confirm", lambda question, err: "--patch-layers" in question)
     assert "Turned on --patch-layers." in swarm.run("swarm recommended")
