@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 from swarm.clock import duration
+from swarm.names import STACK_LABEL
 from swarm.v1 import control_pb2, types_pb2
+from swarm.v1.stacks_pb2 import RELEASE_STATE_SUPERSEDED
 from swarm.v1.traffic_pb2 import Traffic
 
 from orchestrator.api.listing import fitting
-from orchestrator.controllers.progress import RolloutProgress, TaskCounts
+from orchestrator.controllers.own_progress import measure_own
+from orchestrator.controllers.progress import RolloutProgress, TaskCounts, measure, measure_canary
+from orchestrator.services.edits import change_at, change_by
 from orchestrator.store import Snapshot
 
 MAX_TASKS = 2000  # in one message; failed and pending tasks come first
@@ -20,6 +24,24 @@ def summarize(counts: TaskCounts, service: types_pb2.Service) -> control_pb2.Ser
     return control_pb2.ServiceSummary(
         service=service, problem=problem, canary_running=len(counts.canary_tasks(service)), **found._asdict()
     )
+
+
+def watched_progress(
+    snapshot: Snapshot, service: types_pb2.Service, request: control_pb2.WatchServiceRequest, now: float
+) -> RolloutProgress:
+    """The progress of what the request asks about: a canary, one change, or the service."""
+    if request.canary:
+        return measure_canary(snapshot, service, now)
+    # Clients of the first release do not send `before`. They determine by themselves how earlier updates ended.
+    before = request.before if request.HasField("before") else service.update_status
+    if request.version:
+        return measure_own(snapshot, change_at(service, request.version), before, now)
+    release = snapshot.releases.numbered(service.spec.labels.get(STACK_LABEL, ""), request.release)
+    if release is None:
+        return measure(snapshot, service, before, now)
+    if release.state == RELEASE_STATE_SUPERSEDED:
+        return RolloutProgress(control_pb2.OUTCOME_OVERTAKEN, release.error)
+    return measure_own(snapshot, change_by(snapshot, release, service), before, now)
 
 
 def shown_progress(

@@ -40,6 +40,7 @@ from orchestrator.controllers.pods.updates import after_pod_failure, failed_in_p
 from orchestrator.controllers.service_view import ServiceState, ServiceView, Slot
 from orchestrator.controllers.slots import begin_update
 from orchestrator.queries.update_status import IN_PROGRESS, complete, set_status
+from orchestrator.services.failure_actions import keeping_later_edits
 from orchestrator.services.restarts import restart_at
 from orchestrator.services.rollbacks import stack_rollback_order
 from orchestrator.services.update_defaults import config_of, parallelism
@@ -121,7 +122,8 @@ def _advance(view: ServiceView, service: Service, slots: Sequence[Slot], changes
     if reason := update_failure(service, progress.failed, total):
         has_old_spec = _found_another_spec(view, service, slots)
         failed = after_pod_failure(view, service, reason, has_old_spec=has_old_spec)
-        return UpdateDecision(tuple(map(Update, failed)), has_failed=True)
+        partial = [] if view.sidecars else keeping_later_edits(view.snapshot, service, failed[0], view.now, view.new_id)
+        return UpdateDecision(tuple(partial or map(Update, failed)), has_failed=True)
     wake_at = earliest([*progress.settling, view.watched_until])
     if progress.dirty:
         due = [slot for slot in progress.dirty if view.watched_until is None or not is_healthy(slot.newest)]

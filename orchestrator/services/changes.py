@@ -9,6 +9,7 @@ from __future__ import annotations
 from swarm.errors import Conflict, FailedPrecondition, InvalidArgument, NotFound
 from swarm.feature_levels import DATA_UPGRADES, has_defaults
 from swarm.ids import IdSource
+from swarm.specs.comparison import with_settings
 from swarm.specs.scheduling.autoscaling import keep_count
 from swarm.specs.scheduling.modes import mode_name, replicas_of
 from swarm.v1 import types_pb2
@@ -16,8 +17,10 @@ from swarm.v1 import types_pb2
 from orchestrator.queries.pods import main_of, sidecars_of
 from orchestrator.queries.update_status import is_automatic_rollback, is_paused, set_status
 from orchestrator.services.databases import is_database
+from orchestrator.services.edits import OwnChange, change_at, forget_failures, own_failure, settings_of
 from orchestrator.services.gate import Admitted, Proposal, admit
 from orchestrator.services.references import with_object_ids
+from orchestrator.services.revisions import next_revision
 from orchestrator.services.rollbacks import remember_routes, restored_spec
 from orchestrator.services.routes import release_routes
 from orchestrator.services.verdicts import last_served, with_served
@@ -72,8 +75,7 @@ def update_service(
             # The user requested the spec that runs, so the rollback is no problem any more.
             changed.ClearField("update_status")
         return admit(snapshot, Proposal(service, changed, taken=taken))
-    number = 1 + max((revision.number for revision in snapshot.revisions.of_service(service.id)), default=0)
-    revision = types_pb2.ServiceRevision(id=ids(), service_id=service.id, number=number, spec=stored)
+    revision = next_revision(snapshot, service, stored, ids)
     written: Change = Create(revision)
     if (tried := snapshot.revisions.get(service.canary.revision_id)) is not None and tried.spec.task == stored.task:
         revision = copy_of(tried)  # the canary is promoted
@@ -110,25 +112,82 @@ def roll_back_service(
     snapshot: Snapshot, service: types_pb2.Service, version: int, now: float, number: int = 0
 ) -> Admitted:
     """Restores the task spec of revision `number`, or of the previous revision if `number` is 0. It ends a canary,
-    and without a number it then does nothing else.
+    and without a number it then does nothing else. Without a number it also joins a rollback that is under way.
 
     `restored_spec` says what else it restores. Raises FailedPrecondition, Conflict, NotFound."""
     check_updatable(service, version or service.meta.version)
-    changed = copy_of(service)
-    changed.ClearField("canary")
     if service.HasField("canary") and number in (0, snapshot.revisions[service.revision_id].number):
+        changed = copy_of(service)
+        changed.ClearField("canary")
         return Admitted([Update(changed)])
     if not number and _went_back_unasked(snapshot, service):
         return Admitted([], [f"service {service.spec.name} went back already; --to chooses an earlier revision"])
+    is_rolling_back = service.update_status.state == types_pb2.UPDATE_STATE_ROLLBACK_STARTED
+    if not number and is_rolling_back and not is_automatic_rollback(service):
+        return Admitted([], [f"service {service.spec.name} is rolling back already; --to chooses another revision"])
     previous = _numbered(snapshot, service, number) if number else snapshot.revisions.get(service.previous_revision_id)
     if previous is None:
         raise FailedPrecondition(_without_previous(snapshot, service))
-    if not number and (one_way := snapshot.releases.one_way_between(previous, snapshot.revisions[service.revision_id])):
+    if not number:
+        _check_not_one_way(snapshot, service, previous)
+    return _return_to(snapshot, service, previous, now, number)
+
+
+def undo_own_failure(
+    snapshot: Snapshot, service: types_pb2.Service, user: str, now: float, *, ids: IdSource
+) -> Admitted | None:
+    """The second half of `update || rollback`: undoes only what the user's failed command has changed.
+
+    None if no command has failed, or if `roll_back_service` does just that. Raises what that raises."""
+    if (failed := own_failure(service, user, now)) is None:
+        return None
+    own, name = change_at(service, failed.index + 1), service.spec.name
+    service = copy_of(service)
+    forget_failures(service, user)
+
+    def staying(reason: str) -> Admitted:
+        warning = f"{reason}, so nothing rolls back; to roll back anyway, repeat the command"
+        return Admitted([Update(service)], [warning])
+
+    if reason := _why_nothing_is_left(snapshot, own, failed):
+        return staying(reason)
+    served = snapshot.revisions.get(failed.served_revision_id)
+    if served is None or service.revision_id == failed.revision_id or not service.previous_revision_id:
+        return None
+    spec = with_settings(restored_spec(snapshot, service, served)[0], service.spec, settings_of(own.later))
+    if spec.task == service.spec.task:
+        return staying(f"nothing is left of your last change of service {name}")
+    _check_not_one_way(snapshot, service, served)
+    revision = next_revision(snapshot, service, spec, ids)
+    changes, warnings = _return_to(snapshot.with_changes([Create(revision)]), service, revision, now, revision.number)
+    kept = f"service {name} keeps what was changed after your update"
+    return Admitted([Create(revision), *changes], [*warnings, kept])
+
+
+def _why_nothing_is_left(snapshot: Snapshot, own: OwnChange, failed: types_pb2.Edit) -> str:
+    """Of a failed command. Empty if a rollback may have something to undo."""
+    change = f"your last change of service {own.service.spec.name}"
+    if sentence := own.overtaken():
+        return f"your last change was overtaken when {sentence}"
+    if failed.revision_id == failed.served_revision_id == last_served(snapshot, own.service):
+        return f"{change} replaced no tasks"
+    return f"{change} was rolled back already" if own.later and own.is_undone(snapshot) else ""
+
+
+def _check_not_one_way(snapshot: Snapshot, service: types_pb2.Service, previous: types_pb2.ServiceRevision) -> None:
+    if one_way := snapshot.releases.one_way_between(previous, snapshot.revisions[service.revision_id]):
         raise FailedPrecondition(
             f'service "{service.spec.name}" failed with its previous version on the data of release {one_way.number}, '
             f"which was approved as one-way; deploy a fix, or return to its snapshots as `swarmctl status` says; "
             f"--to {previous.number} starts that revision on today's data"
         )
+
+
+def _return_to(
+    snapshot: Snapshot, service: types_pb2.Service, previous: types_pb2.ServiceRevision, now: float, number: int
+) -> Admitted:
+    changed = copy_of(service)
+    changed.ClearField("canary")
     restored, problem = restored_spec(snapshot, service, previous)
     changed.spec.CopyFrom(restored)
     gone = snapshot.missing(previous.spec.task)

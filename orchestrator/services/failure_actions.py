@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 from swarm.errors import FailedPrecondition, SwarmError
+from swarm.ids import IdSource
+from swarm.specs.comparison import with_settings
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.queries.update_status import cause_of, set_status
+from orchestrator.queries.update_status import cause_of, reason_of, set_status
 from orchestrator.services.databases import endangers_data, is_database, is_other_version, opened_revision
+from orchestrator.services.edits import after_first_change
 from orchestrator.services.gate import Proposal, admit, check_transaction
+from orchestrator.services.revisions import next_revision
 from orchestrator.services.rollbacks import restored_spec
 from orchestrator.services.update_defaults import failure_action
-from orchestrator.store import Snapshot, copy_of
+from orchestrator.store import Change, Create, Snapshot, copy_of
 
 
 def after_failure(
@@ -34,6 +38,31 @@ def after_failure(
         service = copy_of(service)
         service.previous_revision_id = ""  # so no client advises a rollback
     return paused(snapshot, service, reason, now)
+
+
+def keeping_later_edits(
+    snapshot: Snapshot, failed: types.Service, back: types.Service, now: float, ids: IdSource
+) -> list[Change]:
+    """What to do instead of the rollback to `back`, if the failed tasks had the changes of several commands. Empty otherwise.
+
+    Only the first change is undone. The later ones may be the cause, so they are an update again, which can fail in turn."""
+    if back.update_status.state != types.UPDATE_STATE_ROLLBACK_STARTED:
+        return []
+    if not (settings := after_first_change(failed, back.spec)):
+        return []
+    changed = copy_of(back)
+    changed.spec.CopyFrom(with_settings(back.spec, failed.spec, settings))
+    revision = next_revision(snapshot, failed, changed.spec, ids)
+    changed.revision_id, changed.previous_revision_id = revision.id, back.revision_id
+    set_status(
+        snapshot, changed, types.UPDATE_STATE_UPDATING, now, cause=types.UPDATE_CAUSE_FAILURE, reason=reason_of(back)
+    )
+    try:
+        changes = admit(snapshot, Proposal(failed, changed, [Create(revision)], is_rollback=True)).changes
+        check_transaction(snapshot, changes, None)
+    except SwarmError:
+        return []  # they cannot stand alone
+    return changes
 
 
 def paused(snapshot: Snapshot, service: types.Service, reason: str, now: float) -> types.Service:

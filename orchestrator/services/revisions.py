@@ -1,19 +1,25 @@
-"""Compares the revisions of a service."""
+"""Makes and compares the revisions of a service."""
 
 from __future__ import annotations
 
 from copy import deepcopy
 
+from swarm.ids import IdSource
 from swarm.specs.containers.secret_variables import secrets_of
 from swarm.specs.containers.task_parts import containers_of
 from swarm.specs.manifests import clear_later_settings, is_of_manifest
 from swarm.specs.scheduling.constraints import parse_constraint
 from swarm.specs.scheduling.modes import is_job
-from swarm.v1.types_pb2 import Node, ServiceRevision, TaskSpec
+from swarm.v1.types_pb2 import Node, Service, ServiceRevision, ServiceSpec, TaskSpec
 
 from orchestrator.store import Snapshot, features
 
 KEPT_REVISIONS = 10  # newest revisions of each service, for `service history` and `service rollback --to`
+
+
+def next_revision(snapshot: Snapshot, service: Service, spec: ServiceSpec, ids: IdSource) -> ServiceRevision:
+    number = 1 + max((revision.number for revision in snapshot.revisions.of_service(service.id)), default=0)
+    return ServiceRevision(id=ids(), service_id=service.id, number=number, spec=spec)
 
 
 def replaces(new: ServiceRevision, old: ServiceRevision) -> bool:

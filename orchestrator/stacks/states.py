@@ -6,7 +6,8 @@
     –                  SERVED       `releases.history`         it adopts what other commands made
     PENDING            UPDATING     `releases.progression`     all its objects are written
     PENDING, UPDATING  SUPERSEDED   `releases.history`         a new release prunes, or names all services that it changes
-    UPDATING           SUPERSEDED   `releases.outcomes`        a later release or another command changed one of them
+    PENDING            SUPERSEDED   `releases.progression`     a command gave one of its settings another value
+    UPDATING           SUPERSEDED   `releases.outcomes`        a command did that, or a later release took a service
     UPDATING           SERVED       `releases.outcomes`        they have converged
     UPDATING           PAUSED       `releases.outcomes`        they have, but an earlier update is still paused
     PENDING, UPDATING  ROLLED_BACK  `releases.rollbacks`       it failed, and there is something to return to
@@ -71,5 +72,5 @@ def approval_advice(stack: str, request: int) -> str:
 
 def shrink(rehearsal: Release) -> None:
     """A report keeps no secrets and no images."""
-    for field in ("contents", "images", "logins", "pruning", "policy"):
+    for field in ("contents", "images", "logins", "pruning", "policy", "uncounted"):
         rehearsal.ClearField(field)

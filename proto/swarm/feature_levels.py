@@ -67,6 +67,7 @@ WATCHED_WORKERS = 10  # as a default: an update watches tasks without a port or 
 FAILED_REQUESTS = 10  # as defaults: a lasting share of failed requests is a problem, and so is an unknown state
 READ_BACK = 10  # `BackupStatus.read_backs`, and agents check repositories; as a default: backups are read back
 EXPECTED_TASKS = 10  # as defaults: a service without its expected tasks is a problem, and updates keep old tasks
+OWN_CHANGES = 10  # `Service.edits`, so that waits and rollbacks tell one change from those of other users
 SILENT_HOSTS = (
     10  # as defaults: writers of shared storage wait for a silent host, and lost jobs obey their restart policy
 )

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from functools import partial
 
+from swarm.audit.calls import acting_for, current_call
 from swarm.errors import InvalidArgument, SwarmError
 from swarm.feature_levels import check_managers
 from swarm.identity.authorization import is_member
@@ -16,6 +17,7 @@ from swarm.specs.images.registries import registry_of
 from swarm.specs.services import check_service_spec
 from swarm.specs.teams.ownership import default_network_of
 from swarm.v1 import control_pb2, types_pb2
+from swarm.v1.audit_pb2 import Actor
 from swarm.v1.node_pb2 import ResolveImageResponse
 from swarm.v1.traffic_pb2 import Traffic
 
@@ -25,7 +27,7 @@ from orchestrator.api.credentials import check_service_login, own_auth
 from orchestrator.api.images.resolving import Hosts, OwnImage, find_own
 from orchestrator.api.images.trust import TrustCalls
 from orchestrator.api.listing import fitting
-from orchestrator.api.progress import comparison, shown_progress, summarize
+from orchestrator.api.progress import comparison, shown_progress, summarize, watched_progress
 from orchestrator.api.services import port_conflicts, requests
 from orchestrator.api.services.image_configs import read_config
 from orchestrator.api.services.image_ports import set_image_ports
@@ -36,7 +38,7 @@ from orchestrator.api.services.port_conflicts import check_ports_free, check_pro
 from orchestrator.api.traffic import read_traffic
 from orchestrator.api.volumes import moves as moving
 from orchestrator.controllers.moves import begin_moves
-from orchestrator.controllers.progress import TaskCounts, measure, measure_canary
+from orchestrator.controllers.progress import TaskCounts
 from orchestrator.controllers.stall_reason import SLOW
 from orchestrator.findings.routes.proxies import missing_proxies
 from orchestrator.identity.membership import require_cluster
@@ -48,6 +50,7 @@ from orchestrator.objects.networks import create_network
 from orchestrator.queries.lookup import find_service
 from orchestrator.services import changes as services
 from orchestrator.services.canaries import as_promoted
+from orchestrator.services.edits import note_failure
 from orchestrator.services.gate import Admitted
 from orchestrator.services.guard_warnings import removal_warnings
 from orchestrator.services.routes import check_routes, check_secrets, release_routes
@@ -58,6 +61,7 @@ from orchestrator.teams.builds import rights_of
 from orchestrator.teams.sight import seen_by, seen_service_ids
 
 COMPARE_INTERVAL = 1.0  # seconds between two readings of the proxies for one watcher
+RELEASE_INTERVAL = 1.0  # seconds between two looks at the release for which a watcher waits
 WATCH_DELAY_PER_TASK = 1e-4  # seconds between updates for each task of the service, so once a second for 10,000 tasks
 SpecRequest = control_pb2.CreateServiceRequest | control_pb2.UpdateServiceRequest
 
@@ -135,6 +139,9 @@ class ServiceCalls(TrustCalls):
     async def UpdateService(
         self, request: control_pb2.UpdateServiceRequest, context: Context
     ) -> control_pb2.UpdateServiceResponse:
+        user = (current_call().actor or Actor()).user
+        if request.failed_version:
+            return await self._note_failure(request, user)
         warnings = self._check_login(request)
         if request.take_routes and (request.rollback or request.promote or not request.version):
             raise InvalidArgument("take_routes: only an update with a spec and a version can take routes")
@@ -148,11 +155,11 @@ class ServiceCalls(TrustCalls):
             new_ports = [port for port in request.spec.ports if port not in current.spec.ports]
             await check_ports_free(self.store.snapshot(), new_ports, self.agent_channel)
         now = self.clock.wall()
-        change = partial(requests.change_service, request=request, now=now, ids=self.ids)
+        change = partial(requests.change_service, request=request, now=now, ids=self.ids, user=user)
         if request.rollback or request.promote:
             warnings += await self._admit_changes(request.request_id, lambda snapshot: change(snapshot).changes)
         if request.dry_run:
-            preview = partial(requests.preview_change, request=request, now=now, ids=self.ids)
+            preview = partial(requests.preview_change, request=request, now=now, ids=self.ids, user=user)
             response = await in_thread(await self._read(), preview, about=request)
             response.warnings[:] = [*warnings, *response.warnings]
             return response
@@ -161,6 +168,19 @@ class ServiceCalls(TrustCalls):
         if service.spec.routes != current.spec.routes:
             await self.until_served(service.spec)
         return control_pb2.UpdateServiceResponse(service=service, warnings=warnings)
+
+    async def _note_failure(
+        self, request: control_pb2.UpdateServiceRequest, user: str
+    ) -> control_pb2.UpdateServiceResponse:
+        def decide(snapshot: Snapshot) -> list[Change]:
+            return note_failure(
+                find_service(snapshot, request.reference), request.failed_version, user, self.clock.wall()
+            )
+
+        if not request.dry_run:
+            with acting_for(Actor()):  # it changes no setting, so the audit log must not show an update
+                await self._write(types_pb2.Service, request.request_id, decide)
+        return control_pb2.UpdateServiceResponse(service=find_service(self.store.snapshot(), request.reference))
 
     async def SetServiceStopped(
         self, request: control_pb2.SetServiceStoppedRequest, context: Context
@@ -367,13 +387,13 @@ class ServiceCalls(TrustCalls):
             shown: control_pb2.ServiceProgress | None = None
             compares, traffic, read_at = request.compare or request.canary, Traffic(), float("-inf")
             while service is not None:
-                # Clients of the first release do not send `before`. They determine by themselves how earlier updates ended.
-                before = request.before if request.HasField("before") else service.update_status
-                measuring = measure_canary if request.canary else partial(measure, before=before)
-                progress = await in_thread(snapshot, partial(measuring, service=service, now=self.clock.wall()))
+                measuring = partial(watched_progress, service=service, request=request, now=self.clock.wall())
+                progress = await in_thread(snapshot, measuring)
                 current = await in_thread(snapshot, partial(shown_progress, service=service, progress=progress))
                 compares |= service.update_status.state == types_pb2.UPDATE_STATE_UPDATING
                 timeout = progress.stable_in or (None if progress.outcome else SLOW)
+                if request.release:
+                    timeout = timeout and min(timeout, RELEASE_INTERVAL)
                 if compares and service.spec.routes:
                     if progress.outcome or self.clock.monotonic() >= read_at + COMPARE_INTERVAL:
                         traffic = await read_traffic(snapshot, self.agent_channel, service_ids=[service.id])

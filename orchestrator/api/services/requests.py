@@ -18,7 +18,14 @@ from orchestrator.controllers.preview import preview
 from orchestrator.controllers.rebalancing import Move, Plan, plan_moves
 from orchestrator.queries.lookup import find
 from orchestrator.services.canaries import as_canary, as_promoted
-from orchestrator.services.changes import check_updatable, roll_back_service, scale_sidecars, update_service
+from orchestrator.services.changes import (
+    check_updatable,
+    roll_back_service,
+    scale_sidecars,
+    undo_own_failure,
+    update_service,
+)
+from orchestrator.services.edits import with_edits
 from orchestrator.services.gate import Admitted
 from orchestrator.services.verdicts import outcomes
 from orchestrator.services.volume_changes import mount_warnings
@@ -42,14 +49,18 @@ def scaled_spec(service: types_pb2.Service, spec: types_pb2.ServiceSpec) -> type
 
 
 def change_service(
-    snapshot: Snapshot, request: control_pb2.UpdateServiceRequest, now: float, *, ids: IdSource
+    snapshot: Snapshot, request: control_pb2.UpdateServiceRequest, now: float, *, ids: IdSource, user: str = ""
 ) -> Admitted:
     """The changes for an UpdateService request. It asks for a rollback, a promotion, a new spec, or only other replicas."""
     service = find(snapshot, kinds.SERVICE, request.reference)
-    changes, warnings = _change(snapshot, service, request, now, ids)
+    undone = None
+    if request.rollback and not request.revision:
+        check_updatable(service, request.version or service.meta.version)
+        undone = undo_own_failure(snapshot, service, user, now, ids=ids)
+    changes, warnings = undone or _change(snapshot, service, request, now, ids)
     written = (each.object for each in changes if isinstance(each, Update) and each.object.id == service.id)
     changed = next((each for each in written if isinstance(each, types_pb2.Service)), service)
-    return Admitted(changes, [*warnings, *mount_warnings(service.spec, changed.spec)])
+    return Admitted(with_edits(snapshot, changes, user), [*warnings, *mount_warnings(service.spec, changed.spec)])
 
 
 def _change(
@@ -76,11 +87,11 @@ def _change(
 
 
 def preview_change(
-    snapshot: Snapshot, request: control_pb2.UpdateServiceRequest, now: float, *, ids: IdSource
+    snapshot: Snapshot, request: control_pb2.UpdateServiceRequest, now: float, *, ids: IdSource, user: str = ""
 ) -> control_pb2.UpdateServiceResponse:
     """Shows the effects of `change_service` without committing anything. A new canary is shown in the service's spec."""
     service_id = find(snapshot, kinds.SERVICE, request.reference).id
-    changes, warnings = change_service(snapshot, request, now, ids=ids)
+    changes, warnings = change_service(snapshot, request, now, ids=ids, user=user)
     after = snapshot.with_changes(changes)
     found = preview(after, service_id, now)
     shown = control_pb2.UpdatePreview(

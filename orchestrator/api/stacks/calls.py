@@ -61,7 +61,7 @@ from orchestrator.delivery.releases.options import ReleaseOptions
 from orchestrator.delivery.requests.approval import approve
 from orchestrator.delivery.requests.deploying import abandon, deploy
 from orchestrator.delivery.requests.history import described
-from orchestrator.delivery.requests.rollbacks import roll_back
+from orchestrator.delivery.requests.rollbacks import roll_back, staying
 from orchestrator.findings.storage.room import room_warnings
 from orchestrator.findings.storage.volumes import interval_warnings
 from orchestrator.images.trust import added_by_specs, has_rules
@@ -155,6 +155,7 @@ class StackCalls(ServiceCalls):
             number=request.number,
             options=options,
             crosses_one_way=request.crosses_one_way,
+            if_failed=request.if_failed,
         )
         if request.dry_run:
             made = await in_thread(snapshot, partial(decide, now=self.clock.wall(), ids=self.ids, dry_run=True))
@@ -164,7 +165,7 @@ class StackCalls(ServiceCalls):
             if trial.is_new:
                 warnings = await self._admit_images(added_by_specs(snapshot, trial.release.contents.services))
                 decide = partial(decide, options=replace(options, warnings=warnings))
-        return await self._submit(request.request_id, decide)
+        return await self._submit(request.request_id, decide, unchanged=partial(staying, name=request.name))
 
     async def ApproveStack(self, request: control.ApproveStackRequest, context: Context) -> control.ReleaseProgress:
         await self._read()
@@ -261,16 +262,26 @@ class StackCalls(ServiceCalls):
         return list(dict.fromkeys(warning for some in warnings for warning in some))
 
     async def _submit(
-        self, request_id: str, decide: Callable[..., Submitted], *, about: Message | None = None
+        self,
+        request_id: str,
+        decide: Callable[..., Submitted],
+        *,
+        about: Message | None = None,
+        unchanged: Callable[[Snapshot], Submitted] | None = None,
     ) -> control.ReleaseProgress:
+        """`unchanged` answers again if the request made no release, but a second decision would."""
+        idle_id = f"{request_id} unchanged" if request_id and unchanged else ""
+
         async def attempt() -> Submitted:
             if release := self._submitted_by(request_id):
                 return Submitted([], release)
+            if unchanged and self.store.written_by(idle_id) is not None:
+                return unchanged(self.store.snapshot())
             if current_peer().followed_stack:
                 deploying(self.store.snapshot(), current_peer())  # a rollback may have paused it meanwhile
             timed = partial(decide, now=self.clock.wall(), ids=self.ids)
             made = await in_thread(self.store.snapshot(), timed, about=about)
-            await self.releases.commit(made.commits, request_id if made.is_new else "")
+            await self.releases.commit(made.commits, request_id if made.is_new else idle_id)
             return made
 
         async with self._writing:

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Annotated, Any
 
 import typer
-from swarm.errors import InvalidArgument
+from swarm.errors import Conflict, InvalidArgument
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
@@ -116,6 +116,8 @@ class FileCommands(ObjectCommands):
         def roll_one(name: str) -> None:
             changed = files.take_newest(managers, behind[name], file)
             show_warnings(changed.response.warnings)
+            if files.behind([changed.response.service], file):
+                raise Conflict(f'another command gave {self._kind} "{file.spec.name}" newer content, which {name} gets')
             if files.follows_content(behind[name], file):
                 finish(managers, name, changed, options, dry_run=False)
             else:

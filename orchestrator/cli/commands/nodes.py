@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Annotated, Any
 
 import typer
-from swarm.errors import InvalidArgument, NotFound, SwarmError, Unavailable
+from swarm.errors import Conflict, InvalidArgument, NotFound, SwarmError, Unavailable
 from swarm.specs.syntax.fields import labels
 from swarm.specs.syntax.removals import remove_keys
 from swarm.task_causes import has_left, why_unfit
@@ -39,6 +39,7 @@ from orchestrator.cli.objects.task_table import TaskListOptions, print_tasks
 from orchestrator.cli.progress.flags import show_warnings
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client import contexts
+from orchestrator.client.authors import last_author
 from orchestrator.client.calls import listed
 from orchestrator.client.objects import AVAILABILITIES, SELF, change_node, get_node, resolve_self, self_id
 from orchestrator.wording.objects import identity_of, manager_statuses, name_of, only_node
@@ -236,10 +237,10 @@ def _to_promote(managers: Managers, reference: str) -> str:
 def _follow_role(context: typer.Context, managers: Managers, node: types.Node, *, is_manager: bool) -> None:
     contexts.note_role(context.find_root().obj.context_name, node.id, is_manager=is_manager)
     if not is_manager:
-        _until_worker(managers, node)
+        _until_worker(context, managers, node)
 
 
-def _until_worker(managers: Managers, node: types.Node) -> None:
+def _until_worker(context: typer.Context, managers: Managers, node: types.Node) -> None:
     """Waits until a demoted manager has left the Raft group and its host knows this, at most for DEMOTION_TIMEOUT seconds."""
     deadline = time.monotonic() + DEMOTION_TIMEOUT
     while node.role == types.NODE_ROLE_MANAGER or _host_is_manager(node):
@@ -254,6 +255,10 @@ def _until_worker(managers: Managers, node: types.Node) -> None:
             node = get_node(managers, node.id)
         except (NotFound, Unavailable):  # it was removed; or it is the manager that we talk to, which has stopped
             return
+        if node.spec.desired_role == types.NODE_ROLE_MANAGER:
+            contexts.note_role(context.find_root().obj.context_name, node.id, is_manager=True)
+            who = last_author(session(context), "node update", name_of(node))
+            raise Conflict(f"your demotion was overtaken: {who} promoted node {name_of(node)} again")
 
 
 def _host_is_manager(node: types.Node) -> bool:

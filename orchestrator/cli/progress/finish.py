@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.routes import note_routes
 from orchestrator.cli.invocation import Managers
@@ -33,4 +35,5 @@ def finish(
     if not options.detach:
         from orchestrator.cli.progress import wait  # not for `--help`
 
-        wait.wait(managers, changed.response.service, quiet=options.quiet, timeout=wait_seconds(options), canary=canary)
+        waiting = partial(wait.wait, canary=True) if canary else wait.wait_for_own
+        waiting(managers, changed.response.service, quiet=options.quiet, timeout=wait_seconds(options))

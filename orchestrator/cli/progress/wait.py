@@ -16,7 +16,7 @@ from types import FrameType
 from typing import TYPE_CHECKING
 
 from swarm.advice import Origin, swarmctl
-from swarm.errors import DeadlineExceeded, NotFound, SwarmError, Unavailable
+from swarm.errors import Conflict, DeadlineExceeded, NotFound, SwarmError, Unavailable
 from swarm.names import STACK_LABEL
 from swarm.specs.scheduling.modes import is_job
 from swarm.v1 import control_pb2 as control
@@ -35,6 +35,8 @@ from orchestrator.wording import words
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
 
+REPORT_TIMEOUT = 5.0  # seconds
+
 
 @dataclass(frozen=True)
 class Timeouts:
@@ -48,8 +50,26 @@ class NotConverged(DeadlineExceeded):
     """A service's change failed, or it took longer than the user wants to wait."""
 
 
+class Overtaken(Conflict):
+    """Another command has given a setting of the change another value."""
+
+
 class _TimeIsUp(Exception):
     """The user's waiting time is over. This is not a TimeoutError, because a failed connection raises that too."""
+
+
+def wait_for_own(managers: Caller[ControlStub], service: types.Service, *, quiet: bool, timeout: float | None) -> None:
+    """Like `wait`, for the change that this command has just made. Also raises Overtaken.
+
+    The managers learn of a failure, so that `update || rollback` undoes nothing else."""
+    try:
+        wait(managers, service, quiet=quiet, timeout=timeout, version=service.meta.version)
+    except (NotConverged, Overtaken):
+        if service.edits:
+            request = control.UpdateServiceRequest(reference=service.id, failed_version=service.meta.version)
+            with contextlib.suppress(SwarmError):  # the user needs the first error
+                managers.call(lambda stub: stub.UpdateService, request, timeout=REPORT_TIMEOUT)
+        raise
 
 
 def wait(
@@ -62,15 +82,20 @@ def wait(
     canary: bool = False,
     explains: bool = True,
     known: control.ServiceProgress | None = None,
+    version: int = 0,
+    release: int = 0,
 ) -> None:
     """Waits until a change of a service has finished. `service` is the service after the change. With `canary`, it
     waits for the tasks of the service's canary. `known`: its outcome, if the caller has that already. `explains`: show
-    the last lines of a failed task, or a note on Ctrl-C.
+    the last lines of a failed task, or a note on Ctrl-C. `version` and `release` are as in `WatchServiceRequest`.
 
     Raises NotConverged if the change failed, or after `timeout` seconds.
     """
     tracker, name = Tracker(canary=canary), service.spec.name
     shown = display(quiet)
+    request = control.WatchServiceRequest(
+        reference=service.id, before=service.update_status, canary=canary, version=version, release=release
+    )
 
     def explain() -> None:
         if explains and not quiet and tracker.latest.tasks:
@@ -78,7 +103,7 @@ def wait(
 
     try:
         with shown, _alarm(timeout):
-            watched = _watch(managers, service, timeouts or Timeouts(), shown.problem, canary=canary)
+            watched = _watch(managers, service, request, timeouts or Timeouts(), shown.problem)
             for progress in [known] if known else watched:
                 for problem in tracker.feed(with_outcome(progress, service, lambda: _tasks(managers, service))):
                     shown.problem(problem)
@@ -150,20 +175,21 @@ def _tasks(managers: Caller[ControlStub], service: types.Service) -> Iterator[ty
 def _watch(
     managers: Caller[ControlStub],
     service: types.Service,
+    request: control.WatchServiceRequest,
     timeouts: Timeouts,
     warn: Callable[[str], None],
-    *,
-    canary: bool,
 ) -> Iterator[control.ServiceProgress]:
     """Yields the service's progress. Retries if a manager does not know a new service yet, or if no manager responds: the
-    change continues without this client. Raises Unavailable after a long outage."""
-    request = control.WatchServiceRequest(reference=service.id, before=service.update_status, canary=canary)
+    change continues without this client. Raises Unavailable after a long outage, and Overtaken."""
     started, outage, warned = time.monotonic(), Outage(timeouts.outage), False
     while True:
         try:
             for progress in managers.stream(lambda stub: stub.WatchService, lambda: request):
                 outage.recovered()
                 warned = False
+                if progress.outcome == control.OUTCOME_OVERTAKEN:
+                    inspect = swarmctl("service inspect --pretty {}", service.spec.name)
+                    raise Overtaken(f"your change was overtaken: {progress.message}; see `{inspect}`")
                 yield progress
             return
         except NotFound as error:

@@ -39,6 +39,7 @@ def options_of(rehearsal: Release) -> ReleaseOptions:
         team=rehearsal.team,
         actor=rehearsal.actor,
         request=rehearsal.request,
+        uncounted=rehearsal.uncounted,
         policy=rehearsal.policy if rehearsal.HasField("policy") else None,
     )
 

@@ -19,7 +19,7 @@ from swarm.specs.manifests import is_hook
 from swarm.specs.scheduling.modes import is_job
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import UpdateObjectRequest
-from swarm.v1.stacks_pb2 import Release, ReleasedService
+from swarm.v1.stacks_pb2 import RELEASE_SOURCE_AUTOMATIC_ROLLBACK, Release, ReleasedService
 
 from orchestrator.controllers.modes.stopped import with_stopped
 from orchestrator.controllers.progress import TaskCounts
@@ -32,6 +32,7 @@ from orchestrator.delivery.releases.reverting import as_rollback
 from orchestrator.objects import networks, plain
 from orchestrator.objects.logins import with_service_login
 from orchestrator.services import changes as services
+from orchestrator.services.edits import with_edits
 from orchestrator.services.gate import Admitted, check_transaction
 from orchestrator.services.verdicts import is_held_back
 from orchestrator.stacks import plan
@@ -192,6 +193,8 @@ class Draft:
         for each in self.release.logins:
             if each.service == spec.name:
                 changes = with_service_login(snapshot, changes, old.id, each.login)
+        if not self.is_trial and self.release.source != RELEASE_SOURCE_AUTOMATIC_ROLLBACK:
+            changes = with_edits(snapshot, changes, self.release.actor.user, self.release.number)
         self._add(changes)
         (new,) = self.snapshot.services.named(spec.name)
         self._record(old, new, warnings)

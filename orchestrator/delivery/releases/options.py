@@ -32,6 +32,8 @@ class ReleaseOptions:
     rehearsal: Rehearsal | None = None
     restores: int = 0  # the number of the release to which it returns
     one_way: bool = False
+    keeps_edits_since: int = 0
+    uncounted: Sequence[str] = ()
     steps: Sequence[str] = ()  # its first lines
     warnings: Sequence[str] = ()
 

@@ -9,13 +9,21 @@ from swarm.errors import Conflict, DeadlineExceeded, SwarmError
 from swarm.specs.scheduling.modes import is_job
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
-from swarm.v1.control_pb2 import OUTCOME_CONVERGED, OUTCOME_FAILED, OUTCOME_ROLLED_BACK, OUTCOME_UNSPECIFIED
+from swarm.v1.control_pb2 import (
+    OUTCOME_CONVERGED,
+    OUTCOME_FAILED,
+    OUTCOME_OVERTAKEN,
+    OUTCOME_ROLLED_BACK,
+    OUTCOME_UNSPECIFIED,
+)
 
+from orchestrator.controllers.own_progress import measure_own
 from orchestrator.controllers.progress import RolloutProgress, closed_port, measure, vacancy
 from orchestrator.delivery.releases.data import fallback_of
 from orchestrator.delivery.releases.scope import taken_from
 from orchestrator.queries.update_status import is_automatic_rollback, is_paused, reason_of
 from orchestrator.services.crashes import last_crash
+from orchestrator.services.edits import change_by
 from orchestrator.services.update_defaults import failure_action
 from orchestrator.services.verdicts import crash_after_update, is_held_back
 from orchestrator.store import Snapshot, earliest
@@ -42,7 +50,7 @@ def outcome_of(snapshot: Snapshot, release: stacks.Release, now: float) -> Outco
     taken = taken_from(release, snapshot.releases.named(release.stack))
     deciding = [entry for entry in release.services if entry.decides]
     try:
-        measured = [_measure(snapshot, entry, now) for entry in deciding if entry.name not in taken]
+        measured = [_measure(snapshot, release, entry, now) for entry in deciding if entry.name not in taken]
     except Conflict as error:
         return Outcome(stacks.RELEASE_STATE_SUPERSEDED, error)
     if failure := _failure(snapshot, release, measured):
@@ -57,20 +65,26 @@ def outcome_of(snapshot: Snapshot, release: stacks.Release, now: float) -> Outco
     return Outcome(stacks.RELEASE_STATE_PAUSED if is_partial else stacks.RELEASE_STATE_SERVED, warnings=warnings)
 
 
-def _measure(snapshot: Snapshot, entry: stacks.ReleasedService, now: float) -> _Measured:
+def _measure(snapshot: Snapshot, release: stacks.Release, entry: stacks.ReleasedService, now: float) -> _Measured:
     """Raises Conflict if the service is no longer that of the release."""
     service = snapshot.services.get(entry.id)
     if service is None or service.removing:
         raise Conflict(f"another command removed service {entry.name}")
-    if service.revision_id == entry.revision_id:
-        if crash := crash_after_update(snapshot, service, entry.before):
-            message = f"service {entry.name} crashed after its update: {crash}"
-            return _Measured(entry, service, RolloutProgress(OUTCOME_FAILED, message))
-        return _Measured(entry, service, measure(snapshot, service, entry.before, now))
-    if not is_automatic_rollback(service):
-        raise Conflict(f"another command changed service {entry.name}")
-    message = f"the update of service {entry.name} failed and was rolled back: {reason_of(service)}"
-    return _Measured(entry, service, RolloutProgress(OUTCOME_ROLLED_BACK, message))
+    own = change_by(snapshot, release, service)
+    # Without own settings, nothing says what is beside the change: the service is new, or the release an automatic one.
+    is_replaced = own.is_undone(snapshot) if own.settings else service.revision_id != entry.revision_id
+    if is_replaced and is_automatic_rollback(service) and not own.overtaken():
+        message = f"the update of service {entry.name} failed and was rolled back: {reason_of(service)}"
+        return _Measured(entry, service, RolloutProgress(OUTCOME_ROLLED_BACK, message))
+    if is_replaced and not own.settings:
+        who = own.later[0].user if own.later else ""
+        raise Conflict(f"{who or 'another command'} changed service {entry.name}")
+    progress = measure_own(snapshot, own, entry.before, now)
+    if progress.outcome == OUTCOME_OVERTAKEN:
+        raise Conflict(progress.message)
+    if service.revision_id == entry.revision_id and (crash := crash_after_update(snapshot, service, entry.before)):
+        progress = RolloutProgress(OUTCOME_FAILED, f"service {entry.name} crashed after its update: {crash}")
+    return _Measured(entry, service, progress)
 
 
 def _failure(snapshot: Snapshot, release: stacks.Release, measured: Sequence[_Measured]) -> Outcome | None:

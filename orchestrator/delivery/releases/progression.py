@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from swarm.advice import swarmctl
 from swarm.clock import seconds_of
-from swarm.errors import InternalError, SwarmError
+from swarm.errors import Conflict, InternalError, SwarmError
 from swarm.feature_levels import DATA_UPGRADES
 from swarm.ids import IdSource
 from swarm.specs.scheduling.modes import is_job
@@ -19,6 +19,7 @@ from orchestrator.delivery.releases.crashes import is_watched, reassess
 from orchestrator.delivery.releases.data import interrupted_jobs, is_opening_data, keep_databases
 from orchestrator.delivery.releases.draft import Draft, StillHeld, TransactionFull
 from orchestrator.delivery.releases.history import Commits, History, end
+from orchestrator.delivery.releases.later_edits import LaterEdits
 from orchestrator.delivery.releases.outcomes import Outcome, any_rolls_back, outcome_of
 from orchestrator.delivery.releases.rollbacks import recover, undo
 from orchestrator.delivery.releases.scope import named_by, wanted_by
@@ -98,8 +99,11 @@ def _write(history: History, release: Release, now: float) -> list[Change]:
         return []
     stack, current = wanted_by(snapshot, release), current_objects(snapshot)
     is_late = now >= seconds_of(release.meta.updated_at) + leave_timeout(stack, current)
-    if _is_queued(history, release) or not _has_settled_databases(history, release, stack, is_late=is_late):
+    is_held = _is_overtaken(history, release, stack) or _is_queued(history, release)
+    if is_held or not _has_settled_databases(history, release, stack, is_late=is_late):
         return []
+    later = LaterEdits(snapshot, release, stack)
+    stack = later.kept()
     planned = plan(stack, current, prune=bool(release.pruning))
     draft = Draft(snapshot, copy_of(release), now, history.ids)
     is_whole = False
@@ -121,19 +125,34 @@ def _write(history: History, release: Release, now: float) -> list[Change]:
         return []
     release.CopyFrom(draft.release)
     if is_whole:
-        _mark_written(history, release, draft.snapshot, [step.stored.id for step in planned.pruned])
+        pruned = [step.stored.id for step in planned.pruned]
+        release.warnings.extend(later.warnings())
+        _mark_written(history, release, later.left_out(captured(draft.snapshot, release.stack, without=pruned)), pruned)
+        _note_roles(release, draft.snapshot)
     return draft.changes
 
 
-def _mark_written(history: History, release: Release, after: Snapshot, pruned: Sequence[str]) -> None:
-    result = captured(after, release.stack, without=pruned)
+def _is_overtaken(history: History, release: Release, stack: Stack) -> bool:
+    """Ends a deployment that has waited while a command gave one of its settings another value."""
+    if release.restores or not (later := LaterEdits(history.snapshot, release, stack)).exist:
+        return False
+    if sentence := later.overtaken(history.ever_served_stack()):
+        end(release, stacks.RELEASE_STATE_SUPERSEDED, Conflict(sentence))
+    return bool(sentence)
+
+
+def _note_roles(release: Release, after: Snapshot) -> None:
+    """Records which services are databases. That depends on the others of the stack, so all must be written."""
+    for service in release.services:
+        if service.decides and service.id in after.services and features.level_of(after.cluster) >= DATA_UPGRADES:
+            service.role = str(expected_role(after, after.services[service.id]))
+
+
+def _mark_written(history: History, release: Release, result: Stack, pruned: Sequence[str]) -> None:
     served, written = by_name(history.served_stack(), "service"), by_name(result, "service")
     for service in release.services:
         if service.name not in release.kept:
             service.decides |= served.get(service.name) != written.get(service.name)
-        # Only now, because the role of a service depends on the others of its stack.
-        if service.decides and service.id in after.services and features.level_of(after.cluster) >= DATA_UPGRADES:
-            service.role = str(expected_role(after, after.services[service.id]))
     history.written(release, result)
     if not pruned:
         release.ClearField("pruning")
@@ -190,7 +209,7 @@ def _note_jobs(release: Release, jobs: Iterable[str]) -> None:
 def _prune(history: History, release: Release, now: float) -> list[Change]:
     draft = Draft(history.snapshot, copy_of(release), now, history.ids)
     try:
-        draft.prune(wanted_by(history.snapshot, release))
+        draft.prune(LaterEdits(history.snapshot, release, wanted_by(history.snapshot, release)).kept())
     except SwarmError as error:
         end(draft.release, release.state, error)
     if _waits_for_jobs(release, draft):

@@ -8,7 +8,9 @@ from swarm.v1.stacks_pb2 import RELEASE_SOURCE_AUTOMATIC_ROLLBACK, Release
 
 from orchestrator.controllers.runs import skip_run
 from orchestrator.delivery.releases.contents import service_named
+from orchestrator.delivery.releases.later_edits import kept_since
 from orchestrator.queries.update_status import OF_ITS_STACK, is_paused, set_status
+from orchestrator.services.edits import commands_since
 from orchestrator.store import Change, Create, Snapshot, Update, copy_of, merge_changes
 
 
@@ -43,7 +45,10 @@ def _return_to_revision(
 
 def _mark_as_rollback(snapshot: Snapshot, old: types.Service, new: types.Service, release: Release, now: float) -> None:
     """A rollback starts if tasks must be replaced, or to end a paused update. Otherwise the status stays."""
-    ends_pause = is_paused(old) and new.spec.name not in release.kept
+    is_of_command = any(
+        edit.served_revision_id != edit.revision_id for edit in commands_since(old, kept_since(release))
+    )
+    ends_pause = is_paused(old) and new.spec.name not in release.kept and not is_of_command
     if new.revision_id != old.revision_id or ends_pause:
         cause, reason = _cause(snapshot, new.spec.name, release)
         set_status(snapshot, new, types.UPDATE_STATE_ROLLBACK_STARTED, now, cause=cause, reason=reason)

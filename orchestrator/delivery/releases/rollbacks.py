@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
+from dataclasses import replace
 
 from swarm.errors import SwarmError
+from swarm.feature_levels import OWN_CHANGES
 from swarm.names import some_of
 from swarm.specs.https.routes import route_secrets
 from swarm.specs.scheduling.modes import is_job
@@ -15,6 +17,7 @@ from swarm.v1.stacks_pb2 import Release
 from orchestrator.delivery.releases.contents import by_name, captured, current_objects, differences, stack_of
 from orchestrator.delivery.releases.data import downgrade_warnings, fallback_of, with_version
 from orchestrator.delivery.releases.history import History, end
+from orchestrator.delivery.releases.later_edits import kept_since
 from orchestrator.delivery.releases.left_data import left_data
 from orchestrator.delivery.releases.options import ReleaseOptions
 from orchestrator.delivery.releases.scope import keep_objects, named_by, spare, taken_from
@@ -25,7 +28,7 @@ from orchestrator.stacks.hooks import keep_order
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.restoring import keep_volumes, restored_stack
 from orchestrator.stacks.states import has_served
-from orchestrator.store import Snapshot, kinds
+from orchestrator.store import Snapshot, features, kinds
 
 MAX_NAMED = 3  # routes in a warning
 _SETTLED = (stacks.RELEASE_STATE_SERVED, stacks.RELEASE_STATE_FAILED, stacks.RELEASE_STATE_PAUSED)  # their changes stay
@@ -56,7 +59,9 @@ def undo(history: History, failed: Release, error: SwarmError) -> None:
     if one_way or not (stack.services and _has_written(history.snapshot, failed, before, since)):
         end(failed, stacks.RELEASE_STATE_FAILED, error)
         return
-    release = _going_back(history.ran[-1], _asked_by(failed), stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK)
+    release = _going_back(
+        history.ran[-1], undoing(history.snapshot, failed, _asked_by(failed)), stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK
+    )
     spared = _untouched(history, failed, named_by(failed))
     current = {service.spec.name for service in services_of(history.snapshot, history.name)}
     stack.services = [spec for spec in stack.services if spec.name in current or _has_removed(failed, spec.name)]
@@ -94,7 +99,9 @@ def _keep_later_versions(history: History, stack: Stack, spared: Collection[str]
 def recover(history: History, rollback: Release, error: SwarmError, broken: Collection[str]) -> None:
     """Ends a rollback. The `broken` services get the specs again that worked before it, for example with a new password."""
     snapshot, stack = history.snapshot, stack_of(history.snapshot, rollback)
-    release = _going_back(rollback, _asked_by(rollback), stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK)
+    release = _going_back(
+        rollback, undoing(snapshot, rollback, _asked_by(rollback)), stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK
+    )
     specs, recovered = {spec.name: spec for spec in stack.services}, list[str]()
     for entry in rollback.services:
         if entry.name in broken and (worked := fallback_of(snapshot, rollback, entry)):
@@ -133,6 +140,12 @@ def _keep_objects_of_others(history: History, failed: Release, stack: Stack) -> 
         for kind in ("network", "secret", "config"):
             older = (obj for obj in current.unused(stack, kind) if obj.meta.created_index < failed.meta.created_index)
             stack.external += [(kind, obj.spec.name) for obj in older]
+
+
+def undoing(snapshot: Snapshot, failed: Release, options: ReleaseOptions) -> ReleaseOptions:
+    """The options for a rollback that undoes only this release, and not what commands have changed since it began."""
+    has_edits = features.level_of(snapshot.cluster) >= OWN_CHANGES
+    return replace(options, keeps_edits_since=kept_since(failed)) if has_edits else options
 
 
 def _asked_by(release: Release) -> ReleaseOptions:

@@ -24,6 +24,9 @@ from orchestrator.delivery.requests import older_formats
 from orchestrator.delivery.requests.bases import changed_since, rebase
 from orchestrator.delivery.requests.ledger import Ledger
 from orchestrator.delivery.requests.states import UNATTENDED
+from orchestrator.queries.stacks import services_of
+from orchestrator.stacks.model import CurrentObjects
+from orchestrator.stacks.replicas import keep_replicas
 from orchestrator.stacks.states import has_served, shrink
 from orchestrator.store import Snapshot, Update, copy_of
 
@@ -101,13 +104,15 @@ def _release(ledger: Ledger, record: Release, risks: list[str], now: float, ids:
     snapshot, state, commits = ledger.snapshot, record.rehearsal, Commits()
     if not state.spec.only:
         request, stack = ledger.get(record.request), stack_of(snapshot, record)
+        stack.uncounted = list(record.uncounted)
         changed = older_formats.changed_since(snapshot, request, record, now, ids)
         changed += changed_since(snapshot, request, stack, prune=bool(record.pruning))
         if risks := [*risks, *newer_changes(snapshot, request, changed)]:
             hold(snapshot, request, record, risks)
             return []
         one_way = state.way_back == Rehearsal.WAY_BACK_FAILS and has_defaults(snapshot.cluster, RELEASE_RULES)
-        options = replace(candidates.options_of(record), one_way=one_way)
+        options = replace(candidates.options_of(record), one_way=one_way, uncounted=())
+        keep_replicas(stack, CurrentObjects(services=services_of(snapshot, stack.name)))
         begun = deploy_with_policy(snapshot, stack, options, now, ids)
         commits, state.released_as = begun.commits, begun.release.number
     record.state, record.error, record.error_kind = stacks.RELEASE_STATE_SERVED, "", ""

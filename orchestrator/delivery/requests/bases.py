@@ -26,14 +26,23 @@ def changed_since(snapshot: Snapshot, request: StackRequest, stack: Stack, *, pr
     """Among the services of `stack`, or with `prune` among all. Earlier requests and automatic rollbacks do not count."""
     if not request.base:
         return []
-    current, released = _checksums(captured(snapshot, stack.name).services), dict(request.base)
+    running = captured(snapshot, stack.name).services
+    current, released = _checksums(running), dict(request.base)
     for release in snapshot.releases.of_stack(stack.name):
         # What had ended before the request is in its base. If a service has that spec again, a user has returned to it.
         is_recent = not has_outcome(release) or seconds_of(release.meta.updated_at) >= seconds_of(request.created_at)
         if is_recent and (release.source == RELEASE_SOURCE_AUTOMATIC_ROLLBACK or 0 < release.request < request.number):
             released |= _checksums(spec for spec in release.contents.services if spec.name in named_by(release))
-    touched = sorted({*by_name(stack, "service"), *(current if prune else ())})
-    return [each for each in touched if current.get(each) not in (request.base.get(each), released.get(each))]
+    wanted = by_name(stack, "service")
+    for spec in running:
+        if spec.name in wanted and spec.name in stack.uncounted:
+            spec.mode.CopyFrom(wanted[spec.name].mode)  # the release keeps a count that its files do not state
+    unscaled = _checksums(running)
+
+    def has_changed(name: str) -> bool:
+        return {current.get(name), unscaled.get(name)}.isdisjoint((request.base.get(name), released.get(name)))
+
+    return list(filter(has_changed, sorted({*wanted, *(current if prune else ())})))
 
 
 def _checksums(specs: Iterable[ServiceSpec]) -> dict[str, int]:

@@ -7,7 +7,7 @@ from dataclasses import replace
 from itertools import chain
 
 from swarm.errors import FailedPrecondition
-from swarm.feature_levels import RELEASE_RULES, REQUESTS, has_defaults
+from swarm.feature_levels import OWN_CHANGES, RELEASE_RULES, REQUESTS, has_defaults
 from swarm.ids import IdSource
 from swarm.v1.control_pb2 import DeployStackRequest
 from swarm.v1.stacks_pb2 import Author, Rehearsal, Release, ReleaseCheck, StackRequest
@@ -95,6 +95,8 @@ def _begin(
         return made
     rehearses = asks_rehearsal and is_in_use(snapshot, name, now, ids)
     options = replace(options, rehearsal=Rehearsal(spec=request.rehearse, is_skipped=not rehearses))
+    if features.level_of(snapshot.cluster) >= OWN_CHANGES:
+        options = replace(options, uncounted=request.uncounted)
     if may_wait and (rehearses or risks or has_defaults(snapshot.cluster, REQUESTS)):
         risks += left_data(snapshot, stack, prune=prune)
     if risks := [*risks, *newer_changes(snapshot, entry, changed_since(snapshot, entry, stack, prune=prune))]:

@@ -8,24 +8,29 @@ from dataclasses import replace
 
 from swarm.advice import swarmctl
 from swarm.clock import seconds_of
-from swarm.errors import FailedPrecondition, NotFound
+from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarm.feature_levels import RELEASE_RULES, REQUESTS, has_defaults
 from swarm.ids import IdSource
+from swarm.specs.comparison import RESTART, changed_settings
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.stacks_pb2 import Release, StackRequest
-from swarm.v1.types_pb2 import ServiceSpec
+from swarm.v1.types_pb2 import UPDATE_STATE_ROLLBACK_STARTED, ServiceSpec
 
 from orchestrator.delivery.releases import beginning
 from orchestrator.delivery.releases.beginning import Submitted
-from orchestrator.delivery.releases.contents import captured
+from orchestrator.delivery.releases.contents import by_name, captured
 from orchestrator.delivery.releases.history import History
 from orchestrator.delivery.releases.options import ReleaseOptions
+from orchestrator.delivery.releases.outcomes import is_broken, serves
+from orchestrator.delivery.releases.rollbacks import undoing
 from orchestrator.delivery.requests.deploying import submitted
 from orchestrator.delivery.requests.ledger import Ledger
 from orchestrator.delivery.requests.pushes import note_rollback
 from orchestrator.delivery.requests.states import is_unsubmitted, record_of, with_shared_outcome
 from orchestrator.queries.clones import stack_named
 from orchestrator.queries.requests import keeps_requests, open_rehearsals
+from orchestrator.queries.stacks import services_of
+from orchestrator.queries.update_status import is_automatic_rollback
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import OPEN_STAGES, has_failed, has_outcome, has_run, has_served
 from orchestrator.store import Snapshot, copy_of
@@ -50,19 +55,27 @@ def roll_back(
     options: ReleaseOptions,
     dry_run: bool = False,
     crosses_one_way: bool = False,
+    if_failed: bool = False,
 ) -> Submitted:
-    """Returns to release `number`, or with 0 to the last one that served. Raises SwarmError."""
+    """Returns to release `number`, or with 0 to the last one that served. Raises SwarmError.
+
+    `if_failed`: only if the last release is a deployment that has not served."""
+    if number and if_failed:
+        raise InvalidArgument("--if-failed returns to what ran before the failed release; give it without --to")
     beginning.check_size(snapshot, Stack(name))
     if stack_named(snapshot, name).removing:
         raise FailedPrecondition(f'stack "{name}" is being removed; deploy it again when it is gone')
     ledger, history = Ledger(snapshot, name), History(snapshot, name, ids)
-    if number or not (history.releases and has_failed(history.last)):
+    joined = None if number else _joined(history)
+    if number or not (joined or (history.releases and has_failed(history.last))):
         history.adopt(now)
     if not history.releases:
         raise NotFound(f"nothing found in stack: {name}")
     has_rules, user = has_defaults(snapshot.cluster, RELEASE_RULES), options.user
-    is_disarmed = not number and (_follows_own_failure if has_rules else _follows_any_failure)(ledger, history, user)
-    target = _numbered(history, number) if number else None if is_disarmed else _previous(history)
+    is_disarmed = not number and _is_disarmed(ledger, history, user, now, if_failed=if_failed)
+    target = _numbered(history, number) if number else None if is_disarmed else joined or _previous(history, now)
+    if if_failed or (not number and _is_own_unserved(ledger, history, user)):
+        options = undoing(snapshot, history.last, options)
 
     has_work = is_unsubmitted(ledger.push) or bool(open_rehearsals(snapshot, name))
     request = ledger.add(StackRequest.TRIGGER_ROLLBACK, options, now)
@@ -70,7 +83,7 @@ def roll_back(
     # With the rules, other requests continue, and then wait because their base has changed.
     ledger.supersede(lambda each: not has_rules or (is_disarmed and each.actor.user == user), ledger.began(request))
     if target is None:
-        made = _staying(snapshot, history)
+        made = staying(snapshot, name)
     else:
         if (one_way := history.one_way_since(target)) is not None:
             risk = f"release {one_way.number} was approved as one-way: earlier ones failed on its data in the rehearsal"
@@ -87,9 +100,41 @@ def roll_back(
     return made if dry_run else submitted(ledger, request, made, ids)
 
 
+def _own_request(ledger: Ledger, user: str) -> StackRequest:
+    """The user's last one."""
+    return next((each for each in reversed(ledger.requests) if each.user == user), StackRequest())
+
+
+def _is_last_deployer(ledger: Ledger, history: History, user: str) -> bool:
+    """Whether the user's last request is a deployment, and its release the last one."""
+    own, last = _own_request(ledger, user), history.last
+    return (own.trigger, own.release) == (StackRequest.TRIGGER_DEPLOY, last.number) and not last.restores
+
+
+def _is_own_unserved(ledger: Ledger, history: History, user: str) -> bool:
+    """Whether that deployment has failed, or has no outcome yet."""
+    last = history.last
+    is_unserved = not has_outcome(last) or (last.state == stacks.RELEASE_STATE_FAILED and not has_run(last))
+    return is_unserved and _is_last_deployer(ledger, history, user)
+
+
+def _is_disarmed(ledger: Ledger, history: History, user: str, now: float, *, if_failed: bool) -> bool:
+    """Whether a rollback without a target changes nothing."""
+    snapshot, last = history.snapshot, history.last
+    if last.state == stacks.RELEASE_STATE_SUPERSEDED and _is_last_deployer(ledger, history, user):
+        return True  # what runs is the change of another command
+    if not if_failed:
+        follows = _follows_own_failure if has_defaults(snapshot.cluster, RELEASE_RULES) else _follows_any_failure
+        return follows(ledger, history, user)
+    if _is_own_unserved(ledger, history, user):
+        return False
+    is_failure = last.source == stacks.RELEASE_SOURCE_DEPLOY and last.state == stacks.RELEASE_STATE_FAILED
+    return not is_failure or all(serves(snapshot, each, now) for each in services_of(snapshot, history.name))
+
+
 def _follows_own_failure(ledger: Ledger, history: History, user: str) -> bool:
     """Whether this is the second half of `deploy || rollback`. It is a request too, so the next rollback goes out."""
-    own = next((each for each in reversed(ledger.requests) if each.user == user), StackRequest())
+    own = _own_request(ledger, user)
     if record := record_of(ledger.snapshot, ledger.name, own):
         own = with_shared_outcome(ledger.snapshot, ledger.name, own)
     if own.trigger != StackRequest.TRIGGER_DEPLOY or own.stage not in _FAILURES:
@@ -128,11 +173,38 @@ def _numbered(history: History, number: int) -> Release:
     return release
 
 
-def _previous(history: History) -> Release | None:
+def _joined(history: History) -> Release | None:
+    """The release to which a `service rollback` is taking the stack. As a manual change, it would be undone instead."""
+    if history.unfinished or not history.served or history.served[-1] is not history.last:
+        return None
+    released = {entry.revision_id for entry in history.last.services}
+    for service in services_of(history.snapshot, history.name):
+        if service.update_status.state == UPDATE_STATE_ROLLBACK_STARTED and not is_automatic_rollback(service):
+            earlier = [each for each in history.served if each.number < (history.last.restores or history.last.number)]
+            return earlier[-1] if earlier and service.previous_revision_id in released else history.last
+    return None
+
+
+def _unreached(history: History, rollback: Release) -> Release | None:
+    """The target of a rollback, if a service that it has kept still runs something else."""
+    target = next((each for each in history.served if each.number == rollback.restores), None)
+    if target is None or not rollback.kept:
+        return None
+    wanted = by_name(history.as_served(target), "service")
+    for spec in captured(history.snapshot, history.name).services:
+        tasks = (ServiceSpec(task=each.task) for each in (spec, wanted.get(spec.name, ServiceSpec())))
+        if spec.name in rollback.kept and changed_settings(*tasks) - {RESTART}:
+            return target
+    return None
+
+
+def _previous(history: History, now: float) -> Release | None:
     """None if the stack is going back already."""
     current, served = history.last, [each for each in history.served if each is not history.last]
     if current.restores and not has_outcome(current):
-        return None
+        kept = (each for each in services_of(history.snapshot, history.name) if each.spec.name in current.kept)
+        # It may never finish while a service that it has kept is broken.
+        return _unreached(history, current) if any(is_broken(history.snapshot, each, now) for each in kept) else None
     running = captured(history.snapshot, history.name).services
     if has_served(current) and not history.unfinished and not _has_tasks_of(current, running):
         return current  # a manual update has not served, so no release has adopted it
@@ -144,6 +216,8 @@ def _previous(history: History) -> Release | None:
             and _has_tasks_of(current, served[-1].contents.services)
         ):
             current = served.pop()
+        if target := _unreached(history, current):
+            return target
         served = [each for each in served if each.number < (current.restores or current.number)]
     elif current.restores and current.state == stacks.RELEASE_STATE_SUPERSEDED:
         # Another command has interrupted a rollback. The release that it was to undo must not return.
@@ -161,9 +235,9 @@ def _has_tasks_of(release: Release, specs: Iterable[ServiceSpec]) -> bool:
     return own == others
 
 
-def _staying(snapshot: Snapshot, history: History) -> Submitted:
+def staying(snapshot: Snapshot, name: str) -> Submitted:
     """A release that restores itself tells the client that nothing has gone back."""
-    last = copy_of(snapshot.releases.of_stack(history.name)[-1])
+    last = copy_of(snapshot.releases.of_stack(name)[-1])
     del last.warnings[:]
     if last.source != _AUTOMATIC and (has_outcome(last) or not last.restores):
         last.restores = last.number

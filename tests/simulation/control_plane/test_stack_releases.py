@@ -62,7 +62,7 @@ def test_a_rollback_that_a_command_has_superseded_can_be_repeated(world: StackWo
     world.release("B")
     world.roll_back_stack()
     world.run(1)
-    world.update_service(world.service("web").id, lambda spec: spec.task.container.env.append("FIX=1"))
+    world.update_service(world.service("web").id, lambda spec: spec.task.container.env.extend(["FIX=1", "VERSION=C"]))
     world.finish()
     assert world.releases[-1].state == stacks.RELEASE_STATE_SUPERSEDED
     world.roll_back_stack()

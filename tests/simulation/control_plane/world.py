@@ -63,6 +63,7 @@ from orchestrator.manager.bootstrap import with_defaults
 from orchestrator.objects import plain
 from orchestrator.scheduler.node_cache import SMALL, NodeCache
 from orchestrator.services import changes as services
+from orchestrator.services.edits import with_edits
 from orchestrator.services.references import with_object_ids
 from orchestrator.store import (
     Change,
@@ -459,11 +460,13 @@ class World:
         service = self.snapshot.services[service_id]
         spec = copy_of(service).spec
         change(spec)
-        self._api(services.update_service(self.snapshot, service, spec, service.meta.version, ids=self.new_id).changes)
+        update = services.update_service(self.snapshot, service, spec, service.meta.version, ids=self.new_id)
+        self._api(with_edits(self.snapshot, update.changes))
 
     def roll_back(self, service_id: str) -> None:
         service = self.snapshot.services[service_id]
-        self._api(services.roll_back_service(self.snapshot, service, service.meta.version, self.now).changes)
+        rollback = services.roll_back_service(self.snapshot, service, service.meta.version, self.now)
+        self._api(with_edits(self.snapshot, rollback.changes))
 
     def set_stopped(self, service_id: str, stopped: bool) -> None:
         self._api(set_stopped(self.snapshot.services[service_id], stopped))

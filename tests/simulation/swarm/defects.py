@@ -65,7 +65,7 @@ DEFECTS = {
     ),
     "manual-change-is-not-named": Defect(rules.NOTHING_OLDER, 3, [(deploy, "undone_changes", _NOTHING)]),
     "unstated-replicas-are-reset": Defect(
-        rules.NOTHING_OLDER, 43, [(module, "keep_replicas", _NOTHING) for module in (deploy, deploying)]
+        rules.NOTHING_OLDER, 43, [(module, "keep_replicas", _NOTHING) for module in (deploy, deploying, approval)]
     ),
     "rehearsals-never-end": Defect(rules.BUDGET, 12, [(states, "RULES", states.RULES | _ENDLESS)]),
     "approval-stops-image-polls": Defect(

@@ -113,7 +113,8 @@ def _writes_web(release):
 def _author(release, service):
     if release is None:
         status = service.update_status
-        is_failure = (status.state, status.cause) == (types.UPDATE_STATE_ROLLBACK_STARTED, types.UPDATE_CAUSE_FAILURE)
+        is_going_back = status.state in (types.UPDATE_STATE_ROLLBACK_STARTED, types.UPDATE_STATE_UPDATING)  # or partly
+        is_failure = is_going_back and status.cause == types.UPDATE_CAUSE_FAILURE
         return Author.AUTOMATIC_ROLLBACK if is_failure else Author.COMMAND
     if release.source == stacks.RELEASE_SOURCE_DEPLOY:
         return Author.IMAGE_UPDATE if release.actor.user.startswith("images:") else Author.DEPLOYMENT

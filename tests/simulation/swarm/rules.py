@@ -6,6 +6,7 @@ The first five are those at the top of docs/reference/releases.md.
 from __future__ import annotations
 
 from collections import Counter
+from itertools import pairwise
 
 from swarm.clock import seconds_of
 from swarm.errors import InvalidArgument, OutcomeUnknown, Unavailable
@@ -49,6 +50,7 @@ class Rules:
             return
         before = self._history.changes[-2]
         if change.author is Author.AUTOMATIC_ROLLBACK:
+            self._undoes_no_command(before, change)
             self._returns_to_what_ran(change)
         if change.release and change.release.restores:
             self._crosses_no_one_way_release(before, change)
@@ -158,8 +160,20 @@ class Rules:
 
     def _returns_to_what_ran(self, change):
         recent = self._history.changes[self._history.last_served : -1]
-        if change.setup not in [each.setup for each in recent]:
+        setup, commanded = vars(change.setup), _changed_by_commands(recent)
+        kept = {
+            name: value for name, value in vars(recent[-1].setup).items() if name in commanded and setup[name] == value
+        }
+        if setup not in [vars(each.setup) | kept for each in recent]:
             self._fail(UNDOES_EXACTLY, f"it returns to {change.setup}, but the last release served {recent[0].setup}")
+
+    def _undoes_no_command(self, before, change):
+        """For the rollback of a release. That of a service may find that the command's change fails too."""
+        failed = change.release and self._world.snapshot.releases.undone_by(change.release)
+        if failed:
+            for name in _changed_by_commands(self._history.changes[:-1], since=_created_at(failed)):
+                if _settings(change)[name] != _settings(before)[name]:
+                    self._fail(UNDOES_EXACTLY, f"it also undoes the change of {name} that a command made meanwhile")
 
     def _crashes_began_with(self, release):
         later = [each.at for each in self._history.changes if each.release and each.release.number > release.number]
@@ -202,8 +216,6 @@ class Rules:
         request = next((each for each in stack.requests if each.number == change.release.request), None)
         if request is None or before.author not in (Author.COMMAND, Author.ROLLBACK):
             return
-        if before.at >= _created_at(change.release):  # the rule ends when the release begins
-            return
         began, changes = seconds_of(request.created_at), self._history.changes
         base = [each for each in changes if each.at <= began][-1:]
         approvals = [each for each in self._runs if each.words[1] in ("approve", "sync", "resume")]
@@ -227,10 +239,7 @@ class Rules:
                 self._fail(NOTHING_OLDER, f"release {change.release.number} silently undoes a change of {name}")
 
     def _keeps_unstated_replicas(self, before, change):
-        is_approved = any(
-            each.is_a("stack", "approve") and each.words[-1] == str(change.release.request) for each in self._runs
-        )
-        if not self._traits.states_replicas and change.replicas != before.replicas and not is_approved:
+        if not self._traits.states_replicas and change.replicas != before.replicas:
             self._fail(NOTHING_OLDER, f"the files state no replicas, but {before.replicas} become {change.replicas}")
 
     # ------------------------------------------------------------------------------------------ 5: every retry has a budget
@@ -309,6 +318,14 @@ class Rules:
 
 def _settings(change):
     return vars(change.setup) | {"replicas": change.replicas}
+
+
+def _changed_by_commands(changes, since=0.0):
+    """The names of these settings."""
+    pairs = (
+        map(_settings, (old, new)) for old, new in pairwise(changes) if new.author is Author.COMMAND and new.at >= since
+    )
+    return {name for old, new in pairs for name in new if old[name] != new[name]}
 
 
 def _tasks(release):

@@ -11,7 +11,7 @@ from typing import Annotated
 import typer
 from swarm.clock import seconds_of
 from swarm.copy_comparisons import differing_files, file_count, kept_volumes, where_kept
-from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, SwarmError
+from swarm.errors import Conflict, DeadlineExceeded, FailedPrecondition, InvalidArgument, SwarmError
 from swarm.names import task_name
 from swarm.specs.scheduling.modes import mode_name
 from swarm.specs.storage.volumes import binds
@@ -30,6 +30,7 @@ from orchestrator.cli.objects.volumes import all_volumes, summary_of
 from orchestrator.cli.progress import wait
 from orchestrator.cli.progress.flags import WaitFlags, wait_seconds
 from orchestrator.cli.startup.lazy import takes
+from orchestrator.client.authors import last_author
 from orchestrator.client.objects import change_node, get_node, get_service, resolve_self
 from orchestrator.wording import words
 
@@ -86,7 +87,7 @@ def move(
     if not moving or options.dry_run or options.detach:
         return
     deadline = time.monotonic() + seconds if seconds is not None else float("inf")
-    _wait_for(managers, response.volumes, deadline, quiet=options.quiet)
+    _wait_for(context, response.volumes, deadline, quiet=options.quiet)
     wait.wait(managers, response.service, quiet=options.quiet, timeout=seconds)
     if response.volumes and (downtime := _downtime(managers, response.service)) is not None:
         output.line(f"The service was down for {downtime:.1f}s")
@@ -125,7 +126,7 @@ def drain(context: typer.Context, node: Node, *, options: DrainFlags) -> None:
             )
     _note_holds(context)
     if not options.detach:
-        _wait_for(managers, moving, deadline, quiet=options.quiet)
+        _wait_for(context, moving, deadline, quiet=options.quiet)
         for name in sorted({name for volume in moving for name in volume.services}):
             service = get_service(managers, name)
             if mode_name(service.spec) == "replicated" and not service.stopped:
@@ -178,13 +179,16 @@ def _note_differences(managers: Managers, name: str, primary: types.VolumeHome) 
 
 
 def _wait_for(
-    managers: Managers,
+    context: typer.Context,
     volumes: Sequence[types.Volume | control.VolumeSummary],
     deadline: float,
     *,
     quiet: bool,
 ) -> None:
-    """Waits until the volumes have their new primary nodes. Raises FailedPrecondition if the managers aborted a move."""
+    """Waits until the volumes have their new primary nodes.
+
+    Raises FailedPrecondition if a move was aborted, and Conflict if it got another target."""
+    managers = session(context).control()
     shown: dict[str, str] = {}
     moving = list(volumes)
     try:
@@ -195,6 +199,12 @@ def _wait_for(
                 if primary.node_id == volume.home.next_node_id:
                     moving.remove(volume)
                     _note_differences(managers, name, primary)
+                elif (target := primary.next_node_id or primary.node_id) not in (
+                    volume.home.node_id,
+                    volume.home.next_node_id,
+                ):
+                    who, node = last_author(session(context), "volume update", name), get_node(managers, target)
+                    raise Conflict(f"your move was overtaken: {who} sent volume {name} to {node.description.hostname}")
                 elif primary.next_node_id != volume.home.next_node_id:
                     raise FailedPrecondition(_failure_message(managers, name, volume.home))
                 elif time.monotonic() > deadline:

@@ -115,7 +115,7 @@ def _set_stopped(context: typer.Context, services: list[str], stopped: bool, opt
         changed[name] = managers.call(lambda stub: stub.SetServiceStopped, request).service
         output.line(name)
 
-    _change_each(managers, services, change_one, changed, options)
+    _change_each(managers, services, change_one, changed, options, changes_spec=False)
 
 
 def _change_each(
@@ -124,11 +124,14 @@ def _change_each(
     change_one: Callable[[str], None],
     changed: Mapping[str, types.Service],
     options: WaitFlags,
+    *,
+    changes_spec: bool = True,
 ) -> None:
     """Changes services, and then waits for those that `change_one` put into `changed`."""
 
     def wait_one(name: str) -> None:
-        wait.wait(managers, changed[name], quiet=options.quiet, timeout=wait_seconds(options))
+        waiting = wait.wait_for_own if changes_spec else wait.wait
+        waiting(managers, changed[name], quiet=options.quiet, timeout=wait_seconds(options))
 
     failed: typer.Exit | None = None
     try:

@@ -14,7 +14,7 @@ from swarm.names import CLONE_LABEL, DATABASE_LABEL
 from swarm.specs.storage.writers import written_data
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
-from swarm.v1.control_pb2 import DeployStackRequest
+from swarm.v1.control_pb2 import DeployStackRequest, ReleaseProgress
 
 from orchestrator.cli.commands.stack.clones import CloneFlags, as_planned, clone_request, follow_rehearsal, tag_builds
 from orchestrator.cli.commands.stack.empty_volumes import confirm_empty_volumes
@@ -32,10 +32,10 @@ from orchestrator.cli.progress import wait as progress
 from orchestrator.cli.progress.flags import WaitFlags, show_warnings, wait_seconds
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.calls import retry_conflicts
-from orchestrator.client.stacks.current import check_with_managers, of_stack, read_current, read_swarm
+from orchestrator.client.stacks.current import check_with_managers, read_current, read_swarm
 from orchestrator.client.stacks.removal import begin_removal, finish_removal
 from orchestrator.client.stacks.target import RemoteTarget
-from orchestrator.stacks.checks import left_over, left_over_warnings, line_refusals, replaced_secrets
+from orchestrator.stacks.checks import left_over, left_over_warnings, line_refusals, replaced_secrets, replaced_volumes
 from orchestrator.stacks.execution import NOTHING_DEPLOYED, execute, leave_timeout, refuse
 from orchestrator.stacks.model import CurrentObjects, Stack
 from orchestrator.stacks.older_managers import adapt
@@ -113,13 +113,17 @@ def deploy_stack(context: typer.Context, stack: Stack, options: DeployFlags, att
     # The managers check a release anyway, but nobody wants to wait for a build first.
     if builds or not is_release or stack.has_manifests:
         _check_first(managers, stack, first, current, builds=bool(builds))
-    _warn(managers, stack, first, current, options)
+    show_warnings(warnings := _warnings(managers, stack, first, current, options))
     leaves_data = options.yes or confirm_empty_volumes(managers, stack, current, prune=options.prune)
     attempt.failure = "a build failed"
     built = build_images(made, stack, cluster, quiet=options.quiet) if builds else {}
     attempt.failure = "it was refused"
-    if not is_clone and has_defaults(cluster, KEPT_REPLICAS):  # a user may scale during the builds, or just after them
-        kept = keep_replicas(stack, read_current(managers, of_stack(stack.name))) if builds else kept
+    keeps_replicas = not is_clone and has_defaults(cluster, KEPT_REPLICAS)
+    if builds:  # other users may have changed the stack meanwhile
+        earlier, current = current, read_current(managers)
+        kept = keep_replicas(stack, current) if keeps_replicas else kept
+        leaves_data = _check_again(managers, stack, earlier, current, options, shown=warnings) or leaves_data
+    if keeps_replicas:  # a user may also scale just after this
         asked.uncounted.extend(sorted(stack.uncounted))
     if current.has_level(REQUESTS):
         _complete(asked, built, leaves_data=leaves_data, is_whole=options.prune or not left_over(stack, current))
@@ -132,14 +136,8 @@ def deploy_stack(context: typer.Context, stack: Stack, options: DeployFlags, att
     if is_release:
         begun = submit(managers, stack, resolving, logins, _pruning(options), options=asked)
         attempt.failure = failure_of(begun)
-        released = follow_rehearsal(managers, begun, options)
-        if released is None:
-            return
-        follower = Follower(managers, released, options)
-        follower.until_written()
-        show_notes(follower.roles())
-        follower.until_finished()
-        if released.is_new and not (options.quiet or options.detach or is_temporary):
+        is_new = _follow(managers, begun, options, show_notes)
+        if is_new and not (options.quiet or options.detach or is_temporary):
             note_forecast(made.overview(), stack.name)
     else:
         check_pinning(managers, stack, resolving, current, logins, refused=refused)
@@ -148,15 +146,48 @@ def deploy_stack(context: typer.Context, stack: Stack, options: DeployFlags, att
         _deploy_from_here(target, stack, options, show_notes)
 
 
+def _follow(managers: Managers, begun: ReleaseProgress, options: DeployFlags, show_notes: Callable[..., None]) -> bool:
+    """Waits for the rehearsal and the release. Returns whether there is a new release."""
+    released = follow_rehearsal(managers, begun, options)
+    if released is None:
+        return False
+    follower = Follower(managers, released, options)
+    follower.until_written()
+    show_notes(follower.roles())
+    follower.until_finished()
+    return released.is_new
+
+
 def _logins(managers: Managers, stack: Stack) -> dict[str, types.LoginSpec | None]:
     return {spec.name: service_login(managers, spec.task.container.image) for spec in stack.services}
 
 
-def _warn(managers: Managers, stack: Stack, planned: Plan, current: CurrentObjects, options: DeployFlags) -> None:
-    show_warnings([*planned.warnings, *([] if options.prune else left_over_warnings(stack, current))])
+def _warnings(
+    managers: Managers, stack: Stack, planned: Plan, current: CurrentObjects, options: DeployFlags
+) -> list[str]:
+    found = [*planned.warnings, *([] if options.prune else left_over_warnings(stack, current))]
     if not options.rehearse_only:
         resolves = options.resolve_image == "always" or bool(stack.builds and not options.no_build)
-        show_warnings(undone_changes(managers, stack, planned, current, resolves=resolves))
+        found += undone_changes(managers, stack, planned, current, resolves=resolves)
+    return found
+
+
+def _check_again(
+    managers: Managers,
+    stack: Stack,
+    earlier: CurrentObjects,
+    current: CurrentObjects,
+    options: DeployFlags,
+    *,
+    shown: list[str],
+) -> bool:
+    """Refuses, warns and asks about what is new since `earlier`. Returns whether the user has agreed to an empty volume."""
+    planned = plan(stack, current, prune=options.prune)
+    refuse(planned.refusals, NOTHING_DEPLOYED)
+    show_warnings([each for each in _warnings(managers, stack, planned, current, options) if each not in shown])
+    known = list(replaced_volumes(stack, earlier, prune=options.prune))
+    is_new = any(each not in known for each in replaced_volumes(stack, current, prune=options.prune))
+    return is_new and not options.yes and confirm_empty_volumes(managers, stack, current, prune=options.prune)
 
 
 def _complete(asked: DeployStackRequest, built: Mapping[str, Built], *, leaves_data: bool, is_whole: bool) -> None:
@@ -222,7 +253,9 @@ def _deploy_from_here(target: RemoteTarget, stack: Stack, options: DeployFlags, 
     deadline = Deadline(options)
 
     def wait(name: str) -> None:
-        progress.wait(managers, target.services[name], quiet=options.quiet, timeout=deadline.left(f"service {name}"))
+        progress.wait_for_own(
+            managers, target.services[name], quiet=options.quiet, timeout=deadline.left(f"service {name}")
+        )
 
     if not options.detach:
         for_each(target.services, wait)

@@ -98,7 +98,17 @@ class Follower:
         if not self._flags.quiet:
             output.line(f"Waiting for service {entry.name}")
         try:
-            progress.wait(self._managers, service, quiet=self._flags.quiet, timeout=left, known=known, explains=False)
+            progress.wait(
+                self._managers,
+                service,
+                quiet=self._flags.quiet,
+                timeout=left,
+                known=known,
+                explains=False,
+                release=self._release.number,
+            )
+        except progress.Overtaken:
+            self._watch(lambda _: True, None)  # the release reports it
         except (DeadlineExceeded, NotFound) as error:
             self._watch(lambda _: True, None)
             # Otherwise this service may only have followed the one that failed, or it returns to what worked.

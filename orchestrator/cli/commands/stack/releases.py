@@ -145,6 +145,9 @@ class RollbackFlags(WaitFlags):
     ] = None
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show what would change, and change nothing")] = False
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Also go back across a one-way release")] = False
+    if_failed: Annotated[
+        bool, typer.Option("--if-failed", help="Undo only a deployment that has failed, and never one that served")
+    ] = False
 
 
 @takes(RollbackFlags)
@@ -155,7 +158,9 @@ def rollback(context: typer.Context, name: StackName, *, options: RollbackFlags)
     """
     wait_seconds(options)  # reports an invalid --wait-timeout before anything changes
     managers = session(context).control()
-    request = control.RollBackStackRequest(name=name, number=options.to or 0, dry_run=options.dry_run)
+    request = control.RollBackStackRequest(
+        name=name, number=options.to or 0, dry_run=options.dry_run, if_failed=options.if_failed
+    )
     request.crosses_one_way = _check_level(managers) >= RELEASE_RULES and options.yes
     begun = managers.call(lambda stub: stub.RollBackStack, request, timeout=SUBMIT_TIMEOUT)
     if options.dry_run and begun.is_new:
@@ -164,12 +169,12 @@ def rollback(context: typer.Context, name: StackName, *, options: RollbackFlags)
     if begun.is_new:
         output.line(f"Rolling back stack {name} to release {begun.release.restores}")
     elif begun.release.restores == begun.release.number:
-        output.line(f"The last request was not released, so stack {name} stays on release {begun.release.number}")
+        output.line(_why_it_stays(begun.release, if_failed=options.if_failed))
         show_warnings(begun.release.warnings)
         output.note(f"To go further back: swarmctl stack rollback --to RELEASE {name}")
         return
     else:
-        output.line(f"Stack {name} went back to release {begun.release.restores} already; --to chooses another")
+        _show_earlier_rollback(begun.release)
         del begun.release.steps[:], begun.release.warnings[:]
         if options.dry_run:
             return
@@ -178,6 +183,23 @@ def rollback(context: typer.Context, name: StackName, *, options: RollbackFlags)
     follower.until_finished()
     if begun.is_new:
         output.note(DATA_STAYS)
+
+
+def _why_it_stays(last: stacks.Release, *, if_failed: bool) -> str:
+    if last.state == stacks.RELEASE_STATE_SUPERSEDED:
+        return f"Release {last.number} was superseded, so stack {last.stack} stays as it is: {last.error}"
+    reason = "There is no failed deployment to undo" if if_failed else "The last request was not released"
+    return f"{reason}, so stack {last.stack} stays on release {last.number}"
+
+
+def _show_earlier_rollback(last: stacks.Release) -> None:
+    done = f"Stack {last.stack} went back to release {last.restores}"
+    if not last.kept:
+        output.line(f"{done} already; --to chooses another")
+        return
+    output.line(f"{done}, except for {some_of(list(last.kept))}")
+    output.long_note("An earlier version may not work with today's data.")
+    output.note(f"To return anyway: swarmctl stack rollback --to {last.restores} {last.stack}")
 
 
 def _show_dry_run(release: stacks.Release) -> None:

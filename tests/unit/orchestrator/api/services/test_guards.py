@@ -27,7 +27,7 @@ def test_a_rollback_restores_the_port_and_keeps_the_guard(swarm: Swarm) -> None:
     swarm.run("service update -d --image next --domain a.test,port=2,allow=192.0.2.1 web")
     assert "keeps the guards of a.test" in said(swarm, "service rollback -d web")
     assert swarm.routes("web") == ["a.test,port=1,allow=192.0.2.1"]
-    swarm.run("service rollback -d web")
+    swarm.run("service rollback -d --to 2 web")
     assert swarm.routes("web") == ["a.test,port=2,allow=192.0.2.1"]
 
 

@@ -154,7 +154,7 @@ def test_a_rollback_undoes_the_routes_of_the_update_and_keeps_later_ones(swarm: 
     swarm.run("service rm other")
     swarm.run("service rollback -d web")
     assert swarm.routes("web") == ["a.test,port=1", "a.test/admin,allow=10.0.0.1", "b.test"]
-    swarm.run("service rollback -d web")
+    swarm.run("service rollback -d --to 2 web")
     assert swarm.routes("web") == ["a.test,port=2", "a.test/admin,allow=10.0.0.1", "c.test"]
 
 

@@ -147,6 +147,17 @@ def test_a_demotion_waits_until_the_role_has_changed_and_the_host_knows_it(
     assert len(script.asked("GetNode")) == 4
 
 
+def test_a_demotion_fails_if_another_user_promotes_the_node_again(
+    script: Script, swarmctl: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(nodes, "time", VirtualTime())
+    monkeypatch.setattr(nodes, "last_author", lambda *_: "bob")
+    script.answers["GetNode"] = control.GetNodeResponse(node=host("m2", types.NODE_ROLE_MANAGER))
+    script.answers["UpdateNode"] = control.UpdateNodeResponse(node=host("m2", types.NODE_ROLE_MANAGER))
+    result = swarmctl("node", "demote", "m2")
+    assert result.code == 4 and "bob promoted node m2 again" in result.err
+
+
 def test_a_demotion_that_takes_long_is_not_waited_for_for_ever(
     script: Script, swarmctl: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -47,6 +47,24 @@ def test_an_interrupted_move_says_what_the_service_does_now(
     assert said in capsys.readouterr().err
 
 
+def test_a_redirected_move_says_where_the_volume_goes(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def redirect(_: float) -> None:
+        assert main.run(["--host", served.host, "service", "move", "--detach", "db", "w3"]) == 0
+
+    monkeypatch.setattr(move, "time", SimpleNamespace(sleep=redirect, monotonic=lambda: 0.0))
+    monkeypatch.setattr(move, "summary_of", lambda *_: SimpleNamespace(nodes=()))
+    monkeypatch.setattr(features, "level_of", lambda _: features.SUPPORTED)
+    nodes = [node(1), node(2), node(3)]
+    for number, each in enumerate(nodes, 2):
+        each.number, each.description.hostname = number, each.spec.name
+    with ServedApi(tmp_path / "control.sock") as served:
+        served.commit([Create(each) for each in (*nodes, service(), volume())])
+        assert main.run(["--host", served.host, "service", "move", "db", "w2"]) == 4
+    assert "sent volume data to w3" in capsys.readouterr().err
+
+
 def test_a_move_shows_its_comparison_and_what_that_found(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -161,6 +161,16 @@ def test_a_manifest_without_replicas_keeps_them(swarm: Swarm) -> None:
         assert replicas(swarm) == (count, count)
 
 
+def test_a_change_during_the_builds_is_named(swarm: Swarm, monkeypatch: pytest.MonkeyPatch) -> None:
+    def build(*_: object, **__: object) -> dict[str, object]:
+        swarm.run("service update -d --env-add FIX=1 s_web")
+        return {}
+
+    swarm.deploy(files())
+    monkeypatch.setattr(deploy, "build_images", build)
+    assert undone(swarm.deploy(files(keys="build: {dockerfile_inline: FROM x},"))) == ["web: variable FIX"]
+
+
 def test_a_count_that_changes_during_the_builds_stays(swarm: Swarm, monkeypatch: pytest.MonkeyPatch) -> None:
     def build(*_: object, **__: object) -> dict[str, object]:
         swarm.run("service scale -d s_web=3")

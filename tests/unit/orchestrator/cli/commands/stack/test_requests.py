@@ -5,9 +5,12 @@ from __future__ import annotations
 import sys
 from unittest.mock import Mock
 
+import grpc
 import pytest
 from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.v1 import control_pb2 as control
 from swarm.v1.control_pb2 import DeployStackRequest
+from swarm.v1.control_pb2_grpc import ControlStub
 from swarm.v1.types_pb2 import ServiceSpec
 
 from orchestrator.cli.commands.stack import images
@@ -91,6 +94,18 @@ def test_a_rollback_undoes_nothing_after_the_same_files_failed_for_lack_of_a_nod
     eventually(lambda: not swarm.images())
     swarm.deploy(SECOND, "-q --wait-timeout 1s", 7)
     assert "stays on release 2" in swarm.run("stack rollback --detach s")
+
+
+def test_a_rollback_that_changed_nothing_stays_so_if_its_client_repeats_the_call(swarm: Swarm) -> None:
+    swarm.set_defaults(9)
+    swarm.deploy(COMPOSE)
+    swarm.deploy(SECOND)
+    request = control.RollBackStackRequest(name="s", request_id="lost-response")
+    with grpc.insecure_channel(swarm.served.host) as channel:
+        stub = ControlStub(channel)
+        stub.AbandonDeployment(control.AbandonDeploymentRequest(name="s", reason="a typo"))
+        responses = [stub.RollBackStack(request) for _ in range(2)]
+    assert [(each.is_new, each.release.number) for each in responses] == [(False, 2)] * 2
 
 
 def test_a_diff_shows_the_policy_and_a_rollback_keeps_it(swarm: Swarm) -> None:

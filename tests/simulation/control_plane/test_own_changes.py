@@ -1,0 +1,238 @@
+"""Releases and rollbacks while other users change the same stack. The user is ann, and bob interferes."""
+
+from __future__ import annotations
+
+import pytest
+from swarm.packing import packed
+from swarm.v1 import stacks_pb2 as stacks
+from swarm.v1 import types_pb2 as types
+from swarm.v1.control_pb2 import UpdateObjectRequest, UpdateServiceRequest
+from swarm.v1.stacks_pb2 import RehearsalSpec
+
+from orchestrator.api.services.requests import change_service
+from orchestrator.delivery.releases.contents import captured, drift, stack_of
+from orchestrator.delivery.requests.approval import approve
+from orchestrator.delivery.requests.rollbacks import roll_back
+from orchestrator.objects.plain import update_object
+from orchestrator.services.edits import KEPT_EDITS, note_failure
+from orchestrator.stacks.states import has_served
+from orchestrator.store import copy_of, features, kinds
+from tests.simulation.control_plane.databases import DataWorld, forum
+from tests.simulation.control_plane.stacks import version_of
+from tests.simulation.control_plane.test_requests import RequestWorld, files
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def world() -> RequestWorld:
+    """Release 1 has the version A, and release 2 has B."""
+    made = RequestWorld(1)
+    made.set_level(features.SUPPORTED, defaults=9)
+    made.user = "ann"
+    made.submit(files("B"))
+    made.finish()
+    return made
+
+
+def update(world, key: str, *variables: str, user: str = "bob", replicas: int = 0) -> int:
+    """Returns the service's version. It also gives the service the newest secrets."""
+    service = copy_of(world.service(key))
+    container = service.spec.task.container
+    container.env[:] = {entry.partition("=")[0]: entry for entry in (*container.env, *variables)}.values()
+    for secret in container.secrets:
+        secret.id = ""
+    if replicas:
+        service.spec.mode.replicated.replicas = replicas
+    ask(world, key, user, spec=service.spec, version=service.meta.version)
+    return world.service(key).meta.version
+
+
+def ask(world, key: str, user: str, **fields) -> None:
+    request = UpdateServiceRequest(reference=world.service(key).id, **fields)
+    world._api(change_service(world.snapshot, request, world.now, ids=world.new_id, user=user).changes)
+
+
+def rotate(world, key: str) -> None:
+    secret = copy_of(world.snapshot.table(kinds.SECRET).by_name("shop_key"))
+    secret.spec.data = b"fresh"
+    request = UpdateObjectRequest(reference=secret.id, spec=packed(secret.spec), version=secret.meta.version)
+    world._api(update_object(world.snapshot, kinds.SECRET, request, ids=world.new_id))
+    update(world, key)
+
+
+def variables(world, key: str) -> list[str]:
+    return list(world.service(key).spec.task.container.env)
+
+
+def failing_late(world, action=types.FAILURE_ACTION_ROLLBACK):
+    """Only web changes, and it fails after 40 s."""
+    world.crashing_images["late"] = 40.0
+    stack = files("B", web="late")
+    stack.services[1].update.monitor.seconds, stack.services[1].update.failure_action = 60, action
+    return stack
+
+
+def behind_migration(world):
+    """Release 4 has the version D, and waits for the migration of release 3."""
+    world.job_seconds = (60, 60)
+    world.submit(files("C"))
+    world.run(5)
+    world.job_seconds = (1, 1)
+    stack = files("D")
+    stack.secrets[0].data = b"B"
+    return stack
+
+
+@pytest.mark.parametrize("action", [types.FAILURE_ACTION_ROLLBACK, types.FAILURE_ACTION_PAUSE])
+def test_the_rollback_of_a_failed_release_keeps_what_a_colleague_has_changed(world, action) -> None:
+    world.submit(failing_late(world, action))
+    world.run(3)
+    rotate(world, "worker")
+    update(world, "worker", "FIX=1", replicas=2)
+    world.run(25)
+    spec, tasks = world.service("worker").spec, world.task_ids("worker")
+    world.finish()
+    world.ask(roll_back)  # `deploy || rollback`
+    assert world.service("web").spec.task.container.image == "good" and has_served(world.releases[-1])
+    assert (world.service("worker").spec, world.task_ids("worker")) == (spec, tasks)
+    assert world.snapshot.table(kinds.SECRET).by_name("shop_key").spec.data == b"fresh"
+    assert "bob changed replicas, variable FIX of service shop_worker" in "".join(world.releases[-1].warnings)
+    drifted = drift(stack_of(world.snapshot, world.releases[-1]), captured(world.snapshot, "shop"))
+    assert {"worker", "secret key"} <= set(drifted)
+    world.ask(roll_back)
+    assert variables(world, "worker") == ["VERSION=B"]
+
+
+@pytest.mark.parametrize("by_release", [True, False])
+def test_a_failed_update_keeps_a_later_change_of_the_same_tasks(world, by_release) -> None:
+    stack = failing_late(world)
+    if by_release:
+        world.submit(stack)
+    else:
+        spec = copy_of(world.service("web")).spec
+        spec.update.CopyFrom(stack.services[1].update)
+        spec.task.container.image = "late"
+        ask(world, "web", "ann", spec=spec, version=world.service("web").meta.version)
+    world.run(5)
+    rotate(world, "web")
+    world.run(240)
+    specs = [world.snapshot.revisions[task.revision_id].spec for task in world.serving(world.service("web").id)]
+    containers = [spec.task.container for spec in specs]
+    running = [(each.image, world.snapshot.get(kinds.SECRET, each.secrets[0].id).spec.data) for each in containers]
+    assert running == [("good", b"fresh")] * 2
+
+
+def test_a_later_change_that_fails_alone_is_undone_too(world) -> None:
+    before = world.service("worker").spec
+    update(world, "worker", "MINE=1", user="ann")
+    world.request(world.service("worker").id, lambda spec: setattr(spec.task.container, "image", "crashing"))
+    world.run(90)
+    assert world.service("worker").spec == before and len(world.task_ids("worker")) == 1
+
+
+def test_a_release_continues_after_a_change_beside_its_own(world) -> None:
+    world.submit(files("C"))
+    world.run(4)
+    update(world, "web", "FIX=1")
+    world.finish()
+    assert has_served(world.releases[-1]) and variables(world, "web") == ["VERSION=C", "FIX=1"]
+
+
+@pytest.mark.parametrize("if_failed", [False, True])
+def test_an_overtaken_release_names_the_user_and_its_rollback_changes_nothing(world, if_failed) -> None:
+    world.submit(files("C"))
+    world.run(4)
+    update(world, "web", "VERSION=fix")
+    world.run(1)
+    assert world.releases[-1].state == stacks.RELEASE_STATE_SUPERSEDED
+    assert world.releases[-1].error == "bob changed variable VERSION of service shop_web"
+    world.ask(roll_back, if_failed=if_failed)
+    assert world.production() == {"C", "fix"}
+
+
+@pytest.mark.parametrize(("worker", "version"), [("good", "D"), ("bad", "B")])
+def test_a_release_that_waits_for_a_migration_keeps_a_later_hotfix_and_so_does_its_rollback(
+    world, worker, version
+) -> None:
+    stack = behind_migration(world)
+    stack.services[2].task.container.image = worker
+    world.submit(stack)
+    world.run(2)
+    assert world.releases[-1].awaited
+    update(world, "web", "FIX=1")
+    for count in range(KEPT_EDITS + 2):
+        update(world, "web", replicas=3 + count % 2)
+    world.finish()
+    assert variables(world, "web") == [f"VERSION={version}", "FIX=1"] and len(world.task_ids("web")) == 4
+
+
+def test_a_release_that_waits_is_overtaken_by_another_value(world) -> None:
+    world.submit(behind_migration(world))
+    world.run(2)
+    update(world, "web", "VERSION=fix")
+    world.run(2)
+    assert world.releases[-1].error == "bob changed variable VERSION of service shop_web"
+    world.run(90)
+    assert world.production() == {"C", "fix"}
+
+
+@pytest.mark.parametrize("needs_approval", [False, True])
+def test_a_count_that_the_files_do_not_state_survives_a_rehearsal(world, needs_approval) -> None:
+    world.submit(files("C"), rehearse=RehearsalSpec(), uncounted=["shop_web"])
+    world.run(3)
+    world.scale(world.service("web").id, 6)
+    if needs_approval:
+        update(world, "worker", "FIX=1")
+        world.until_quiet()
+        world.ask(approve, 2)
+    world.until_quiet()
+    assert world.production() == {"C"} and len(world.task_ids("web")) == 6
+
+
+def test_if_failed_undoes_a_failed_release_and_never_a_good_one(world) -> None:
+    world.ask(roll_back, if_failed=True)
+    assert len(world.releases) == 2
+    world.submit(failing_late(world, types.FAILURE_ACTION_PAUSE))
+    world.finish()
+    world.user = "bob"
+    for _ in range(3):
+        world.ask(roll_back, if_failed=True)
+        assert world.production() == {"B"} and world.releases[-1].restores == 2
+
+
+@pytest.mark.parametrize("second", ["service", "stack"])
+def test_a_rollback_joins_that_of_a_service(world, second) -> None:
+    ask(world, "web", "ann", rollback=True)
+    world.run(0.5)
+    if second == "stack":
+        world.ask(roll_back)
+    else:
+        ask(world, "web", "bob", rollback=True)
+    world.run(30)
+    assert version_of(world.service("web").spec) == "A"
+
+
+def test_the_rollback_after_a_failed_command_keeps_a_change_beside_it(world) -> None:
+    version = update(world, "worker", "MINE=1", user="ann")
+    update(world, "worker", "FIX=1")
+    world._api(note_failure(world.service("worker"), version, "ann", world.now))  # her wait has timed out
+    world.run(30)
+    ask(world, "worker", "ann", rollback=True)
+    world.run(30)
+    assert variables(world, "worker") == ["VERSION=B", "FIX=1"] and len(world.task_ids("worker")) == 1
+
+
+@pytest.mark.parametrize("database", ["db:2", "db:2-reached"])
+def test_a_partial_rollback_is_completed_before_the_stack_goes_further_back(database) -> None:
+    world = DataWorld(1)
+    RequestWorld.set_level(world, features.SUPPORTED, defaults=9)
+    for version in "AB":
+        world.release_of(forum(version))
+    world.release_of(forum("C", db=database, worker="bad"))
+    assert list(world.releases[-1].kept) == ["shop_db"]
+    world.may_downgrade, world.formats["shop_data"] = True, 1
+    world.roll_back_stack()
+    world.finish()
+    assert world.releases[-1].restores == 2 and not world.releases[-1].kept
+    assert world.running("shop_db") == [("db:1", "")] and world.running("shop_web") == [("good", "B")]

@@ -1,0 +1,71 @@
+"""A command answers for its own change, from the command line to the real API. Tasks with the image `slow` never start."""
+
+from __future__ import annotations
+
+import pytest
+
+from orchestrator.cli.progress import wait
+from tests.unit.orchestrator.cli.commands.stack import test_releases
+from tests.unit.orchestrator.cli.commands.stack.test_releases import COMPOSE, Swarm
+
+swarm = test_releases.swarm
+
+
+@pytest.fixture
+def meanwhile(swarm: Swarm, monkeypatch: pytest.MonkeyPatch):
+    """Runs these commands when the next one begins to wait."""
+    swarm.deploy(COMPOSE)
+    lines, waiting = [], wait.wait
+
+    def interrupted(*arguments, **options) -> None:
+        while lines:
+            swarm.run(lines.pop(0))
+        waiting(*arguments, **options)
+
+    monkeypatch.setattr(wait, "wait", interrupted)
+    return lambda *commands: lines.extend(commands)
+
+
+def container(swarm: Swarm):
+    return swarm.api.snapshot.services.by_name("s_web").spec.task.container
+
+
+def test_an_overtaken_update_fails_and_only_its_next_rollback_changes_nothing(swarm: Swarm, meanwhile) -> None:
+    meanwhile("service update -d --image web:fix s_web")
+    assert "changed image of service s_web" in swarm.run("service update -q --image slow s_web", 4)
+    assert "so nothing rolls back" in swarm.run("service rollback -q s_web")
+    assert container(swarm).image == "web:fix"
+    swarm.run("service rollback -q s_web")
+    assert container(swarm).image == "web:1"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("own", "other", "code"),
+    [
+        ("scale s_web=2", "scale -d s_web=3", 4),
+        ("scale s_web=2", "update -d --env-add FIX=1 s_web", 0),
+        ("update --env-add A=1 s_web", "update -d --env-add A=1 --env-add B=1 s_web", 0),
+        ("update --env-add A=1 s_web", "rollback -d s_web", 4),
+        ("update --image bad s_web", "scale -d s_web=2", 7),
+        ("update --image bad s_web", "update -d --env-add FIX=1 s_web", 7),
+        ("restart s_web", "restart -d s_web", 0),
+    ],
+)
+def test_only_another_value_overtakes_a_command(swarm: Swarm, meanwhile, own: str, other: str, code: int) -> None:
+    meanwhile(f"service {other}")
+    assert ("overtaken" in swarm.run(f"service {own} -q", code)) == (code == 4)
+
+
+@pytest.mark.slow
+def test_a_deployment_ends_at_once_although_it_waits_for_another_service(swarm: Swarm, meanwhile) -> None:
+    meanwhile("service update -d --image web:fix s_web")
+    printed = swarm.deploy(COMPOSE.replace("app:1", "slow").replace("web:1", "slow"), code=4)
+    assert "superseded" in printed and "changed image of service s_web" in printed
+    assert "stays as it is" in swarm.run("stack rollback s") and container(swarm).image == "web:fix"
+
+
+def test_if_failed_takes_no_release(swarm: Swarm) -> None:
+    swarm.deploy(COMPOSE)
+    assert "no failed deployment" in swarm.run("stack rollback --if-failed s")
+    assert "without --to" in swarm.run("stack rollback --if-failed --to 1 s", 2)
