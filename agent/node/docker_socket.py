@@ -27,8 +27,9 @@ from swarm.errors import FailedPrecondition, SwarmError
 from swarm.host.labs import give_to_owner
 from swarm.host.python import python
 from swarm.identity.peers import TlsFiles
-from swarm.rpc.cancellation import cancelled, first_failure
+from swarm.rpc.cancellation import cancelled
 from swarm.rpc.retry import Backoff
+from swarm.rpc.task_groups import first_failure
 from swarm.timers import sleep_about
 
 from agent.host import processes

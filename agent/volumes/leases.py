@@ -16,7 +16,7 @@ from swarm.errors import SwarmError, Unavailable
 from swarm.host.python import python
 from swarm.leases import LEASE
 from swarm.pulse import Pulse
-from swarm.rpc.cancellation import first_failure
+from swarm.rpc.task_groups import first_failure
 from swarm.timers import sleep_about
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types

@@ -15,7 +15,7 @@ from functools import partial
 from swarm.clock import Clock, seconds_of
 from swarm.errors import SwarmError
 from swarm.host.restic import DATA_TIMEOUT, Restic
-from swarm.rpc.cancellation import first_failure
+from swarm.rpc.task_groups import first_failure
 from swarm.v1.node_pb2 import CheckBackupsRequest
 from swarm.v1.node_pb2_grpc import NodeVolumesStub
 from swarm.v1.types_pb2 import Cluster, ReadBack, Volume

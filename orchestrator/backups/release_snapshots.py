@@ -14,7 +14,7 @@ from functools import partial
 from swarm.audit.calls import acting_for
 from swarm.errors import DeadlineExceeded, SwarmError
 from swarm.names import SNAPSHOT_LABEL
-from swarm.rpc.cancellation import first_failure
+from swarm.rpc.task_groups import first_failure
 from swarm.specs.syntax import wording
 from swarm.supervision import ROUTINE, Supervisor
 from swarm.v1.node_pb2 import CloneVolumesRequest, CloneVolumesResponse

@@ -18,9 +18,10 @@ from typing import TypeVar
 from swarm.audit.calls import acting_for
 from swarm.errors import Conflict, DeadlineExceeded, OutcomeUnknown, SwarmError, Unavailable
 from swarm.host.restic import DATA_TIMEOUT
-from swarm.rpc.cancellation import carried_through, first_failure, raise_if_cancelled
+from swarm.rpc.cancellation import carried_through, raise_if_cancelled
 from swarm.rpc.retry import Backoff, retry
 from swarm.rpc.streams import converse
+from swarm.rpc.task_groups import first_failure
 from swarm.supervision import Supervisor
 from swarm.v1.control_pb2 import VolumeTransfer
 from swarm.v1.node_pb2_grpc import NodeVolumesStub

@@ -22,8 +22,9 @@ from swarm.addresses import join_address, split_address
 from swarm.errors import SwarmError
 from swarm.identity.peers import TlsMaterial
 from swarm.pulse import Pulse
-from swarm.rpc.cancellation import cancelled, first_failure, raise_if_cancelled
+from swarm.rpc.cancellation import cancelled, raise_if_cancelled
 from swarm.rpc.retry import Backoff
+from swarm.rpc.task_groups import first_failure
 from swarm.v1.node_pb2 import LocalState
 
 from orchestrator.raft import RaftNode

@@ -6,7 +6,8 @@ import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, NamedTuple
 
-from swarm.rpc.cancellation import cancelled, first_failure
+from swarm.rpc.cancellation import cancelled
+from swarm.rpc.task_groups import first_failure
 from swarm.supervision import Loop, Supervisor
 
 from orchestrator.store.kinds import Kind

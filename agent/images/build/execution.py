@@ -11,7 +11,7 @@ from pathlib import Path
 
 from swarm.builds.dockerfile.instruction import Location
 from swarm.errors import InternalError, InvalidArgument, SwarmError, kind_named
-from swarm.rpc.cancellation import first_failure
+from swarm.rpc.task_groups import first_failure
 
 from agent.host.disk import disk_error, within_room
 from agent.images.build import graph, keys

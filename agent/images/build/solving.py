@@ -12,7 +12,7 @@ from swarm.builds.dockerfile import parsing
 from swarm.builds.dockerfile.instruction import Location
 from swarm.errors import InvalidArgument, SwarmError, kind_named
 from swarm.images.rights import check_image
-from swarm.rpc.cancellation import first_failure
+from swarm.rpc.task_groups import first_failure
 from swarm.v1.builds_pb2 import BuildOptions, BuildResult
 
 from agent.images.build import graph, platforms

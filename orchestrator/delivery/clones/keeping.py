@@ -16,8 +16,8 @@ from typing import Protocol
 from swarm.audit.calls import acting_for
 from swarm.clock import seconds_of, timestamp
 from swarm.errors import SwarmError, Unavailable
-from swarm.rpc.cancellation import first_failure
 from swarm.rpc.retry import keep_trying
+from swarm.rpc.task_groups import first_failure
 from swarm.specs.storage.backup_sets import choose, is_one_moment, mixed_moments
 from swarm.specs.syntax import wording
 from swarm.supervision import Supervisor

@@ -20,7 +20,8 @@ from typing import Any
 from swarm.clock import Clock
 from swarm.errors import AlreadyExists, Conflict, NotFound, Unavailable
 from swarm.ids import IdSource
-from swarm.rpc.cancellation import cancelled, first_failure
+from swarm.rpc.cancellation import cancelled
+from swarm.rpc.task_groups import first_failure
 from swarm.supervision import Supervisor
 from swarm.v1.sources_pb2 import Source, SourceDeployment, SourceSpec
 from swarm.v1.stacks_pb2 import Release, StackRequest

@@ -30,7 +30,7 @@ import grpc
 from swarm.clock import Clock, seconds_of, timestamp
 from swarm.errors import InternalError, from_rpc
 from swarm.host.threads import in_own_thread
-from swarm.rpc.cancellation import first_failure
+from swarm.rpc.task_groups import first_failure
 from swarm.v1.copies_pb2 import ChecksumRequest, ComparisonRecord, FilePiece, UpdateComparisonRequest
 from swarm.v1.copies_pb2_grpc import NodeCopiesStub
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from swarm.rpc.cancellation import first_failure
+from swarm.rpc.task_groups import first_failure
 
 
 @pytest.mark.parametrize("fails_at_once", [True, False])
