@@ -1,4 +1,4 @@
-"""The paths below the directories STATE and RUN (docs/internals/architecture.md)."""
+"""The paths below the directories STATE and RUN (docs/internals/lookup.md#files-of-a-host)."""
 
 from __future__ import annotations
 

@@ -104,6 +104,9 @@ nav:
       - reference/glossary.md
   - Internals:
       - internals/architecture.md
+      - internals/managers.md
+      - internals/agent.md
+      - internals/lookup.md
       - internals/decisions.md
       - internals/extending.md
       - internals/debugging.md

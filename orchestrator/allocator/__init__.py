@@ -1,6 +1,6 @@
 """The allocator chooses addresses, virtual IPs, published ports, subnets and VNIs.
 
-Pure functions of a snapshot; `step` is the entry point. It imports only `orchestrator.store` and `swarm`.
+These are pure functions of a snapshot. Begin with `step`. It imports only `store`, `queries` and `swarm`.
 """
 
 from orchestrator.allocator.rotation import Rotation

@@ -1,7 +1,8 @@
 """The controllers create, replace and remove tasks. Each is a pure function from a snapshot to changes.
 
-`ControlLoop` runs them on the leader, followed by the allocator and the scheduler. `modes/` has one module for each service
-mode, and `volumes/` decides about primary nodes, copies and backups. May import `store`, `allocator` and `scheduler`.
+Begin with `loop`, which runs them on the leader, followed by the allocator and the scheduler. `services` controls one service,
+and `slots` decides when a task is replaced. `modes/` has one module for each service mode, and `volumes/` decides about primary
+nodes, copies and backups. The map in `orchestrator` shows what it may import.
 """
 
 from orchestrator.controllers.core import ControlCore

@@ -1,6 +1,7 @@
 """Serves the agents' sessions: sends assignments, collects task statuses, and decides which nodes are alive.
 
-`service` builds it, `session_service` is its gRPC side, and `dispatcher` connects the store, the sessions and the leader.
+Begin with `dispatcher`, which connects the store, the sessions and the leader. `service` builds it, and `session_service` is
+its gRPC side.
 `assignments/` computes what each node holds, `sessions/` has the state and queues of sessions, `leader/` runs only on the
 leader, and `relay/` connects a follower to it. `reads/` lets the API ask agents through their sessions.
 It may import `api`, `identity`, `store` and `consensus`.

@@ -1,7 +1,7 @@
 """The replicated log: `pysyncobj` with our own journal, transport, snapshots and a corrected core.
 
-The rest of the manager uses `RaftNode` only. It imports only `orchestrator.consensus` and `swarm`. docs/internals/raft.md
-describes its guarantees.
+Begin with `core`, which has the order of one tick. The rest of the manager uses only `RaftNode` of `node`.
+It imports only `orchestrator.consensus` and `swarm`. docs/internals/raft.md describes its guarantees.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The scheduler assigns tasks to nodes, or explains why no node is suitable.
 
-Pure functions of a snapshot; `step` is the entry point, and `volumes/` has the rules for tasks with volumes. It imports only
-`orchestrator.store` and `swarm`.
+These are pure functions of a snapshot. Begin with `step`: it asks `filters` which nodes can run a task, and `spread` which of
+them is best. `volumes/` has the rules for tasks with volumes. It imports only `store`, `queries` and `swarm`.
 """
 
 from orchestrator.scheduler.node_cache import NodeCache

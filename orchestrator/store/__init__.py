@@ -1,6 +1,7 @@
 """The replicated state of the cluster: tables, snapshots, transactions and watches. Only committed entries change it.
 
-It imports only `orchestrator.consensus` and `swarm`. See docs/internals/architecture.md#the-store.
+Begin with `snapshot`, which readers use, and `transactions`, which writers use. It imports only `orchestrator.consensus`
+and `swarm`. See docs/internals/managers.md#the-store.
 """
 
 from orchestrator.store import kinds

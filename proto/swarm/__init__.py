@@ -1,9 +1,15 @@
-"""The code that `agent` and `orchestrator` share. It imports neither.
+"""The code that `agent` and `orchestrator` share. It imports neither. Begin with `v1/types.proto`, which has the objects.
 
-* `v1`: the gRPC messages and services; `rpc`: channels and servers; `http`: the HTTP server
-* `identity`: certificates, tokens and authorization; `monitoring`: metrics
-* `builds`: the rules that clients and nodes share for build contexts; `images`: the formats of images
-* `host`: subprocesses and signals; `specs`: the settings of services and their validation
+    v1/ buildkit/       .proto files: ours, and those that Docker's clients use for builds
+    specs/              the settings of services, for the CLI, Compose files and the API
+    builds/ images/     .dockerignore, URLs and limits of builds; manifests, digests and archives of images
+    identity/           certificates, tokens, and who may do what
+    audit/              makes the records of the audit log
+    enrolment/          a node's side of joining and of certificate renewal
+    rpc/                gRPC channels and servers, limits, retries, cancellation
+    http/               one HTTP server and one HTTP client
+    monitoring/         the table of all metrics, and their text format
+    host/               subprocesses, durable files, logging, memory, cgroups, tar archives, restic
 
 The modules beside them hold errors, ids, clocks, well-known names, and the rules that both sides of a protocol must follow.
 """

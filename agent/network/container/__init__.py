@@ -1,4 +1,7 @@
 """A container's network namespace: its interfaces, routes and nftables rules.
 
+Begin with `rules`, which balances each virtual IP over the tasks of its service. `interfaces` programs one namespace, and
+`sandboxes` keeps all those of the host.
+
 It may import `host`, `dns` and `kernel`.
 """

@@ -1,4 +1,4 @@
-"""`swarmctl service create`."""
+"""`swarmctl service create`: turns the flags into a spec, sends it to a manager, and waits until the tasks run."""
 
 from __future__ import annotations
 
