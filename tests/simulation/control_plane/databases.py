@@ -19,6 +19,7 @@ from swarm.specs.storage.writers import written_volumes
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 
+from orchestrator.services.watching import WATCH_PERIOD
 from orchestrator.stacks.model import Stack
 from tests.simulation.control_plane.stacks import StackWorld
 from tests.simulation.control_plane.world import Agent
@@ -62,7 +63,7 @@ class DataWorld(StackWorld):
         self.undelivered_until = 0.0  # no image arrives before
         self.failing_steps_until = 0.0
         super().__init__(seed, **options)
-        self.crashing_images["slow"] = 20.0
+        self.crashing_images["slow"] = WATCH_PERIOD + 10  # its release has ended by then
 
     def release_of(self, stack: Stack, *, prune: bool = True) -> stacks.Release:
         """Deploys, waits, and returns the release as it has ended."""

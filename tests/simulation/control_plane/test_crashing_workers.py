@@ -135,6 +135,7 @@ def test_a_crash_after_its_own_update_fails_a_release_that_waits_for_another_ser
     world.release("A")
     stack = shop("B", worker="late")
     stack.services[1].update.monitor.seconds = 30
+    stack.services[2].update.monitor.seconds = 5
     submitted = world.deploy(stack)
     world.finish()
     release = world.snapshot.releases[submitted.id]

@@ -375,7 +375,7 @@ def test_a_failed_init_container_is_retried_in_one_slot(world: DataWorld, retrie
         spec.mode.replicated.replicas, spec.retries_steps = 3, retries
         spec.task.pre_start.add(args=["migrate"])
         submitted = world.deploy(only(spec), prune=False)
-        world.run(20)
+        world.run(40 if version == "A" else 20)
         world.failing_steps_until = world.now + 30 * (version == "A")
     assert world.running("shop_worker").count(("good", "A")) >= 2
     world.finish()
@@ -384,7 +384,7 @@ def test_a_failed_init_container_is_retried_in_one_slot(world: DataWorld, retrie
 
 def test_a_release_whose_tasks_keep_crashing_is_no_target_of_a_requested_rollback(world: DataWorld) -> None:
     assert has_served(world.release_of(forum("B", db="db:2", worker="slow")))
-    world.run(80)
+    world.run(140)
     assert world.releases[1].is_crashing and "shop_worker keeps crashing" in world.releases[1].error
     (found,) = findings(world)
     assert (found.kind, found.name) == ("crashing", "shop_worker") and "release 2 does not count" in found.problem
@@ -397,7 +397,7 @@ def test_a_release_whose_tasks_keep_crashing_is_no_target_of_a_requested_rollbac
 
 def test_the_advice_for_a_crashing_release_works(world: DataWorld) -> None:
     world.release_of(forum("B", db="db:2", worker="slow"))
-    world.run(80)
+    world.run(140)
     assert follow_advice(world, "crashing") == ["service rollback shop_worker"] and not findings(world)
 
 
@@ -405,9 +405,10 @@ def test_the_advice_for_a_crashing_release_works(world: DataWorld) -> None:
 def test_a_release_serves_again_if_its_tasks_recover_and_late_crashes_do_not_count(world: DataWorld) -> None:
     world.requests = 0
     world.release_of(forum("B", worker="slow"))
-    world.run(45)
+    world.run(140)
+    assert world.releases[1].is_crashing
     del world.crashing_images["slow"]
-    world.run(100)
+    world.run(200)
     assert has_served(world.releases[1]) and not world.releases[1].error
     world.run(600)
     world.crashing_images["slow"] = 20.0

@@ -188,9 +188,9 @@ def test_a_revert_that_changes_nothing_takes_no_service_further_back() -> None:
 def test_a_failed_release_returns_to_the_one_before_even_if_that_keeps_crashing() -> None:
     world = StackWorld(1)
     world.release("A")
-    world.crashing_images["late"] = 20.0
+    world.crashing_images["late"] = 40.0  # after the release has ended
     world.release("B", worker="late")
-    world.run(90)
+    world.run(150)
     assert world.releases[1].is_crashing
     world.release("C", web="bad", worker="late")
     assert world.versions() == {"B"} and world.releases[-1].restores == 2
@@ -207,7 +207,7 @@ def test_a_failed_release_returns_to_what_ran_of_one_that_was_not_undone() -> No
     world.deploy(half)
     world.finish()
     repair(world, "worker")
-    world.run(30)
+    world.run(60)
     world.release("C", web="crashing", extra="good")
     versions = [version_of(world.service(name).spec) for name in ("web", "worker", "extra")]
     assert versions == ["A", "B", "B"] and is_repaired(world, "worker") and has_served(world.releases[-1])

@@ -109,7 +109,7 @@ def test_scaling_down_during_the_monitor_period_leaves_one_task_a_slot() -> None
     world.update_service(web, image("better"))
     world.run(2)
     world.scale(web, 1)
-    assert fewest(world, web, 20) == 1
+    assert fewest(world, web, 50) == 1
     assert current_images(world, web) == {"better": 1}
 
 
@@ -320,7 +320,7 @@ def test_overlapping_updates_stop_one_task_at_a_time(seed: int, replicas: int) -
     for version in range(3):
         assert fewest(world, web, world.rng.uniform(0, 1)) >= replicas - 1
         world.update_service(web, image(f"version{version}"))
-    assert fewest(world, web, 30) >= replicas - 1
+    assert fewest(world, web, 60) >= replicas - 1
     assert current_images(world, web) == {"version2": replicas}
 
 

@@ -260,7 +260,7 @@ def test_an_update_fits_where_the_old_task_leaves_room() -> None:
     web = world.create_service("web", spec)
     world.run(10)
     world.update_service(web, image("better"))
-    world.run(30)
+    world.run(60)
     assert current_images(world, web) == {"better": 2}
 
 

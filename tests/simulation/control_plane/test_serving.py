@@ -93,7 +93,7 @@ def test_an_update_waits_for_a_lost_member_and_never_leaves_fewer_than_two(lost:
     assert world.ready() == left and "the update does not stop db." in world.problems()["held"].problem
     world.heal(lost)
     for _ in range(3000):
-        world.run(0.01)
+        world.run(0.02)
         assert len(world.ready()) >= 2
     assert world.images() == ["better"] * 3 and not world.problems()
 

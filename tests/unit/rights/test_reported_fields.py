@@ -125,6 +125,7 @@ BY_ROLE = {
         HostProblem: cause
         Traffic: seconds
         Responses: classes latency
+        ServiceTraffic: closed
     """,
     "the relay": "MeshPeer.Sighting: node_id generation endpoint",
     "a manager": """

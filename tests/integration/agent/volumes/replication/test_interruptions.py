@@ -54,10 +54,11 @@ async def stalled(copying: Copying, after: int, **target) -> AsyncIterator[async
             await cancelled(sending)
 
 
-async def interrupt(copying: Copying, after: int, kept: int) -> Path:
-    """Returns the file that rsync was writing. It has more than `kept` bytes."""
+async def interrupt(copying: Copying, after: int, kept: int, directory: str = "") -> Path:
+    """Returns the file that rsync was writing below `directory`. It has more than `kept` bytes."""
+    below = incoming(copying) / directory
     async with stalled(copying, after):
-        await until(lambda: any(each.stat().st_size > kept for each in incoming(copying).rglob(".table.*")))
+        await until(lambda: any(each.stat().st_size > kept for each in below.rglob(".table.*")))
     async with copying.copies.hold("data"):
         (part,) = incoming(copying).rglob(".table.*")
     return part
@@ -70,7 +71,7 @@ def restart_receiver(copying: Copying) -> None:
 @pytest.mark.parametrize("restarts", [False, True])
 async def test_a_first_copy_continues_inside_a_file(copying: Copying, restarts: bool) -> None:
     files = [copying.write(name, os.urandom(4 * MIB)) for name in ("a/table", "b/table")]
-    await interrupt(copying, after=7 * MIB, kept=2 * MIB)
+    await interrupt(copying, after=7 * MIB, kept=2 * MIB, directory="b")
     await until((incoming(copying) / "a/table").exists)
     if restarts:
         restart_receiver(copying)

@@ -309,6 +309,7 @@ async def test_following_takes_up_tasks_that_start_later(tmp_path: Path) -> None
         status = types_pb2.TaskStatus(state=types_pb2.TASK_STATE_STARTING)
         await made.api.transactions.commit([SetTaskStatus("b", status)])
         assert [record.line for record in await collect(stream, lambda records: len(records) == 1)] == [b"two"]
+        await until(lambda: len(made.agents["w1"].requests) > 1)
         assert [request.follow for request in made.agents["w1"].requests] == [False, True]
 
 
