@@ -229,9 +229,10 @@ class Draft:
                 f"the update of service {new.spec.name} is still paused; correct it, or roll it back",
             ]
         if new.spec == old.spec and not new.stopped and (found := self._counts.of(new)).abandoned:
-            advice = swarmctl("service restart {}" if found.desired else "service explain {}", new.spec.name)
+            name = new.spec.name
+            advice = swarmctl("service restart {}", name) if found.desired else swarmctl("service explain {}", name)
             lack = f"{found.running} of {found.expected} tasks running"
-            warnings = [*warnings, f"service {new.spec.name} has {lack}, and this deployment starts none: {advice}"]
+            warnings = [*warnings, f"service {name} has {lack}, and this deployment starts none: {advice}"]
         self.release.warnings.extend(each for each in dict.fromkeys(warnings) if each not in self.release.warnings)
 
     @cached_property
