@@ -72,6 +72,9 @@ class HandoverLimiter:
             self._settling = [at for slot in self.slots if (at := self._settles_at(slot)) > self.state.now]
         config, slots = config_of(self.state.service), len(self.slots) + len(self.state.idle)
         if is_superseded or (is_dirty(old) and not is_dirty(new)):
+            if self.state.watched_until and serves(self.state, old):
+                self.next_at = self.state.watched_until
+                return False
             busy, most = self._between + len(self._settling), parallelism(config, slots)
         else:
             busy, most = self._between, max(1, slots - 1)
