@@ -17,7 +17,14 @@ from swarm.v1 import types_pb2
 from orchestrator.queries.pods import main_of, sidecars_of
 from orchestrator.queries.update_status import is_automatic_rollback, is_paused, set_status
 from orchestrator.services.databases import is_database
-from orchestrator.services.edits import OwnChange, change_at, forget_failures, own_failure, settings_of
+from orchestrator.services.edits import (
+    OwnChange,
+    change_at,
+    forget_failures,
+    own_failure,
+    settings_of,
+    settings_of_others,
+)
 from orchestrator.services.gate import Admitted, Proposal, admit
 from orchestrator.services.references import with_object_ids
 from orchestrator.services.revisions import next_revision
@@ -151,17 +158,26 @@ def undo_own_failure(
 
     if reason := _why_nothing_is_left(snapshot, own, failed):
         return staying(reason)
-    served = snapshot.revisions.get(failed.served_revision_id)
-    if served is None or service.revision_id == failed.revision_id or not service.previous_revision_id:
+    has_own_tasks = failed.served_revision_id != failed.revision_id
+    served = snapshot.revisions.get(failed.served_revision_id if has_own_tasks else last_served(snapshot, service))
+    if served is None:
         return None
-    spec = with_settings(restored_spec(snapshot, service, served)[0], service.spec, settings_of(own.later))
+    restored = restored_spec(snapshot, service, served)[0]
+    spec = with_settings(restored, service.spec, settings_of(own.later) | settings_of_others(service, user))
     if spec.task == service.spec.task:
-        return staying(f"nothing is left of your last change of service {name}")
+        return None if own.is_undone(snapshot) else staying(f"nothing is left of your last change of service {name}")
+    is_last_change = (service.revision_id, service.previous_revision_id) == (failed.revision_id, served.id)
+    is_going_back = service.update_status.state == types_pb2.UPDATE_STATE_ROLLBACK_STARTED
+    if spec == restored and is_last_change and not (is_going_back or _went_back_unasked(snapshot, service)):
+        return None
     _check_not_one_way(snapshot, service, served)
-    revision = next_revision(snapshot, service, spec, ids)
-    changes, warnings = _return_to(snapshot.with_changes([Create(revision)]), service, revision, now, revision.number)
-    kept = f"service {name} keeps what was changed after your update"
-    return Admitted([Create(revision), *changes], [*warnings, kept])
+    working = (served, snapshot.revisions.get(last_served(snapshot, service)))
+    if target := next((each for each in working if each and each.spec.task == spec.task), None):
+        undone = _return_to(snapshot, service, target, now, target.number)
+    else:  # tasks with these settings have never served, so they need the care of an update
+        undone = update_service(snapshot, service, spec, service.meta.version, ids=ids)
+    kept = [f"service {name} keeps the changes of other commands"] if spec != restored else []
+    return Admitted(undone.changes, [*undone.warnings, *kept])
 
 
 def _why_nothing_is_left(snapshot: Snapshot, own: OwnChange, failed: types_pb2.Edit) -> str:

@@ -94,6 +94,12 @@ def settings_of(edits: Iterable[Edit]) -> set[str]:
     return {name for edit in edits for name in edit.settings}
 
 
+def settings_of_others(service: Service, user: str) -> set[str]:
+    """The settings that another user has changed last."""
+    authors = {name: edit.user for edit in service.edits for name in edit.settings}
+    return {name for name, author in authors.items() if author != user}
+
+
 def described(edit: Edit, settings: Iterable[str], service: Service) -> str:
     """For example: `bob changed variable MODE of service web`."""
     who = edit.user or "another command"

@@ -18,7 +18,7 @@ from swarm.v1.types_pb2 import Service
 
 from orchestrator.delivery.releases.contents import captured, differences, stack_of
 from orchestrator.delivery.releases.outcomes import serves
-from orchestrator.delivery.releases.scope import changed_by, keep_objects, named_by, taken_from
+from orchestrator.delivery.releases.scope import changed_by, keep_objects, named_by, taken_from, with_user
 from orchestrator.queries.clones import stack_named
 from orchestrator.queries.stacks import services_of
 from orchestrator.services.rollbacks import restored_spec
@@ -128,7 +128,7 @@ class History:
             if not may_overlap or is_whole or (own and own <= touched):
                 self.edit(other).ClearField("pruning")
                 if not has_outcome(other):
-                    end(self.edit(other), stacks.RELEASE_STATE_SUPERSEDED, Conflict(f"release {release.number} began"))
+                    end(self.edit(other), stacks.RELEASE_STATE_SUPERSEDED, Conflict(f"{with_user(release)} began"))
         self.releases.append(release)
         self.set_contents(release, stack)
         return release
@@ -148,7 +148,7 @@ class History:
         services = services_of(self.snapshot, self.name)
         # A paused release was accepted, so a later failure must not undo its other services.
         is_broken = self.releases and has_failed(self.last) and self.last.state != stacks.RELEASE_STATE_PAUSED
-        if is_broken and not all(serves(self.snapshot, each, now) for each in services):
+        if is_broken and not all(serves(self.snapshot, each, now) or self._is_taken_over(each) for each in services):
             return
         stack = captured(self.snapshot.with_changes(self._without_unserved(services)), self.name)
         if (stack.services or self.served) and any(differences(self.served_stack(), stack)):
@@ -183,6 +183,11 @@ class History:
             has_adopted = release.source == stacks.RELEASE_SOURCE_ADOPTED and before.id and before.id in ids
             if release.id in ids or has_adopted or release.number == restored:
                 yield release
+
+    def _is_taken_over(self, service: Service) -> bool:
+        """Whether a command has given the service other tasks than the last release, which was superseded."""
+        released = {each.revision_id for each in self.last.services}
+        return self.last.state == stacks.RELEASE_STATE_SUPERSEDED and service.revision_id not in released
 
     def _without_unserved(self, services: Sequence[Service]) -> Iterator[Change]:
         """Takes back the updates that have not served."""

@@ -20,7 +20,7 @@ from swarm.v1.control_pb2 import (
 from orchestrator.controllers.own_progress import measure_own
 from orchestrator.controllers.progress import RolloutProgress, closed_port, measure, vacancy
 from orchestrator.delivery.releases.data import fallback_of
-from orchestrator.delivery.releases.scope import taken_from
+from orchestrator.delivery.releases.scope import taken_from, with_user
 from orchestrator.queries.update_status import is_automatic_rollback, is_paused, reason_of
 from orchestrator.services.crashes import last_crash
 from orchestrator.services.edits import change_by
@@ -58,7 +58,8 @@ def outcome_of(snapshot: Snapshot, release: stacks.Release, now: float) -> Outco
     if any(each.progress.outcome != OUTCOME_CONVERGED for each in measured):
         return Outcome(stable_in=earliest(each.progress.stable_in or None for each in measured))
     if name := next((entry.name for entry in deciding if entry.name in taken), ""):
-        return Outcome(stacks.RELEASE_STATE_SUPERSEDED, Conflict(f"release {taken[name]} replaced service {name}"))
+        later = snapshot.releases.numbered(release.stack, taken[name]) or stacks.Release(number=taken[name])
+        return Outcome(stacks.RELEASE_STATE_SUPERSEDED, Conflict(f"{with_user(later)} replaced service {name}"))
     is_partial = any(is_held_back(snapshot, each.service) for each in measured)
     notes = (note for each in measured for note in (closed_port(each.progress.arrived), vacancy(each.progress.vacant)))
     warnings = list(filter(None, notes))

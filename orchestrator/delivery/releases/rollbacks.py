@@ -85,10 +85,10 @@ def _keep_later_versions(history: History, stack: Stack, spared: Collection[str]
     for service in services_of(snapshot, history.name):
         name, ids = service.spec.name, (last_served(snapshot, service), service.previous_revision_id)
         revisions = (each for each in map(snapshot.revisions.get, ids) if each and not snapshot.missing(each.spec.task))
-        ran = next(
-            (each for each in revisions if history.ran[-1].meta.created_index < each.meta.created_index < since), None
-        )
-        if ran is None or name in spared or is_job(ran.spec) or any(common_data(ran.spec, old) for old in gone):
+        ran = next((each for each in revisions if each.meta.created_index < since), None)
+        if ran is None or ran.meta.created_index <= history.ran[-1].meta.created_index:
+            continue
+        if name in spared or is_job(ran.spec) or any(common_data(ran.spec, old) for old in gone):
             continue
         if (spec := with_version(specs.get(name, running[name]), ran.spec)) != specs.get(name):
             stack.services = [*(each for each in stack.services if each.name != name), spec]

@@ -76,3 +76,8 @@ def _used_by(snapshot: Snapshot, spec: ServiceSpec) -> Iterator[tuple[Kind, str]
     for kind, id_ in kinds.used_by(spec):
         if kind in (kinds.SECRET, kinds.CONFIG) and (obj := snapshot.get(kind, id_)):
             yield "secret" if kind is kinds.SECRET else "config", obj.spec.name
+
+
+def with_user(release: Release) -> str:
+    """For example: `release 7 by bob`."""
+    return f"release {release.number}" + (f" by {release.actor.user}" if release.actor.user else "")

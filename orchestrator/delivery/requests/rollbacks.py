@@ -35,6 +35,7 @@ from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import OPEN_STAGES, has_failed, has_outcome, has_run, has_served
 from orchestrator.store import Snapshot, copy_of
 
+SCRIPT_DELAY = 30.0  # seconds in which a script runs its rollback; a release that began meanwhile is not its target
 _AUTOMATIC = stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK
 _ASKED = (stacks.RELEASE_SOURCE_DEPLOY, stacks.RELEASE_SOURCE_ROLLBACK)
 _FAILURES = (
@@ -124,15 +125,16 @@ def _is_disarmed(ledger: Ledger, history: History, user: str, now: float, *, if_
     if last.state == stacks.RELEASE_STATE_SUPERSEDED and _is_last_deployer(ledger, history, user):
         return True  # what runs is the change of another command
     if not if_failed:
-        follows = _follows_own_failure if has_defaults(snapshot.cluster, RELEASE_RULES) else _follows_any_failure
-        return follows(ledger, history, user)
+        if has_defaults(snapshot.cluster, RELEASE_RULES):
+            return _follows_own_failure(ledger, history, user, now)
+        return _follows_any_failure(ledger, history, user)
     if _is_own_unserved(ledger, history, user):
         return False
     is_failure = last.source == stacks.RELEASE_SOURCE_DEPLOY and last.state == stacks.RELEASE_STATE_FAILED
     return not is_failure or all(serves(snapshot, each, now) for each in services_of(snapshot, history.name))
 
 
-def _follows_own_failure(ledger: Ledger, history: History, user: str) -> bool:
+def _follows_own_failure(ledger: Ledger, history: History, user: str, now: float) -> bool:
     """Whether this is the second half of `deploy || rollback`. It is a request too, so the next rollback goes out."""
     own = _own_request(ledger, user)
     if record := record_of(ledger.snapshot, ledger.name, own):
@@ -141,8 +143,11 @@ def _follows_own_failure(ledger: Ledger, history: History, user: str) -> bool:
         return False
     if own.release == history.last.number:
         return False  # its changes are still to be undone
+    if record and record.undone_by:  # the command waits for that rollback too
+        record = ledger.snapshot.releases.numbered(ledger.name, record.undone_by) or record
     ended_at = seconds_of(record.meta.updated_at if record else own.created_at)
     later = (each for each in history.releases if seconds_of(each.meta.created_at) > ended_at)
+    later = (each for each in later if has_outcome(each) or now > ended_at + SCRIPT_DELAY)
     return not any(each.source in _ASKED and each.state != stacks.RELEASE_STATE_ROLLED_BACK for each in later)
 
 

@@ -23,12 +23,13 @@ from tests.simulation.control_plane.test_requests import RequestWorld, files
 
 pytestmark = pytest.mark.slow
 
+NOWHERE = "node.labels.zoen==a"
+
 
 @pytest.fixture
 def world() -> RequestWorld:
     """Release 1 has the version A, and release 2 has B."""
     made = RequestWorld(1)
-    made.set_level(features.SUPPORTED, defaults=9)
     made.user = "ann"
     made.submit(files("B"))
     made.finish()
@@ -90,7 +91,7 @@ def test_the_rollback_of_a_failed_release_keeps_what_a_colleague_has_changed(wor
     world.run(3)
     rotate(world, "worker")
     update(world, "worker", "FIX=1", replicas=2)
-    world.run(25)
+    world.run(34)
     spec, tasks = world.service("worker").spec, world.task_ids("worker")
     world.finish()
     world.ask(roll_back)  # `deploy || rollback`
@@ -221,6 +222,90 @@ def test_the_rollback_after_a_failed_command_keeps_a_change_beside_it(world) -> 
     ask(world, "worker", "ann", rollback=True)
     world.run(30)
     assert variables(world, "worker") == ["VERSION=B", "FIX=1"] and len(world.task_ids("worker")) == 1
+
+
+def update_image(world, key: str, image: str, user: str, *constraints: str) -> int:
+    service = copy_of(world.service(key))
+    service.spec.task.container.image, service.spec.task.placement.constraints[:] = image, constraints
+    ask(world, key, user, spec=service.spec, version=service.meta.version)
+    return world.service(key).meta.version
+
+
+def give_up(world, key: str, version: int, user: str) -> None:
+    """The second half of `update --wait-timeout … || rollback`."""
+    world._api(note_failure(world.service(key), version, user, world.now))
+    ask(world, key, user, rollback=True)
+
+
+def test_the_rollback_after_a_failed_command_keeps_an_earlier_unfinished_change(world) -> None:
+    update(world, "worker", "FIX=1")
+    version = update_image(world, "worker", "good", "ann", NOWHERE)
+    world.run(20)
+    give_up(world, "worker", version, "ann")
+    world.run(1)
+    assert world.service("worker").update_status.state == types.UPDATE_STATE_UPDATING, "it can still fail"
+    world.run(60)
+    assert variables(world, "worker") == ["VERSION=B", "FIX=1"]
+    assert world.service("worker").update_status.state == types.UPDATE_STATE_COMPLETED
+
+
+def test_a_failed_command_is_undone_although_the_rollback_of_a_release_has_kept_it(world) -> None:
+    world.submit(failing_late(world))
+    world.run(5)
+    version = update_image(world, "worker", "good", "bob", NOWHERE)
+    world.run(70)
+    assert world.releases[-1].restores
+    give_up(world, "worker", version, "bob")
+    world.run(60)
+    assert not world.service("worker").spec.task.placement.constraints and has_served(world.releases[-1])
+
+
+def test_workers_are_watched_when_their_new_tasks_all_find_a_node_at_once(world) -> None:
+    world.crashing_images["late"] = 7.0
+    world.scale(world.service("worker").id, 3)
+    world.run(10)
+    good = set(world.task_ids("worker"))
+    update_image(world, "worker", "late", "bob", NOWHERE)
+    world.run(20)
+    update_image(world, "worker", "late", "bob")
+    world.run(60)
+    assert len(good & set(world.task_ids("worker"))) == 2
+
+
+def test_an_automatic_rollback_brings_back_no_update_that_a_user_has_undone(world) -> None:
+    world.submit(files("B", web="better"))
+    world.finish()
+    update_image(world, "worker", "trial", "bob")
+    world.run(60)
+    ask(world, "worker", "bob", rollback=True)
+    world.run(30)
+    world.submit(failing_late(world))
+    world.finish()
+    assert world.releases[-1].restores and world.service("worker").spec.task.container.image == "good"
+
+
+def test_an_automatic_rollback_keeps_what_served_after_a_superseded_release(world) -> None:
+    world.submit(files("C"))
+    world.run(4)
+    update(world, "web", "VERSION=fix")
+    world.run(90)
+    update(world, "web", "FIX=1")
+    world.run(60)
+    update(world, "worker", "UNFINISHED=1")
+    world.submit(failing_late(world))
+    world.finish()
+    assert world.releases[-1].restores and variables(world, "web") == ["VERSION=fix", "FIX=1"]
+
+
+def test_the_rollback_of_a_script_spares_a_release_that_began_as_its_own_failed(world) -> None:
+    world.submit(failing_late(world))
+    world.finish()
+    world.run(1)
+    world.user = "bob"
+    world.submit(files("C"))
+    world.user = "ann"
+    world.ask(roll_back)
+    assert world.production() == {"C"}
 
 
 @pytest.mark.parametrize("database", ["db:2", "db:2-reached"])

@@ -398,7 +398,7 @@ def test_the_client_of_a_superseded_release_fails(swarm: Swarm) -> None:
     sent.contents.services[0].task.container.image = "slow"
     follower = Follower(swarm.served.session.control(), swarm.served.call("DeployStack", sent), WaitFlags(quiet=True))
     swarm.deploy(COMPOSE)
-    with pytest.raises(Conflict, match="release 1 of stack s was superseded: release 2 began"):
+    with pytest.raises(Conflict, match=r"release 1 of stack s was superseded: release 2 (by .+ )?began"):
         follower.until_finished()
 
 
