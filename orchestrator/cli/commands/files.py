@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Annotated, Any
 
@@ -21,7 +21,9 @@ from orchestrator.cli.progress.finish import finish
 from orchestrator.cli.progress.flags import WaitFlags, show_warnings, wait_seconds
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client import files
+from orchestrator.client.authors import last_author
 from orchestrator.client.objects import list_services
+from orchestrator.client.session import Session
 
 
 @dataclass
@@ -92,10 +94,11 @@ class FileCommands(ObjectCommands):
                     if self._kind == "secret":
                         files.check_routes(managers, spec)
 
+            services = list_services(managers)  # first, because a deployment may give them the new content at once
             changed = self.change(managers, name, change)
             output.line(changed.spec.name)
             if content is not None or not (options.label_add or options.label_rm):
-                self._roll(managers, changed, options)
+                self._roll(session(context), changed, services, options)
 
         argument = typer.Argument(metavar="NAME", help="Name", autocompletion=completion.names_of(self._kind))
         update.__annotations__["name"] = Annotated[str, argument]
@@ -109,17 +112,22 @@ class FileCommands(ObjectCommands):
         else:
             output.note(f'New content of {self._kind} "{file.spec.name}" would replace no task.')
 
-    def _roll(self, managers: Managers, file: Any, options: WaitFlags) -> None:
+    def _roll(self, client: Session, file: Any, earlier: Sequence[types.Service], options: WaitFlags) -> None:
         """Updates every service that uses an older version to this one, by its update policy."""
-        behind = {service.spec.name: service for service in files.behind(list_services(managers), file)}
+        managers = client.control()
+        current = list_services(managers)
+        ids = {service.id for service in files.behind([*earlier, *current], file)}
+        behind = {service.spec.name: service for service in files.using(current, file) if service.id in ids}
 
         def roll_one(name: str) -> None:
             changed = files.take_newest(managers, behind[name], file)
             show_warnings(changed.response.warnings)
             if files.behind([changed.response.service], file):
-                raise Conflict(f'another command gave {self._kind} "{file.spec.name}" newer content, which {name} gets')
+                who = last_author(client, f"{self._kind} update", file.spec.name)
+                raise Conflict(f'{who} gave {self._kind} "{file.spec.name}" newer content, which {name} gets')
             if files.follows_content(behind[name], file):
-                finish(managers, name, changed, options, dry_run=False)
+                is_own = changed.response.service.spec != changed.before.spec  # a deployment may have been faster
+                finish(managers, name, changed, options, dry_run=False, is_own=is_own)
             else:
                 output.line(name)
 

@@ -14,11 +14,18 @@ DRY_RUN = "Show what would change and which tasks would be replaced, and change 
 
 
 def finish(
-    managers: Managers, name: str, changed: Changed, options: WaitFlags, *, dry_run: bool, canary: bool = False
+    managers: Managers,
+    name: str,
+    changed: Changed,
+    options: WaitFlags,
+    *,
+    dry_run: bool,
+    canary: bool = False,
+    is_own: bool = True,
 ) -> None:
     """Prints the result of a dry run. Otherwise waits until the change has finished, unless the flags say not to.
 
-    `canary`: the change concerns the service's canary."""
+    `canary`: the change concerns the service's canary. Without `is_own`, another command has made the change."""
     if dry_run:
         from orchestrator.cli.formatting.spec_diff import print_preview
 
@@ -35,5 +42,5 @@ def finish(
     if not options.detach:
         from orchestrator.cli.progress import wait  # not for `--help`
 
-        waiting = partial(wait.wait, canary=True) if canary else wait.wait_for_own
+        waiting = wait.wait_for_own if is_own and not canary else partial(wait.wait, canary=canary)
         waiting(managers, changed.response.service, quiet=options.quiet, timeout=wait_seconds(options))

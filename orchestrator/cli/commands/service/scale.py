@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Annotated
 
 import typer
@@ -19,7 +19,13 @@ from orchestrator.cli.progress import wait
 from orchestrator.cli.progress.finish import DRY_RUN, finish
 from orchestrator.cli.progress.flags import WaitFlags, show_warnings, wait_seconds
 from orchestrator.cli.startup.lazy import takes
-from orchestrator.client.objects import restart_service, roll_back
+from orchestrator.client.objects import get_service, restart_service, roll_back
+
+_OF_ROLLBACK = (
+    types.UPDATE_STATE_ROLLBACK_STARTED,
+    types.UPDATE_STATE_ROLLBACK_PAUSED,
+    types.UPDATE_STATE_ROLLBACK_COMPLETED,
+)
 
 
 @takes(WaitFlags)
@@ -69,8 +75,13 @@ def rollback(context: typer.Context, service: Service, *, options: RollbackFlags
     """End a service's canary, or return its tasks to an earlier spec. Replicas, labels and ports stay as they are."""
     wait_seconds(options)  # reports an invalid --wait-timeout before anything changes
     managers = session(context).control()
+    before = get_service(managers, service)
     changed = roll_back(managers, service, revision=options.to or 0, dry_run=options.dry_run)
     show_warnings(changed.response.warnings)
+    after = changed.response.service
+    is_unchanged = (after.revision_id, after.canary) == (before.revision_id, before.canary)
+    if is_unchanged and after.update_status.state not in _OF_ROLLBACK:
+        options = replace(options, detach=True)  # it must not answer for the update of another command
     finish(managers, service, changed, options, dry_run=options.dry_run)
 
 

@@ -65,6 +65,13 @@ def test_a_deployment_ends_at_once_although_it_waits_for_another_service(swarm: 
     assert "stays as it is" in swarm.run("stack rollback s") and container(swarm).image == "web:fix"
 
 
+@pytest.mark.slow
+def test_a_rollback_that_changes_nothing_does_not_wait_for_the_other_update(swarm: Swarm, meanwhile) -> None:
+    meanwhile("service update -d --image slow s_web")
+    swarm.run("service update -q --image web:2 s_web", 4)
+    assert "so nothing rolls back" in swarm.run("service rollback -q --wait-timeout 5s s_web")
+
+
 def test_if_failed_takes_no_release(swarm: Swarm) -> None:
     swarm.deploy(COMPOSE)
     assert "no failed deployment" in swarm.run("stack rollback --if-failed s")
