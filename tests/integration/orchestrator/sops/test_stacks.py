@@ -12,11 +12,11 @@ from pathlib import Path
 import pytest
 
 from orchestrator.cli import main
-from orchestrator.store import Update, copy_of, kinds
+from orchestrator.store import Update, kinds
 from orchestrator.store.hidden import shown
 from tests.support.members import served_to_members
 from tests.support.sops import encrypt, new_age_key
-from tests.unit.orchestrator.api.support import ServedApi
+from tests.unit.orchestrator.api.support import ServedApi, upgraded
 
 pytestmark = pytest.mark.slow
 WITH_ENV = "services: {web: {image: nginx, env_file: a.env}}"
@@ -206,9 +206,7 @@ def test_an_older_swarm_has_no_keys_but_own_keys_work(
     swarm: Swarm, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert swarm.served.api.snapshot.cluster
-    cluster = copy_of(swarm.served.api.snapshot.cluster)
-    cluster.feature_level = 6
-    swarm.served.commit([Update(cluster)])
+    swarm.served.commit([Update(upgraded(swarm.served.api.snapshot.cluster, 6))])
     assert "feature level 7" in swarm.run("ann", "team key", fails=True)
     public = new_age_key(tmp_path / "own")
     encrypt(tmp_path / "key.pem", "sesame", public)

@@ -24,6 +24,7 @@ def test_a_member_copies_only_what_the_member_may_deploy(swarm: Swarm) -> None:
 
 
 def test_clones_take_no_quota_from_production_and_are_still_bounded(swarm: Swarm) -> None:
+    swarm.run("admin", "swarm update --defaults-level 7")
     swarm.run("admin", "team update shop --quota-replicas 2")
     swarm.run("ann", deploy(swarm, "shop"))
     swarm.run("ann", deploy(swarm, "shop-pr", "--data-from shop"))
