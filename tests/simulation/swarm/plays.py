@@ -7,6 +7,7 @@ from functools import partial
 
 from tests.simulation.swarm import clocks, forge, gaps, growth, moves, rules
 from tests.simulation.swarm.faults import NoSuchCommit
+from tests.simulation.swarm.overlaps.play import two_operators
 from tests.simulation.swarm.scenario import Scenario, simulate
 from tests.simulation.swarm.shop import Traits
 
@@ -100,4 +101,5 @@ PLAYS = {
     "short-gaps": gaps.short_gaps,
     "any-gaps": gaps.any_gaps,
     "clocks": clocks.clock_steps,
+    "operators": two_operators,
 }

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.simulation.swarm.defects import DEFECTS
+from tests.simulation.swarm.overlaps.kept_seeds import KEPT_SEEDS
 
 pytestmark = pytest.mark.slow
 
@@ -84,6 +85,11 @@ def test_two_holders_of_a_lease_never_overlap_in_gaps_and_elections():
 @pytest.mark.parametrize("seed", range(8))
 def test_a_clock_step_costs_no_more_than_without_it(seed):
     assert_passes("--play", "clocks", seed)
+
+
+@pytest.mark.parametrize("seed", [pytest.param(0, marks=pytest.mark.essential), *range(1, 10), *KEPT_SEEDS])
+def test_exit_codes_and_status_are_true_while_two_operators_overlap(seed):
+    assert_passes("--play", "operators", seed)
 
 
 def test_nothing_grows_in_a_long_run():

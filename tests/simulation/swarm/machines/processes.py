@@ -11,6 +11,7 @@ import contextvars
 import itertools
 import threading
 from collections import defaultdict
+from contextlib import contextmanager
 
 from tests.support.virtual_time import PROCESS, VirtualLoop
 
@@ -126,6 +127,7 @@ class BlockingProgram(threading.Thread):
         self._may_run, self._has_paused = threading.Semaphore(0), threading.Semaphore(0)
         self._awaited = self._result = self._error = None
         self._is_killed = False
+        self._alarm_at = self._alarm_error = None
 
     async def finished(self):
         """Returns the result of `main`. If this is cancelled, the program is killed."""
@@ -134,9 +136,10 @@ class BlockingProgram(threading.Thread):
         try:
             while awaited := self._resume():
                 try:
-                    self._result, self._error = await awaited(), None
+                    async with asyncio.timeout_at(self._alarm_at) as alarm:
+                        self._result, self._error = await awaited(), None
                 except Exception as error:  # noqa: BLE001 – `block` raises it in the program
-                    self._error = error
+                    self._error = self._alarm_error if alarm.expired() else error
         except asyncio.CancelledError:
             self._is_killed = True
             self._resume()
@@ -161,6 +164,15 @@ class BlockingProgram(threading.Thread):
         if self._is_killed:
             raise Killed
         return self._outcome()
+
+    @contextmanager
+    def alarm(self, at, error):
+        """As a signal's handler would, it raises the error in a wait that lasts until that time."""
+        self._alarm_at, self._alarm_error = at, error
+        try:
+            yield
+        finally:
+            self._alarm_at = None
 
     def _resume(self):
         """Lets the program run. Returns what it waits for next, or None after its end."""

@@ -40,6 +40,7 @@ from agent.volumes import guard, leases, upgrades
 from agent.volumes.replication import capture
 from agent.volumes.store import VolumeStore
 from orchestrator.cli.commands.stack import submitting
+from orchestrator.cli.progress import wait
 from orchestrator.client import caller, failover
 from orchestrator.client.session import Session
 from orchestrator.store import collector
@@ -97,6 +98,10 @@ def _time(loop):
         is_simulated = isinstance(threading.current_thread(), BlockingProgram)
         return block(asyncio.sleep, seconds) if is_simulated else real_sleep(seconds)
 
+    def alarm(seconds):
+        return threading.current_thread().alarm(None if seconds is None else loop.time() + seconds, wait._TimeIsUp())
+
+    yield wait, "_alarm", alarm
     yield from ((time, "time", wall), (time, "monotonic", monotonic), (time, "sleep", sleep))
     effects = failover.Effects(monotonic, sleep, random.Random(0), id_source())
     yield Session.__init__, "__kwdefaults__", Session.__init__.__kwdefaults__ | {"effects": effects}
