@@ -11,6 +11,7 @@ from typing import NamedTuple
 from swarm.errors import FailedPrecondition, Unavailable
 from swarm.feature_levels import YIELDING_CLONES, level_of_node
 from swarm.names import SNAPSHOT_LABEL, STACK_LABEL, some_of, superseded_volume
+from swarm.specs.scheduling.declarations import label_of
 from swarm.specs.storage.volumes import is_directory, volume_mounts
 from swarm.specs.storage.writers import data_paths, source_of, written_volumes
 from swarm.specs.templates import expanded, values_of
@@ -19,7 +20,6 @@ from swarm.v1.node_pb2 import CloneVolumesRequest
 from swarm.v1.stacks_pb2 import RELEASE_STATE_PENDING, Release
 
 from orchestrator.objects.volumes import holders_of, tasks_using
-from orchestrator.services.databases import label_of
 from orchestrator.store import Snapshot, kinds
 from orchestrator.store.states import is_wanted
 from orchestrator.store.tables import node_name

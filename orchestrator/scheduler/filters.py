@@ -10,13 +10,14 @@ import enum
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
-from swarm.feature_levels import Need, level_of_node, needed_level
+from swarm.feature_levels import DECLARATIONS, Need, level_of_node, needed_level
 from swarm.names import DISK_FULL, some_of
 from swarm.specs.containers.cdi import show_shared
 from swarm.specs.containers.devices import show_resource
 from swarm.specs.images.platforms import runs_on, show_platform, show_platforms
 from swarm.specs.networking.ports import port_key
 from swarm.specs.scheduling.constraints import Constraint, parse_constraint
+from swarm.specs.scheduling.declarations import declaration_of
 from swarm.specs.teams.limits import task_limits
 from swarm.v1.teams_pb2 import TeamSpec
 from swarm.v1.types_pb2 import (
@@ -177,6 +178,8 @@ def whole_demand(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> Demand:
         demand = replace(
             demand, resources=Resources(generic=spec.reservations.generic, shared=spec.reservations.shared)
         )
+    if service and (label := declaration_of(service.spec)):
+        demand = replace(demand, version=max(demand.version, Need(DECLARATIONS, f"the label {label}")))
     team = snapshot.teams.owner_of(service.spec.name) if service else None
     return _for_team(snapshot, demand, team.spec) if team else demand
 

@@ -14,6 +14,7 @@ from swarm.feature_levels import DATA_UPGRADES, has_defaults
 from swarm.names import DATABASE_LABEL, PREDEFINED_NETWORKS, STACK_LABEL
 from swarm.specs.containers.health import has_check
 from swarm.specs.manifests import is_hook
+from swarm.specs.scheduling.declarations import label_of
 from swarm.specs.scheduling.modes import is_job
 from swarm.specs.storage.writers import common_data, data_paths, written_data, written_paths, written_volumes
 from swarm.task_causes import cause_of
@@ -129,12 +130,6 @@ def _original_of(snapshot: Snapshot, spec: types.ServiceSpec) -> types.ServiceSp
         return spec
     original = snapshot.services.by_name(clone.copy.source + spec.name.removeprefix(clone.spec.name))
     return spec if original is None else original.spec
-
-
-def label_of(spec: types.ServiceSpec, key: str) -> bool | None:
-    """A switch among the labels of the service or its container. None if it is not set."""
-    said = spec.labels.get(key) or spec.task.container.labels.get(key)
-    return said.lower() in ("true", "1", "yes") if said else None
 
 
 def removed_databases(snapshot: Snapshot, stack: str) -> list[types.ServiceSpec]:

@@ -11,6 +11,7 @@ from collections.abc import Iterator, Sequence
 from swarm.feature_levels import DATA_UPGRADES, PRODUCTION_FIRST, has_defaults, level_of_node
 from swarm.names import SNAPSHOT_LABEL, STACK_LABEL, some_of
 from swarm.specs.networking.networks import partner_of
+from swarm.specs.scheduling.declarations import label_of
 from swarm.specs.storage.volumes import is_directory, volume_mounts
 from swarm.specs.storage.writers import data_paths, written_volumes
 from swarm.v1 import types_pb2 as types
@@ -82,7 +83,7 @@ def _upgrade(
 def _why_no_snapshot(snapshot: Snapshot, spec: types.ServiceSpec) -> str:
     if not has_defaults(snapshot.cluster, DATA_UPGRADES):
         return "the swarm has earlier defaults (see `swarmctl swarm recommended`)"
-    return f"it has the label {SNAPSHOT_LABEL}=false" if databases.label_of(spec, SNAPSHOT_LABEL) is False else ""
+    return f"it has the label {SNAPSHOT_LABEL}=false" if label_of(spec, SNAPSHOT_LABEL) is False else ""
 
 
 def snapshot_warnings(snapshot: Snapshot, old: types.Service, spec: types.ServiceSpec) -> Iterator[str]:

@@ -15,6 +15,7 @@ from typing import Any, Generic, TypeVar
 from swarm.specs.containers.task_parts import image_users
 from swarm.specs.networking.networks import partner_of
 from swarm.specs.networking.ports import PortKey, port_key
+from swarm.specs.scheduling.declarations import Quorum, quorum_of
 from swarm.v1.types_pb2 import (
     NODE_ROLE_MANAGER,
     PUBLISH_MODE_HOST,
@@ -265,6 +266,10 @@ class ServiceTable(Table[Service]):
         """The services that use the network of another container."""
         return self._find("sidecar", True)
 
+    def in_quorum(self, quorum: Quorum) -> tuple[Service, ...]:
+        """The services whose tasks are the members of the quorum."""
+        return self._find("quorum", quorum)
+
     def with_domain(self, domain: str) -> tuple[Service, ...]:
         return self._find("domain", domain)
 
@@ -279,6 +284,8 @@ class ServiceTable(Table[Service]):
         keys += [("name", obj.spec.name), ("lower name", obj.spec.name.lower())]
         if partner_of(obj.spec.task):
             keys.append(("sidecar", True))
+        if quorum := quorum_of(obj.spec):
+            keys.append(("quorum", quorum))
         if obj.spec.routes:
             keys += [("routed", True), *(("domain", domain) for domain in {route.domain for route in obj.spec.routes})]
         for ports in (obj.spec.ports, obj.published_ports):

@@ -14,6 +14,7 @@ from swarm.errors import FailedPrecondition
 from swarm.mesh import ENCRYPTED_OPTION, asks_for_encryption
 from swarm.names import OWN_PLACEHOLDERS, OWNER_LABEL
 from swarm.packing import unpacked
+from swarm.specs.scheduling.declarations import declaration_of
 from swarm.v1 import types_pb2
 from swarm.v1.options_pb2 import known_since
 
@@ -60,6 +61,7 @@ ONE_LINE_CHECKS = 9  # as a default: a check on several lines is refused, becaus
 KEPT_FOR_ROLLBACKS = 9  # as a default: what an unfinished update or release may roll back to cannot be removed
 RESTORE_QUESTION = 9  # as a default: `volume restore` asks before it leaves other volumes ahead
 DOCKER_FILTERS = 9  # as a default: the filters `before` and `since` of `swarmctl ps` mean what they mean in Docker
+DECLARATIONS = 10  # older managers and agents store the labels `swarm.quorum` and `swarm.singleton`, and ignore them
 JOINED_COMMANDS = 10  # `DeployStackRequest.joined_commands`
 COMPARISONS = 10  # agents compare copies, and moves wait for that; as a default: an overdue comparison is a problem
 EXAMINED_SILENCE = 10  # as a default: managers call the ports of silent nodes, to find out why they are silent
@@ -106,6 +108,8 @@ def needed_level(message: Message) -> Need:
         need = Need(ENCRYPTED_NETWORKS, f"options.{ENCRYPTED_OPTION}")
     if isinstance(message, types_pb2.VolumeSpec) and OWNER_LABEL in message.labels:
         need = Need(VOLUME_OWNERS, f"labels.{OWNER_LABEL}")
+    if isinstance(message, types_pb2.ServiceSpec) and (label := declaration_of(message)):
+        need = Need(DECLARATIONS, f"labels.{label}")
     if isinstance(message, types_pb2.ContainerSpec):
         templates = "".join(text for text in (message.hostname, *message.env) if "{{" in text)
         need = next(

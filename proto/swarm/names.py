@@ -46,6 +46,8 @@ RUNS_STEP = "running pre-start step"  # how the status message of a task begins 
 # On a service; "true" or "false": whether it keeps a version that has opened its data.
 CLONE_LABEL = "swarm.copy-of"  # on the services of a clone; the name of its original. It only informs clients
 DATABASE_LABEL = "swarm.database"
+QUORUM_LABEL = "swarm.quorum"  # a name; the tasks of a stack's services with the same one replicate each other
+SINGLETON_LABEL = "swarm.singleton"  # "true": a slot of the service never runs twice at the same time
 SNAPSHOT_LABEL = "swarm.snapshot"  # "false": a new version of the database starts without a snapshot
 HOOK_LABEL = "swarm.hook"  # on a service; its phases as a hook of Helm, such as "post-install,pre-upgrade"
 HOOK_WEIGHT_LABEL = "swarm.hook-weight"  # the hooks of a phase run in ascending order

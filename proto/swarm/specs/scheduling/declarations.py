@@ -1,0 +1,52 @@
+"""What the labels of a service declare about its program. Docker's clients can set labels too.
+
+A label counts on the service, where `deploy.labels` of a Compose file puts it, and on its container.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from swarm.names import QUORUM_LABEL, SINGLETON_LABEL, STACK_LABEL
+from swarm.v1.types_pb2 import ServiceSpec
+
+
+def _label(spec: ServiceSpec, key: str) -> str:
+    return spec.labels.get(key) or spec.task.container.labels.get(key, "")
+
+
+def label_of(spec: ServiceSpec, key: str) -> bool | None:
+    """A switch among the labels of the service or its container. None if it is not set."""
+    said = _label(spec, key)
+    return said.lower() in ("true", "1", "yes") if said else None
+
+
+def is_singleton(spec: ServiceSpec) -> bool:
+    """Whether no slot of the service may ever run twice at the same time."""
+    return bool(label_of(spec, SINGLETON_LABEL))
+
+
+class Quorum(NamedTuple):
+    """Identifies the services whose tasks replicate each other, and need a majority to work."""
+
+    owner: str  # their stack, or the one service that has no stack
+    name: str
+    is_in_stack: bool
+
+
+def quorum_of(spec: ServiceSpec) -> Quorum | None:
+    """The quorum whose members the service's tasks are. None if it declares none.
+
+    The label of a stack counts only with the stack's prefix, because teams own names and anybody can write labels."""
+    name = _label(spec, QUORUM_LABEL)
+    if name.lower() in ("", "false", "0", "no"):
+        return None
+    stack = spec.labels.get(STACK_LABEL)
+    if stack and spec.name.startswith(f"{stack}_"):
+        return Quorum(stack, name, is_in_stack=True)
+    return Quorum(spec.name, name, is_in_stack=False)
+
+
+def declaration_of(spec: ServiceSpec) -> str:
+    """The label of a declaration that older managers and nodes would ignore. Empty if the service has none."""
+    return QUORUM_LABEL if quorum_of(spec) else SINGLETON_LABEL if is_singleton(spec) else ""
