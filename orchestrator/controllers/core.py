@@ -17,6 +17,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from swarm.specs.https.routes import route_secrets
+from swarm.specs.scheduling.declarations import quorum_of
 from swarm.specs.scheduling.modes import current_replicas
 from swarm.v1.teams_pb2 import Team, TeamSpec
 from swarm.v1.types_pb2 import (
@@ -129,7 +130,7 @@ class ControlCore:
                 self._services.add(obj.service_id)
             self._versions |= bool(change.kind.versioned) or (change.kind is kinds.REVISION and change.new is None)
             if change.kind is kinds.SERVICE:
-                self._touch_services([change.id])
+                self._touch_services([change.id, *_in_quorum_with(snapshot, change.old)])
                 self._versions |= isinstance(change.old, Service) and any(route_secrets(change.old.spec.routes))
             elif isinstance(obj, Network):
                 self._networks = True
@@ -213,7 +214,7 @@ class ControlCore:
         commit fails."""
         if renewed := self._renew_limits(snapshot):  # alone, because the other steps change the same tasks
             return Decision(renewed, now)
-        services = self._with_pods(snapshot, self._services | self._dependent | _due(self._service_wakes, now))
+        services = self._with_related(snapshot, self._services | self._dependent | _due(self._service_wakes, now))
         nodes = self._nodes | _due(self._node_wakes, now)
         networks, versions = self._networks, self._versions
         self._undecided = (services | self._waiting, nodes, networks, versions)
@@ -223,7 +224,7 @@ class ControlCore:
         if moved:
             snapshot, effects = apply_changes(snapshot, moved, None)
             self.touch(snapshot, effects)
-            services |= self._with_pods(snapshot, self._services)
+            services |= self._with_related(snapshot, self._services)
         parts = {**self._keep_mesh(snapshot, now), **self._control(snapshot, services, nodes, now)}
         provisional, controlled = _applied(snapshot, parts | self._reap_versions(snapshot))
         provisional, moves = _applied(provisional, self._rebalance(provisional, now, nodes_changed=bool(nodes)))
@@ -311,6 +312,12 @@ class ControlCore:
                     self._waiting.add(service_id)
         return snapshot, changes, [each.object for each in updates if isinstance(each.object, Task)]
 
+    def _with_related(self, snapshot: Snapshot, services: set[str]) -> set[str]:
+        """Adds the services of their pods and quorums."""
+        services = self._with_pods(snapshot, services)
+        peers = {peer for id_ in services for peer in _in_quorum_with(snapshot, snapshot.services.get(id_))}
+        return services if peers <= services else self._with_pods(snapshot, services | peers)
+
     def _with_pods(self, snapshot: Snapshot, services: set[str]) -> set[str]:
         """Adds the other services of their pods, and those that have joined or left a pod."""
         before, self._pods = self._pods, pods_of(snapshot)
@@ -354,12 +361,15 @@ class ControlCore:
                 decision = orphan_tasks(snapshot, node_id, now)
                 parts[guard] = decision.changes
                 _remember(self._node_wakes, node_id, decision.wake_at)
-        room = MAX_ADDED
+        room, of_members = MAX_ADDED, snapshot  # a member must see what this round has decided for the others
         for service_id in sorted(services, key=lambda id_: (self._is_large(snapshot, id_), id_)):
             if not room:
                 self._services.add(service_id)  # it may lack replicas, and no event would trigger another round
             with (guard := self.faults.guard(STEP, kinds.SERVICE, service_id)):
-                parts[guard] = self._control_service(snapshot, service_id, now, room)
+                has_peers = len(_in_quorum_with(snapshot, snapshot.services.get(service_id))) > 1
+                parts[guard] = self._control_service(of_members if has_peers else snapshot, service_id, now, room)
+                if has_peers and parts[guard]:
+                    of_members = of_members.with_changes(parts[guard])
                 room = max(0, room - sum(isinstance(change, Create) for change in parts[guard]))
         return parts
 
@@ -386,8 +396,15 @@ class ControlCore:
         return False
 
     def _skips_idle_slots(self, service: Service) -> bool:
-        """The slots of pods and of ordered services depend on other slots."""
-        return mode_of(service).skips_idle_slots and service.id not in self._pods and not service.spec.ordered
+        """The slots of pods, quorums and ordered services depend on other slots."""
+        is_alone = service.id not in self._pods and not service.spec.ordered and not quorum_of(service.spec)
+        return mode_of(service).skips_idle_slots and is_alone
+
+
+def _in_quorum_with(snapshot: Snapshot, service: object) -> list[str]:
+    """The ids of the services of its quorum."""
+    quorum = quorum_of(service.spec) if isinstance(service, Service) else None
+    return [each.id for each in snapshot.services.in_quorum(quorum)] if quorum else []
 
 
 def _has_only_started(snapshot: Snapshot, change: ObjectChange) -> bool:

@@ -5,8 +5,11 @@ that a lost host has begun. A task that does not serve may always stop, so that 
 
 A rollback needs only that another slot keeps serving. No change waits for vacant slots, so it ends while a host is down.
 
-The slots of one drained node do not hold each other, or a node with two replicas could never be emptied. A host that shuts
-down waits only briefly, and only for tasks that are starting. So `node reboot` asks before it begins.
+The slots of one drained node do not hold each other, or a node with two replicas could never be emptied. But with the
+defaults of level 10, slots with volumes of their own leave it in turn. A host that shuts down waits only briefly, and only for
+tasks that are starting. So `node reboot` asks before it begins.
+
+For the members of a quorum, the rule of `majority` applies instead, whatever the update's settings and the swarm's defaults.
 
 Swarms without the defaults of level 8 have only the limits of `pace`, except in `node reboot`.
 """
@@ -14,29 +17,33 @@ Swarms without the defaults of level 8 have only the limits of `pace`, except in
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
 from typing import NamedTuple
 
-from swarm.feature_levels import RELEASE_RULES, STOP_RULE, has_defaults
+from swarm.advice import swarmctl
+from swarm.feature_levels import DRAINS_IN_TURN, RELEASE_RULES, STOP_RULE, has_defaults
+from swarm.names import QUORUM_LABEL
 from swarm.specs.scheduling.modes import is_job
 from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, TASK_STATE_COMPLETE, TASK_STATE_READY, Service, Task
 
+from orchestrator.controllers.majority import Standing, is_short, needed_members, standings_of
 from orchestrator.controllers.service_view import NodeCondition, ServiceState, Slot
 from orchestrator.queries.lookup import name_of_task
 from orchestrator.queries.pods import main_of
+from orchestrator.queries.quorums import is_member, member_id, peers_of
 from orchestrator.queries.update_status import IN_PROGRESS
+from orchestrator.scheduler.volumes.placement import volumes_with_primary
 from orchestrator.scheduler.volumes.primaries import local_volumes
-from orchestrator.services.update_defaults import config_of, to_set_parallelism
+from orchestrator.services.update_defaults import config_of, follows_rollback_settings, to_set_parallelism
 from orchestrator.services.verdicts import failed_task
-from orchestrator.store import Snapshot
+from orchestrator.store import Snapshot, earliest
 from orchestrator.store.states import (
     has_run,
-    is_ended,
     is_healthy,
     is_serving,
+    is_stuck,
     is_unplaceable,
-    is_unready,
     is_wanted,
     needs_old_address,
 )
@@ -64,13 +71,8 @@ def _stays_down(state: ServiceState, task: Task) -> bool:
     return is_stuck(task) or (not task.slot and state.node_condition(task) is NodeCondition.LOST)
 
 
-def _must_stop(state: ServiceState, task: Task) -> bool:
-    """Whether a serving task is about to stop, whatever this rule says."""
-    return state.is_shutting_down(task) or state.node_condition(task) is NodeCondition.DATA_MOVING
-
-
 def _keeps_serving(state: ServiceState, task: Task) -> bool:
-    return serves(state, task) and not _must_stop(state, task)
+    return serves(state, task) and not state.must_stop(task)
 
 
 def _is_drained(snapshot: Snapshot, task: Task) -> bool:
@@ -86,6 +88,14 @@ class Gap(NamedTuple):
     is_starting: bool = True
 
 
+class Holder(NamedTuple):
+    """A slot that keeps a task from stopping."""
+
+    name: str
+    is_lasting: bool  # it will not end that by itself
+    is_serving: bool = False
+
+
 @dataclass
 class Disruptions:
     """For one round of one service. `keys` and `idle` are those of `ServiceView`."""
@@ -94,17 +104,78 @@ class Disruptions:
     keys: Collection[SlotKey] | None = None
     idle: Collection[SlotKey] = ()
     empties_node: bool = False  # the caller will stop all tasks of the node, and has chosen to follow the rule
+    reboots_node: bool = False  # and it cannot stop them in turn
+    _standings: list[Standing] | None = field(default=None, init=False)
 
     def take(self, task: Task) -> bool:
         """Whether the task may stop now. If so, its slot counts from now on."""
         if self.holding(task):
             return False
+        if self._has_peers and serves(self.state, task):
+            self.state.stopping.add(slot_key(task))
+            self._standings = None
         if self._protects(task):
             self._gaps.append(Gap(task, task.node_id))
         return True
 
-    def holding(self, task: Task) -> list[Task]:
-        """The newest tasks of the slots that keep `task` from stopping. Empty if it may stop."""
+    def holding(self, task: Task) -> list[Holder]:
+        """The slots that keep `task` from stopping. Empty if it may stop."""
+        if self._is_member:
+            return self._holding_members(task)
+        found = [Holder(name_of_task(each), _stays_down(self.state, each)) for each in self._holding_replicas(task)]
+        return found or self._holding_peers(task)
+
+    def next_at(self) -> float | None:
+        """When a member or a peer stops holding the others, even if nothing changes."""
+        standings = self.standings() if self._has_peers else ()
+        return earliest(each.settles_at for each in standings if each.settles_at > self.state.now)
+
+    def standings(self) -> list[Standing]:
+        if self._standings is None:
+            self._standings = standings_of(self.state)
+        return self._standings
+
+    @cached_property
+    def _is_member(self) -> bool:
+        return is_member(self.state.snapshot, self.state.service)
+
+    @cached_property
+    def _has_peers(self) -> bool:
+        """Whether slots take turns: as members, or while a node is drained that has slots with volumes of their own."""
+        snapshot, service = self.state.snapshot, self.state.service
+        if self._is_member or not peers_of(snapshot, service) or not has_defaults(snapshot.cluster, DRAINS_IN_TURN):
+            return self._is_member
+        return not config_of(service).all_at_once and any(
+            node.spec.availability == AVAILABILITY_DRAIN for node in snapshot.nodes
+        )
+
+    def _holding_members(self, task: Task) -> list[Holder]:
+        state, standings = self.state, self.standings()
+        if not serves(state, task) or task.canary:
+            return []
+        if state.is_shutting_down(task):
+            others = (each for each in standings if each.member.node_id != task.node_id)
+            return [Holder(each.member.name, False) for each in others if each.is_changing and not each.is_healthy]
+        stopping = {member_id(task)}
+        if self.reboots_node:
+            stopping.update(each.member.id for each in standings if each.member.node_id == task.node_id)
+        is_lasting = is_short(standings, stopping)
+        return [
+            Holder(each.member.name, is_lasting and not each.is_changing, each.is_healthy)
+            for each in needed_members(standings, stopping)
+        ]
+
+    def _holding_peers(self, task: Task) -> list[Holder]:
+        state = self.state
+        if not (self._has_peers and self._protects(task)) or state.is_shutting_down(task):
+            return []
+        others = [each for each in self.standings() if each.is_changing and each.member.id != member_id(task)]
+        if len(others) < (config_of(state.service).parallelism or 1) or not _is_drained(state.snapshot, task):
+            return []
+        return [Holder(each.member.name, False, each.is_healthy) for each in others]
+
+    def _holding_replicas(self, task: Task) -> list[Task]:
+        """The newest tasks of the slots that the update's parallelism counts."""
         if not self._protects(task):
             return []
         gaps, shuts_down = self._gaps, self.state.is_shutting_down(task)
@@ -164,13 +235,14 @@ def _last_node(slot: Slot) -> str:
     return next((task.node_id for task in reversed(slot.tasks) if has_run(task)), "")
 
 
-def holding_on(snapshot: Snapshot, task: Task, now: float) -> list[Task]:
-    """What keeps a task from stopping together with the others of its node. `now` is the wall-clock time."""
+def holding_on(snapshot: Snapshot, task: Task, now: float, *, in_reboot: bool = False) -> list[Holder]:
+    """What keeps a task from leaving its node, like the others there. `now` is the wall-clock time."""
     service = snapshot.services.get(task.service_id)
     revision = None if service is None else snapshot.revisions.get(service.revision_id)
     if service is None or revision is None or not is_serving(task) or main_of(snapshot, service.id) is not None:
         return []
-    return Disruptions(ServiceState(snapshot, service, revision, now), empties_node=True).holding(task)
+    state = ServiceState(snapshot, service, revision, now)
+    return Disruptions(state, empties_node=True, reboots_node=in_reboot).holding(task)
 
 
 class Hold(NamedTuple):
@@ -179,31 +251,56 @@ class Hold(NamedTuple):
 
 
 def lasting_hold(snapshot: Snapshot, service: Service, now: float) -> Hold | None:
-    """Why an update, a rollback or a drain waits, unless only for tasks that are starting. `now` is the wall-clock time."""
-    revision = snapshot.revisions.get(service.revision_id)
-    if revision is None or not has_defaults(snapshot.cluster, STOP_RULE) or main_of(snapshot, service.id) is not None:
+    """Why an update, a rollback, a drain or a move waits, unless only for tasks that are starting.
+
+    `now` is the wall-clock time."""
+    revision, has_quorum = snapshot.revisions.get(service.revision_id), is_member(snapshot, service)
+    is_on = has_quorum or has_defaults(snapshot.cluster, STOP_RULE)
+    if revision is None or not is_on or main_of(snapshot, service.id) is not None:
         return None
     state = ServiceState(snapshot, service, revision, now)
     disruptions = Disruptions(state)
-    change = "rollback" if state.is_rolling_back else "update"
     keys = [key for key, tasks in snapshot.tasks.slots(service.id) if len(tasks) > 1 or _is_drained(snapshot, tasks[0])]
-    for slot in state.slots(keys):
-        if not slot.current:
+    for slot in state.slots(None if has_quorum else keys):
+        if not slot.current or not (what := _due_change(state, slot, has_quorum=has_quorum)):
             continue
-        old, new = (slot.older or slot.current)[-1], slot.newest  # global tasks and moving volumes have no successor
-        is_drain = _is_drained(snapshot, old)
-        is_due = is_drain or new.status.state == new.desired_state == TASK_STATE_READY or needs_old_address(new)
-        holding = disruptions.holding(old) if is_due else []
-        if stuck := next((task for task in holding if _stays_down(state, task)), None):
-            what = f"the drain of {snapshot.nodes.name_of(old.node_id)}" if is_drain else f"the {change}"
+        old = (slot.older or slot.current)[-1]
+        holding = disruptions.holding(old)
+        if stuck := next((each.name for each in holding if each.is_lasting), ""):
+            reason = f"{what} does not stop {name_of_task(old)} while {stuck} does not serve"
+            if has_quorum:
+                return Hold(f"{reason}, because its quorum would have no healthy majority", to_repair(state, stuck))
             command = to_set_parallelism(snapshot, service, len(holding) + 1)
-            return Hold(
-                f"{what} does not stop {name_of_task(old)} while {name_of_task(stuck)} does not serve",
-                f"repair {name_of_task(stuck)} first. To accept that fewer replicas serve, perhaps none: {command}",
-            )
+            return Hold(reason, f"repair {stuck} first. To accept that fewer replicas serve, perhaps none: {command}")
     return None
 
 
-def is_stuck(task: Task) -> bool:
-    """Whether a task that does not serve has a problem, and is not just starting."""
-    return is_unplaceable(task) or is_unready(task) or is_ended(task) or task.consecutive_failures > 0
+def _due_change(state: ServiceState, slot: Slot, *, has_quorum: bool) -> str:
+    """What would stop the slot's task now, in words. Empty if nothing would."""
+    old, new = (slot.older or slot.current)[-1], slot.newest  # global tasks and moving volumes have no successor
+    if _is_drained(state.snapshot, old):
+        return f"the drain of {state.snapshot.nodes.name_of(old.node_id)}"
+    if new.status.state == new.desired_state == TASK_STATE_READY or needs_old_address(new):
+        if has_quorum and not state.is_dirty(old):
+            return "the move"
+        return "the rollback" if state.is_rolling_back else "the update"
+    volumes = volumes_with_primary(state.snapshot, state.whole_spec, old.service_name, old.slot)
+    return "the move" if has_quorum and any(volume.home.next_node_id for volume in volumes) else ""
+
+
+def to_repair(state: ServiceState, missing: str) -> str:
+    """The advice if the quorum needs the member `missing`. Without the label, the service's parallelism would hold next."""
+    service = state.service
+    own = [each for each in standings_of(state) if each.member.service.id == service.id]
+    count = 1 + sum(not each.is_healthy for each in own)
+    parallelism = count if count > (config_of(service).parallelism or 1) else None
+    in_rollback = follows_rollback_settings(service)
+    command = swarmctl(
+        "service update --detach --no-resolve-image? --label-add {} --update-parallelism {} --rollback-parallelism {} {}",
+        not service.spec.task.container.image_digest,  # a digest would begin another update
+        f"{QUORUM_LABEL}=false",
+        None if in_rollback else parallelism,
+        parallelism if in_rollback else None,
+        service.spec.name,
+    )
+    return f"repair {missing} first. To accept an outage of the quorum, turn its label off, and on again afterwards: {command}"

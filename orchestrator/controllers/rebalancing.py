@@ -9,12 +9,14 @@ starts first, unless the service's update order is explicitly stop-first.
 
 Only healthy tasks of replicated services move. The service must not be updating, and its tasks must not use volumes or host
 directories.
+
+The members of a quorum move only to get apart, one at a time (`separation`).
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -34,10 +36,14 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.controllers.disruption import serves
+from orchestrator.controllers.majority import needed_members, standings_of
 from orchestrator.controllers.modes import mode_of
+from orchestrator.controllers.separation import separations
 from orchestrator.controllers.service_view import NodeCondition, ServiceState, Slot
 from orchestrator.queries.lookup import name_of_task
+from orchestrator.queries.quorums import is_member, peers_of
 from orchestrator.scheduler.filters import Demand, Refusals, whole_demand
+from orchestrator.scheduler.members import destination_of
 from orchestrator.scheduler.nodes import NodeTally, tally
 from orchestrator.services.update_defaults import parallelism, to_set_parallelism
 from orchestrator.store import Snapshot
@@ -50,6 +56,7 @@ _IDLE = (UPDATE_STATE_UNSPECIFIED, UPDATE_STATE_COMPLETED, UPDATE_STATE_ROLLBACK
 class Move(NamedTuple):
     task: Task
     node_id: str  # the new node
+    has_volumes: bool = False  # they move first, and take the task along
 
 
 @dataclass
@@ -62,8 +69,13 @@ class Plan:
     holds: list[str] = field(default_factory=list)  # for each service whose moves wait for a task that does not serve
 
 
-def plan_moves(snapshot: Snapshot, services: Iterable[Service], now: float) -> Plan:
-    """Plans moves until no further one would help. `now` is the wall-clock time."""
+def plan_moves(
+    snapshot: Snapshot, services: Iterable[Service], now: float, *, with_volumes: Collection[str] = ()
+) -> Plan:
+    """Plans moves until no further one would help. `now` is the wall-clock time.
+
+    `with_volumes`: the ids of the services whose slots may also move with their volumes, to get away from their peers."""
+    services = list(services)
     tallies = {node.id: tally(snapshot, node) for node in snapshot.nodes}
     for service in snapshot.services:
         for _, tasks in snapshot.tasks.slots(service.id):
@@ -87,7 +99,38 @@ def plan_moves(snapshot: Snapshot, services: Iterable[Service], now: float) -> P
                     moved = True
     waiting = {move.task.service_id for move in plan.later} - {move.task.service_id for move in plan.begin}
     plan.holds = [found.hold(snapshot) for found in movable if found.missing and found.service.id in waiting]
+    groups: dict[str, list[Service]] = {}
+    for service in services:
+        peers = peers_of(snapshot, service)
+        if peers and (is_member(snapshot, service) or service.id in with_volumes) and _is_idle(service):
+            groups.setdefault(peers[0].id, []).append(service)
+    for group in groups.values():
+        _separate(snapshot, group, with_volumes, plan, now)
     return plan
+
+
+def _is_idle(service: Service) -> bool:
+    return not (service.removing or service.waiting) and service.update_status.state in _IDLE
+
+
+def _separate(
+    snapshot: Snapshot, group: Sequence[Service], with_volumes: Collection[str], plan: Plan, now: float
+) -> None:
+    """Adds the moves of some services that are peers."""
+    state = ServiceState(snapshot, group[0], snapshot.revisions[group[0].revision_id], now)
+    standings = standings_of(state)
+    members = [each.member for each in standings]
+    allowed = {each.id for each in group if each.id in with_volumes or not keeps_data(each.spec.task)}
+    is_moving = any(each.is_healthy and destination_of(snapshot, each) != each.node_id for each in members)
+    plan.under_way |= is_moving
+    for number, found in enumerate(
+        separations(snapshot, standings, [each for each in members if each.service.id in allowed])
+    ):
+        needed = needed_members(standings, [found.member.id])
+        may_begin = not (number or is_moving or needed)
+        (plan.begin if may_begin else plan.later).append(Move(found.task, found.node_id, found.has_volumes))
+        if not number and (missing := [each.member.name for each in needed if not each.is_changing]):
+            plan.holds.append(f"{found.member.name} does not move while {missing[0]} does not serve; repair that first")
 
 
 def _leave(tallies: dict[str, NodeTally], task: Task) -> None:
@@ -114,8 +157,7 @@ class _Movable:
     @classmethod
     def of(cls, snapshot: Snapshot, service: Service, tallies: dict[str, NodeTally], now: float) -> _Movable | None:
         revision = snapshot.revisions.get(service.revision_id)
-        fixed = service.removing or service.waiting or service.update_status.state not in _IDLE
-        if revision is None or fixed or not mode_of(service).may_move:
+        if revision is None or not _is_idle(service) or is_member(snapshot, service) or not mode_of(service).may_move:
             return None
         state = ServiceState(snapshot, service, revision, now)
         spec = state.whole_spec

@@ -52,7 +52,7 @@ from orchestrator.services.upgrades import with_data_settings
 from orchestrator.services.watching import watched_until
 from orchestrator.store import Change, Create, SetDesiredState, Snapshot, copy_of
 from orchestrator.store.states import is_confirmed_stopped, is_ended, is_wanted
-from orchestrator.store.task_table import SlotKey
+from orchestrator.store.task_table import SlotKey, slot_key
 
 
 class NodeCondition(enum.Enum):
@@ -96,6 +96,7 @@ class ServiceState:
     revision: ServiceRevision
     now: float  # wall clock
     is_canary: bool = field(default=False, kw_only=True)  # see `canaries.canary_state`
+    stopping: set[SlotKey] = field(default_factory=set, init=False)  # the members of a quorum that this round stops
     _dirty: dict[str, bool] = field(default_factory=dict, init=False)
     _constrained: dict[str, bool] = field(default_factory=dict, init=False)
     _conditions: dict[tuple[str, int], NodeCondition] = field(default_factory=dict, init=False)
@@ -185,6 +186,11 @@ class ServiceState:
     def is_shutting_down(self, task: Task) -> bool:
         """Whether the host of the task's node is shutting down. The node must exist."""
         return self.snapshot.nodes[task.node_id].description.shutting_down
+
+    def must_stop(self, task: Task) -> bool:
+        """Whether a serving task is about to stop, whatever the rules of `disruption` say."""
+        is_taken = slot_key(task) in self.stopping
+        return is_taken or self.is_shutting_down(task) or self.node_condition(task) is NodeCondition.DATA_MOVING
 
     def _is_outdated(self, task: Task) -> bool:
         """Whether the task uses a volume that has newer or diverged contents elsewhere."""

@@ -107,6 +107,7 @@ def _reconcile_slots(view: ServiceView, slots: list[Slot], agenda: Agenda) -> De
             decision = reconcile_slot(view, slot, limiter)
             changes += decision.changes
             wakes.append(decision.wake_at)
+    wakes.append(limiter.disruptions.next_at())
     if mode.skips_idle_slots:
         agenda.put_back(view, slots, limiter)
     return Decision(tuple(changes), earliest(wakes))

@@ -12,6 +12,8 @@ An update is complete when no slot is dirty or in flight and the last monitor pe
 after its last slot. A rollback is complete even if some slots are vacant (`disruption`), but not if all are.
 
 While the first new tasks of a worker are watched (`services.watching`), only slots that do not work get new tasks.
+
+An update also fails if that of another service of its quorum fails before this one has replaced its members.
 """
 
 from __future__ import annotations
@@ -33,12 +35,14 @@ from swarm.v1.types_pb2 import (
     UpdateConfig,
 )
 
-from orchestrator.controllers.disruption import is_stuck, is_vacant, serves
+from orchestrator.controllers.disruption import is_vacant, serves
+from orchestrator.controllers.majority import failure_of_peer
 from orchestrator.controllers.modes.global_mode import keeps_old_tasks, kept_nodes
 from orchestrator.controllers.pace import awaits_verdict, outlived_at
 from orchestrator.controllers.pods.updates import after_pod_failure, failed_in_pod
 from orchestrator.controllers.service_view import ServiceState, ServiceView, Slot
 from orchestrator.controllers.slots import begin_update
+from orchestrator.queries.quorums import is_member, majority_of
 from orchestrator.queries.update_status import IN_PROGRESS, complete, set_status
 from orchestrator.services.failure_actions import keeping_later_edits
 from orchestrator.services.restarts import restart_at
@@ -46,7 +50,15 @@ from orchestrator.services.rollbacks import stack_rollback_order
 from orchestrator.services.update_defaults import config_of, parallelism
 from orchestrator.services.verdicts import is_retried, unready_until, update_failure
 from orchestrator.store import Change, Decision, Update, copy_of, earliest
-from orchestrator.store.states import is_ended, is_healthy, is_live, is_unplaceable, is_unready, needs_old_address
+from orchestrator.store.states import (
+    is_ended,
+    is_healthy,
+    is_live,
+    is_stuck,
+    is_unplaceable,
+    is_unready,
+    needs_old_address,
+)
 from orchestrator.store.task_table import SlotKey
 
 MAX_UNPLACED = 100  # new tasks of a service that wait for placement; more would only repeat the reason
@@ -119,7 +131,10 @@ def _advance(view: ServiceView, service: Service, slots: Sequence[Slot], changes
         changes = [*changes, Update(service)]
     config, total = config_of(service), len(slots) + len(view.idle)
     progress = _measure(view, service, config, slots)
-    if reason := update_failure(service, progress.failed, total):
+    reason = update_failure(service, progress.failed, total)
+    if not reason and (progress.dirty or progress.prepared):
+        reason = failure_of_peer(view, service)
+    if reason:
         has_old_spec = _found_another_spec(view, service, slots)
         failed = after_pod_failure(view, service, reason, has_old_spec=has_old_spec)
         partial = [] if view.sidecars else keeping_later_edits(view.snapshot, service, failed[0], view.now, view.new_id)
@@ -128,6 +143,8 @@ def _advance(view: ServiceView, service: Service, slots: Sequence[Slot], changes
     if progress.dirty:
         due = [slot for slot in progress.dirty if view.watched_until is None or not is_healthy(slot.newest)]
         chosen = _chosen(view, _next_slots(view, slots, due), progress, parallelism(config, total))
+        if is_member(view.snapshot, service):
+            chosen = max(chosen, _for_majority(view, slots, due), key=len)
         for slot in chosen:
             order = config.order or view.default_order or stack_rollback_order(view.snapshot, service)
             changes += begin_update(view, slot, order)
@@ -152,6 +169,12 @@ def _chosen(view: ServiceView, candidates: list[Slot], progress: _UpdateState, m
         slot for slot in candidates if is_stuck(slot.newest) and not any(serves(view, task) for task in slot.current)
     ]
     return broken[: max(0, room + progress.prepared)]
+
+
+def _for_majority(view: ServiceView, slots: Sequence[Slot], dirty: Sequence[Slot]) -> list[Slot]:
+    """The broken members that a majority needs. They go together, because one alone may never become healthy."""
+    broken = [slot for slot in dirty if not any(serves(view, task) for task in slot.current)]
+    return broken[: max(0, majority_of(len(slots)) - (len(slots) - len(broken)))]
 
 
 def _next_slots(view: ServiceView, slots: Sequence[Slot], dirty: Sequence[Slot]) -> list[Slot]:

@@ -43,6 +43,7 @@ from orchestrator.findings.teams import with_teams
 from orchestrator.findings.workloads.images import image_findings
 from orchestrator.findings.workloads.listeners import listener_findings
 from orchestrator.findings.workloads.memory import memory_findings
+from orchestrator.findings.workloads.quorums import quorum_findings
 from orchestrator.findings.workloads.services import service_findings
 from orchestrator.findings.workloads.team_limits import team_limit_findings
 from orchestrator.findings.workloads.trust import trust_findings
@@ -79,6 +80,7 @@ def _checks(snapshot: Snapshot, observed: Observed, now: float) -> dict[str, Cal
         "paths between nodes": lambda: path_findings(snapshot, reported_paths(snapshot, now)),
         "encryption": lambda: encryption_findings(snapshot, now),
         "services": lambda: service_findings(snapshot, now, observed.own_faults),
+        "quorums": lambda: quorum_findings(snapshot),
         "kills for memory": lambda: memory_findings(snapshot, now),
         "releases": lambda: release_findings(snapshot, now),
         "sources": lambda: source_findings(snapshot),

@@ -33,7 +33,7 @@ Kind = Literal[
     "cloned", "contents-conflict", "contents-ignored", "contents-set-aside", "copies-late", "copies-slow", "copies-unusable",
     "comparison-overdue", "copy-differs", "copy-failed", "copy-in-use", "file-unreadable",
     "crashing", "crowded", "data-elsewhere", "deploy-unfinished", "deployment-failed", "down", "drained",
-    "egress-refused", "exited", "no-node",
+    "egress-refused", "exited", "no-node", "majority-on-one-host",
     "few-managers", "firewall", "held", "hides-host-network", "holds-release", "home-lost", "image-failed", "image-lost",
     "image-one-holder", "image-refused", "image-unreachable", "ipv6-unencrypted", "job-failed", "key-rotation",
     "lacks-tasks", "left", "maintenance", "mixed-versions", "moving", "near-limit", "needs-approval", "new-image", "no-console",

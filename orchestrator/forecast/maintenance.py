@@ -5,14 +5,16 @@ It counts ready tasks, so it also protects a database that replicates itself, wh
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
+from swarm.advice import swarmctl
+from swarm.names import some_of
 from swarm.specs.scheduling.modes import is_job
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Maintenance, Shortage
 
 from orchestrator.consensus import ConsensusStatus
-from orchestrator.controllers.disruption import holding_on
+from orchestrator.controllers.disruption import Holder, holding_on
 from orchestrator.controllers.progress import TaskCounts
 from orchestrator.controllers.volumes.copies import can_receive
 from orchestrator.findings.cluster.managers import lost_managers, voters
@@ -20,6 +22,7 @@ from orchestrator.forecast.report import loss_of
 from orchestrator.images import catalog
 from orchestrator.images.holders import missing_holders
 from orchestrator.queries.lookup import name_of_task
+from orchestrator.scheduler.priority import has_low_priority
 from orchestrator.scheduler.volumes.placement import copies_of, is_lost, report_of
 from orchestrator.scheduler.volumes.primaries import data_on
 from orchestrator.store import Snapshot, kinds
@@ -95,9 +98,21 @@ def _holds(snapshot: Snapshot, node: types.Node, consensus: ConsensusStatus, now
     for other in snapshot.nodes:
         if other.description.shutting_down and other.status.state == types.NODE_STATE_READY:
             yield f"{node_name(other)} is shutting down"
+    in_reboot = node.spec.availability != types.AVAILABILITY_DRAIN
     for task in snapshot.tasks.on_node(node.id):
-        if holding := holding_on(snapshot, task, now):
-            yield f"{name_of_task(task)} must not stop while {name_of_task(holding[0])} does not serve"
+        is_together = in_reboot and not has_low_priority(snapshot, task.service_name)
+        if holding := holding_on(snapshot, task, now, in_reboot=is_together):
+            yield _why_held(task, holding)
+
+
+def _why_held(task: types.Task, holding: Sequence[Holder]) -> str:
+    name, first = name_of_task(task), holding[0]
+    if not first.is_serving:
+        return f"{name} must not stop while {first.name} does not serve"
+    if name not in [each.name for each in holding]:
+        return f"{name} must not stop yet, because {first.name} has only just started"
+    command = swarmctl("service rebalance {}", task.service_name)
+    return f"their quorum cannot do without {some_of([each.name for each in holding])}; to separate them: {command}"
 
 
 def _remains(snapshot: Snapshot, node: types.Node) -> Iterator[str]:

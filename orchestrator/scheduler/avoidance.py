@@ -7,19 +7,21 @@ rule itself is never broken.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import permutations
 
+from swarm.specs.scheduling.declarations import quorum_of
 from swarm.v1.types_pb2 import TASK_STATE_SHUTDOWN, Node, Task, TaskSpec
 
+from orchestrator.queries.quorums import members_of
 from orchestrator.scheduler.filters import Refusals, whole_demand
 from orchestrator.scheduler.node_cache import NodeCache
 from orchestrator.scheduler.nodes import tally
 from orchestrator.scheduler.volumes.primaries import primary_of
 from orchestrator.store import Change, SetDesiredState, Snapshot
 from orchestrator.store.changes import key_of_change
-from orchestrator.store.states import is_live, is_unplaceable
+from orchestrator.store.states import is_live, is_serving, is_unplaceable
 from orchestrator.store.task_table import slot_key
 
 
@@ -40,7 +42,16 @@ def break_deadlock(
     for one, other in permutations(_blocked_updates(snapshot, pending, decided, cache), 2):
         if any(_in_the_way(snapshot, other, of=one)):
             ways += _in_the_way(snapshot, one, of=other)
+    ways = [tasks for tasks in ways if not _endangers_quorum(snapshot, tasks)]
     return [SetDesiredState(task.id, TASK_STATE_SHUTDOWN) for task in min(ways, key=len, default=())]
+
+
+def _endangers_quorum(snapshot: Snapshot, tasks: Sequence[Task]) -> bool:
+    """A member leaves its node only alone, and while all others are healthy."""
+    service = snapshot.services.get(tasks[0].service_id)
+    if service is None or (quorum := quorum_of(service.spec)) is None or not any(map(is_serving, tasks)):
+        return False
+    return len(tasks) > 1 or not all(member.is_healthy for member in members_of(snapshot, quorum))
 
 
 def _blocked_updates(

@@ -10,6 +10,8 @@ that volumes link it to, or waits for room there (`companions`).
 
 Volumes with copies or backups have one primary node for all tasks (`volumes.placement`). The first task's node becomes it.
 
+The members of a quorum prefer nodes and zones without other members (`members`).
+
 Whatever chose the node, a task waits for the task that it replaces (`writers`) and for the current contents (`admission`).
 
 The main task of a pod is placed with the volumes, constraints and reservations of all its sidecars, which come first in the
@@ -18,8 +20,9 @@ next step. A loose sidecar goes to a node with a task of its partner. These are 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from itertools import groupby
 from operator import itemgetter
 
@@ -44,12 +47,14 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.queries.pods import listed_sidecars, pod_of_task, sidecar_task, sidecars_of, whole_pod
+from orchestrator.queries.quorums import MemberId, is_member, member_id
 from orchestrator.scheduler.avoidance import break_deadlock
 from orchestrator.scheduler.filters import Refusals, explain, explain_one, whole_demand
+from orchestrator.scheduler.members import Crowds, destinations
 from orchestrator.scheduler.node_cache import STEP, NodeCache
 from orchestrator.scheduler.nodes import NodeTally
 from orchestrator.scheduler.priority import has_low_priority
-from orchestrator.scheduler.spread import PlacementRequest, avoided_nodes, failing_node
+from orchestrator.scheduler.spread import PlacementRequest, SpreadTree, avoided_nodes, failing_node
 from orchestrator.scheduler.volumes.admission import admit
 from orchestrator.scheduler.volumes.companions import Companions, companions
 from orchestrator.scheduler.volumes.contents import awaited_node
@@ -96,11 +101,12 @@ def step(
         sharing = companions(snapshot, (revision for revision, _ in groups))
     new_primaries: dict[str, Volume] = {}
     displaced: set[str] = set()
+    members: dict[MemberId, str] = {}
     tried: set[str] = set()  # no task may stop for one that was set aside
     for revision, tasks in groups:
         with faults.guard(STEP, kinds.SERVICE, revision.service_id), cache.undone_on_error():
             shared = (sharing or companions(snapshot, [revision]))[revision.id]
-            group = _Group(snapshot, revision, cache, now, shared, dict(new_primaries))
+            group = _Group(snapshot, revision, cache, now, shared, dict(new_primaries), members)
             changes += list(group.place(tasks))
             displaced |= group.displaced
             new_primaries = group.new_primaries
@@ -144,6 +150,10 @@ def _order(task: Task) -> tuple[int, str, int, str]:
     return task.meta.created_index or 1 << 63, task.service_id, task.slot, task.id
 
 
+def _is_among(node_ids: Collection[str], found: NodeTally) -> bool:
+    return found.node.id in node_ids
+
+
 @dataclass
 class _Group:
     """The tasks of one revision."""
@@ -156,6 +166,7 @@ class _Group:
     new_primaries: dict[
         str, Volume
     ]  # the volumes that got their first primary node in this step; the group adds to them
+    members: dict[MemberId, str]  # the same for the members of quorums, with their nodes
 
     def __post_init__(self) -> None:
         self.tallies = self.cache.tallies
@@ -163,6 +174,10 @@ class _Group:
         self.at = timestamp(self.now)
         spec = self.revision.spec.task
         self.demand = whole_demand(self.snapshot, self.revision.service_id, spec)
+        service = self.snapshot.services.get(self.revision.service_id)
+        has_quorum = service is not None and is_member(self.snapshot, service)
+        self.places = destinations(self.snapshot, service) if service and has_quorum else {}
+        self.places.update((id_, node_id) for id_, node_id in self.members.items() if id_ in self.places)
 
     def place(self, tasks: Sequence[Task]) -> Iterable[Change]:
         spec, others, demand = self.revision.spec.task, [], self.demand
@@ -348,6 +363,9 @@ class _Group:
         avoided = avoided_nodes(self.snapshot, self.revision, self.now) if retries else {}
         tree = self.cache.tree(PlacementRequest(self.revision, avoided, self.sharing, ports), demand)
         for task in tasks:
+            if self.places and (assigned := self._place_apart(task, tree.request)) is not None:
+                yield assigned
+                continue
             found = tree.best(
                 lambda each: demand.dynamic_refusal(each, tasks[0], unread) is not None,
                 last_resort=failing_node(self.snapshot, task),
@@ -366,6 +384,25 @@ class _Group:
                 if key not in why_not:
                     why_not[key] = self._explain(task)
                 yield from self._wait(task, Waiting(why_not[key], TASK_CAUSE_NO_SUITABLE_NODE))
+
+    def _place_apart(self, task: Task, request: PlacementRequest) -> Change | None:
+        """Assigns a member to the best of the nodes with the fewest other members. None if no node can run it."""
+        crowds, unread = Crowds(self.snapshot, self.places, [member_id(task)]), Refusals()
+        tree, last_resort = SpreadTree(request), failing_node(self.snapshot, task)
+        suitable = [each for each in self.tallies.values() if not self.demand.static_refusal(each.node, unread)]
+        ranks = {each.node.id: (each.node.id == last_resort, crowds.at(each.node)) for each in suitable}
+        for rank in sorted(set(ranks.values())):
+            alike = {node_id for node_id, each in ranks.items() if each == rank}
+            for each in suitable:
+                tree.put(each)
+            if found := tree.best(partial(self._is_refused, task, alike)):
+                return self._assign(task, found)
+            if leaving := self._predecessor_with_room(task, partial(_is_among, alike)):
+                return self._take_over(task, self.tallies[leaving.node_id], leaving)
+        return None
+
+    def _is_refused(self, task: Task, allowed: Collection[str], found: NodeTally) -> bool:
+        return not _is_among(allowed, found) or self.demand.dynamic_refusal(found, task, Refusals()) is not None
 
     def _explain(self, task: Task) -> str:
         """Why no node can run the task."""
@@ -440,6 +477,8 @@ class _Group:
             # The sidecars take theirs in the next step. Until then no other task of this step may get them.
             found.held += found.choose(Resources(generic=self.demand.resources.generic[len(own.generic) :])) or ()
         assigned.node_id = found.node.id
+        if self.places:
+            self.places[member_id(task)] = self.members[member_id(task)] = found.node.id
         status = assigned.status
         status.state, status.message = TASK_STATE_ASSIGNED, "assigned to a node"
         status.ClearField("cause")

@@ -7,6 +7,7 @@ from swarm.specs.scheduling.modes import is_job, replicas_of
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.queries.pods import main_of, sidecars_of
+from orchestrator.queries.quorums import is_member
 from orchestrator.queries.task_networks import is_ingress
 from orchestrator.services.revisions import meets, only_constrains, replaces
 from orchestrator.services.update_defaults import (
@@ -60,9 +61,9 @@ def _replaces_serving_task(snapshot: Snapshot, service: types.Service, spec: typ
 
 
 def _stops_all_tasks(snapshot: Snapshot, service: types.Service) -> bool:
-    """False if the user has chosen stop-first, and so knows it."""
+    """False if the user has chosen stop-first, and so knows it. The other members of a quorum keep serving."""
     spec, config = service.spec, effective_update(snapshot, service)
-    if spec.update.order or config.order == types.UPDATE_ORDER_START_FIRST:
+    if is_member(snapshot, service) or spec.update.order or config.order == types.UPDATE_ORDER_START_FIRST:
         return False
     slots = snapshot.tasks.running(service.id)[0] if (replicas := replicas_of(spec)) is None else replicas
     return 0 < slots <= parallelism(config, slots)

@@ -20,6 +20,7 @@ from orchestrator.services.databases import downgrade_warning, endangers_data
 from orchestrator.services.downtime import downtime_warnings
 from orchestrator.services.guard_warnings import guard_warnings
 from orchestrator.services.isolation import check_clones, yielded_domains
+from orchestrator.services.label_checks import check_declarations, label_warnings
 from orchestrator.services.placement_warnings import placement_warnings
 from orchestrator.services.quotas import check_quotas
 from orchestrator.services.routes import check_routes
@@ -52,6 +53,7 @@ class Proposal:
 # Each raises a SwarmError.
 _CHECKS: Sequence[Callable[[Snapshot, Proposal], None]] = (
     lambda snapshot, it: checks.check_name_free(snapshot, it.new.spec.name, own=it.old),
+    lambda snapshot, it: None if it.is_rollback else check_declarations(snapshot, it.new.spec, it.old.spec),
     lambda snapshot, it: check_kernel_names(it.new.spec, known=it.old.spec),
     lambda snapshot, it: checks.check_published_ports(snapshot, it.new.spec, service_id=it.old.id),
     lambda snapshot, it: check_routes(snapshot, it.new.spec, it.old.spec),
@@ -97,6 +99,7 @@ def _warnings(snapshot: Snapshot, proposal: Proposal, changes: Sequence[Change])
     yield from writer_warnings(snapshot, new.spec, old.spec)
     yield from guard_warnings(snapshot, old, new, rollback=proposal.is_rollback)
     yield from checks.avoidance_warnings(snapshot, new.spec, known=old.spec)
+    yield from label_warnings(new.spec, old.spec)
     yield from _autoscale_warnings(snapshot, old, new)
     if volume_mounts(new.spec.task):
         yield from split_warnings(snapshot.with_changes(changes), new)

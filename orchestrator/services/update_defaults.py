@@ -23,6 +23,7 @@ from swarm.v1.types_pb2 import UPDATE_STATE_ROLLBACK_PAUSED, UPDATE_STATE_ROLLBA
 
 from orchestrator.queries.advice import origin_of
 from orchestrator.queries.pods import main_of, sidecars_of
+from orchestrator.queries.quorums import is_member
 from orchestrator.queries.task_networks import is_ingress
 from orchestrator.store import Snapshot, kinds
 from orchestrator.store.states import is_serving
@@ -60,6 +61,8 @@ def failure_action(snapshot: Snapshot, spec: types.ServiceSpec) -> types.Failure
 
 def default_order(snapshot: Snapshot, service: types.Service) -> types.UpdateOrder.ValueType:
     """Of updates, rollbacks and moves. Unspecified if the service has Docker's defaults."""
+    if is_member(snapshot, service):
+        return types.UPDATE_ORDER_STOP_FIRST  # two tasks of a slot would claim to be the same member
     if not has_safe_defaults(snapshot, service.spec):
         return types.UPDATE_ORDER_UNSPECIFIED
     is_safe = not why_not_twice(snapshot, service) and serves_requests(snapshot, service)

@@ -95,6 +95,11 @@ def is_unplaceable(task: Task) -> bool:
     return task.status.state <= TASK_STATE_PENDING and bool(task.status.message) and not needs_old_address(task)
 
 
+def is_stuck(task: Task) -> bool:
+    """Whether a task that does not serve has a problem, and is not just starting."""
+    return is_unplaceable(task) or is_unready(task) or is_ended(task) or task.consecutive_failures > 0
+
+
 def needs_old_address(task: Task) -> bool:
     """Whether a network is full, and the task can only get the address of its predecessor. The allocator says so."""
     return task.status.state == TASK_STATE_NEW and cause_of(task.status) == TASK_CAUSE_TAKES_OLD_ADDRESS

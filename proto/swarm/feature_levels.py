@@ -62,6 +62,9 @@ KEPT_FOR_ROLLBACKS = 9  # as a default: what an unfinished update or release may
 RESTORE_QUESTION = 9  # as a default: `volume restore` asks before it leaves other volumes ahead
 DOCKER_FILTERS = 9  # as a default: the filters `before` and `since` of `swarmctl ps` mean what they mean in Docker
 DECLARATIONS = 10  # older managers and agents store the labels `swarm.quorum` and `swarm.singleton`, and ignore them
+DRAINS_IN_TURN = (
+    10  # as a default: slots with volumes of their own leave a drained node in turn, and rebalancing moves them
+)
 JOINED_COMMANDS = 10  # `DeployStackRequest.joined_commands`
 COMPARISONS = 10  # agents compare copies, and moves wait for that; as a default: an overdue comparison is a problem
 EXAMINED_SILENCE = 10  # as a default: managers call the ports of silent nodes, to find out why they are silent

@@ -37,7 +37,6 @@ from orchestrator.api.services.one_offs import create_one_off
 from orchestrator.api.services.port_conflicts import check_ports_free, check_proxy_ports
 from orchestrator.api.traffic import read_traffic
 from orchestrator.api.volumes import moves as moving
-from orchestrator.controllers.moves import begin_moves
 from orchestrator.controllers.progress import TaskCounts
 from orchestrator.controllers.stall_reason import SLOW
 from orchestrator.findings.routes.proxies import missing_proxies
@@ -209,7 +208,9 @@ class ServiceCalls(TrustCalls):
             response.moves.extend(moves)
             response.unfinished = bool(plan.begin or plan.later or plan.under_way)
             response.holds.extend(plan.holds[: requests.MAX_PREVIEWED])
-            return [*begin_moves(snapshot, plan.begin[: len(moves)], now, self.ids)]
+            changes, volumes = moving.begin(snapshot, plan.begin[: len(moves)], now, ids=self.ids)
+            response.volumes.extend(volumes)
+            return changes
 
         if request.dry_run:
             decide(await self._read())

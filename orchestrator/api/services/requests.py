@@ -6,6 +6,7 @@ from collections.abc import Iterable
 
 from swarm.clock import timestamp
 from swarm.errors import InvalidArgument
+from swarm.feature_levels import DRAINS_IN_TURN, has_defaults
 from swarm.ids import IdSource
 from swarm.names import is_volume_name
 from swarm.specs.scheduling.modes import replicas_of, set_replicas
@@ -17,6 +18,7 @@ from orchestrator.controllers.modes.stopped import starts_at, with_stopped
 from orchestrator.controllers.preview import preview
 from orchestrator.controllers.rebalancing import Move, Plan, plan_moves
 from orchestrator.queries.lookup import find
+from orchestrator.queries.quorums import is_member
 from orchestrator.services.canaries import as_canary, as_promoted
 from orchestrator.services.changes import (
     check_updatable,
@@ -136,7 +138,11 @@ def stop_or_start(
 def plan_of(snapshot: Snapshot, references: Iterable[str], now: float) -> Plan:
     """The moves that would spread the given services, or all services, more evenly. Raises NotFound."""
     named = [find(snapshot, kinds.SERVICE, reference) for reference in references]
-    return plan_moves(snapshot, named or snapshot.services, now)
+    services = named or list(snapshot.services)
+    # Without the label it is only a guess that slots replicate each other, so the user has to name the service.
+    guesses = bool(named) and has_defaults(snapshot.cluster, DRAINS_IN_TURN)
+    with_volumes = {service.id for service in services if guesses or is_member(snapshot, service)}
+    return plan_moves(snapshot, services, now, with_volumes=with_volumes)
 
 
 def shown_moves(snapshot: Snapshot, moves: Iterable[Move]) -> Iterable[control_pb2.TaskMove]:

@@ -24,7 +24,7 @@ from orchestrator.controllers.volumes.copies import siblings
 from orchestrator.controllers.volumes.primaries import drain_target, take_promoted
 from orchestrator.objects.volumes import check_idle, check_one_primary, mounts_volume
 from orchestrator.queries.advice import reference
-from orchestrator.queries.lookup import find, find_node, find_service, find_task
+from orchestrator.queries.lookup import find, find_node, find_service, find_task, name_of_task
 from orchestrator.scheduler.filters import Refusals, explain_one, whole_demand
 from orchestrator.scheduler.nodes import tally
 from orchestrator.scheduler.volumes.companions import linked_services
@@ -218,6 +218,22 @@ def move(
         response.volumes.append(changed)
         changes.append(_written(snapshot, changed))
     return changes, response
+
+
+def begin(
+    snapshot: Snapshot, moves: Sequence[Move], now: float, *, ids: IdSource
+) -> tuple[list[Change], list[types_pb2.Volume]]:
+    """Begins the moves that rebalancing has planned. Also returns the volumes that move. Raises FailedPrecondition."""
+    changes: list[Change] = [*begin_moves(snapshot, [each for each in moves if not each.has_volumes], now, ids)]
+    volumes: list[types_pb2.Volume] = []
+    for each in moves:
+        if each.has_volumes:
+            request = control_pb2.MoveServiceRequest(reference=name_of_task(each.task), node=each.node_id)
+            written, response = move(snapshot, request, now, ids=ids)
+            snapshot = snapshot.with_changes(written)
+            changes += written
+            volumes += response.volumes
+    return changes, volumes
 
 
 def follow_drain(

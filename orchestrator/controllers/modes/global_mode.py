@@ -33,6 +33,7 @@ from swarm.v1.types_pb2 import (
 from orchestrator.controllers.disruption import Disruptions
 from orchestrator.controllers.modes.mode import Arrangement, Mode
 from orchestrator.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot, stop
+from orchestrator.queries.quorums import is_member
 from orchestrator.queries.team_rules import constraints_of
 from orchestrator.queries.update_status import IN_PROGRESS
 from orchestrator.store import Change, Snapshot
@@ -82,11 +83,13 @@ class Global(Mode):
 def _stop(view: ServiceView, slots: Sequence[Slot]) -> list[Change]:
     """A drain waits while the tasks of other nodes do not serve."""
     disruptions = Disruptions(view, view.keys, view.idle)
+    has_quorum = is_member(view.snapshot, view.service)
     return [
         stop(task)
         for slot in slots
         for task in slot.current
-        if view.node_condition(task) is not NodeCondition.DRAINING or not disruptions.holding(task)
+        if view.node_condition(task) is not NodeCondition.DRAINING
+        or (disruptions.take(task) if has_quorum else not disruptions.holding(task))
     ]
 
 

@@ -27,7 +27,7 @@ leader starts counting again. Clocks of different hosts are never compared.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from google.protobuf.timestamp_pb2 import Timestamp
@@ -37,12 +37,14 @@ from swarm.feature_levels import COMPARISONS, STOP_RULE, has_defaults, level_of_
 from swarm.leases import TAKEOVER_DELAY
 from swarm.specs.storage.volumes import has_contents, has_lost, has_primary
 from swarm.task_causes import is_out_of_service
-from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, Node, Volume, VolumeCopy, VolumeHome
+from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, Node, Task, Volume, VolumeCopy, VolumeHome
 
 from orchestrator.controllers.disruption import holding_on
 from orchestrator.controllers.losses import doubt_ends
 from orchestrator.controllers.volumes.copies import can_receive, can_run, choose_copies, demands_on, rank, siblings
 from orchestrator.queries.gaps import gap_ends
+from orchestrator.queries.quorums import is_member, member_id
+from orchestrator.scheduler.members import Crowds, destinations
 from orchestrator.scheduler.volumes.contents import (
     Candidate,
     awaited_node,
@@ -69,6 +71,7 @@ from orchestrator.scheduler.volumes.placement import (
     volumes_with_primary,
 )
 from orchestrator.scheduler.volumes.sets import copy_sets, failover_time
+from orchestrator.scheduler.volumes.writers import volume_names
 from orchestrator.store import Change, Decision, Snapshot, Update, copy_of, earliest, features, kinds
 from orchestrator.store.faults import Faults
 from orchestrator.store.states import has_run, is_live, is_wanted
@@ -349,19 +352,30 @@ def _move(snapshot: Snapshot, volume: Volume, node: Node, now: float, waited: fl
             for each in (volume, *together)
         ):
             return None
-        if _is_drain_held(snapshot, node, [volume, *together], now):
+        if _is_held(snapshot, node, [volume, *together], now):
             return now + HOLD_CHECK_INTERVAL
         primary.leaving_since.CopyFrom(timestamp(now))
         return now + FINAL_SYNC_TIMEOUT
     return _settle(snapshot, volume, node, target, now=now, waited=waited)
 
 
-def _is_drain_held(snapshot: Snapshot, node: Node, volumes: Sequence[Volume], now: float) -> bool:
-    """Whether the tasks of these volumes must keep serving for now."""
-    if node.spec.availability != AVAILABILITY_DRAIN or not has_defaults(snapshot.cluster, STOP_RULE):
-        return False
-    users = {service.id for volume in volumes for service in users_of(snapshot, volume)}
-    return any(task.service_id in users and holding_on(snapshot, task, now) for task in snapshot.tasks.on_node(node.id))
+def _is_held(snapshot: Snapshot, node: Node, volumes: Sequence[Volume], now: float) -> bool:
+    """Whether the tasks of these volumes must keep serving for now: in a drain, or as members of a quorum."""
+    is_drain = node.spec.availability == AVAILABILITY_DRAIN and has_defaults(snapshot.cluster, STOP_RULE)
+    return any(
+        holding_on(snapshot, task, now)
+        for volume in volumes
+        for task in _tasks_with(snapshot, volume, node.id)
+        if is_drain or is_member(snapshot, snapshot.services[task.service_id])
+    )
+
+
+def _tasks_with(snapshot: Snapshot, volume: Volume, node_id: str) -> Iterator[Task]:
+    """The tasks of the node whose slots use the volume."""
+    users = {service.id: service.spec for service in users_of(snapshot, volume)}
+    for task in snapshot.tasks.on_node(node_id):
+        if (spec := users.get(task.service_id)) and volume.spec.name in volume_names(spec.task, spec.name, task.slot):
+            yield task
 
 
 def _settle(snapshot: Snapshot, volume: Volume, node: Node, target: Node, *, now: float, waited: float) -> float | None:
@@ -400,13 +414,15 @@ def _nodes_of_siblings(snapshot: Snapshot, volume: Volume) -> set[str]:
 
 
 def drain_target(snapshot: Snapshot, volume: Volume) -> str:
-    """Where a volume goes from a drained node: with the other volumes of its tasks, to its newest copy, or else to any
-    node that can run its tasks. Empty if there is none."""
+    """Where a volume goes from a drained node: with the other volumes of its tasks, away from their peers, to its newest
+    copy, or else to any node that can run its tasks. Empty if there is none."""
     together = [volume, *siblings(snapshot, volume)]
     demands = [demand for each in together for demand in demands_on(snapshot, each)]
     nodes = [copy.node for copy in copies_of(snapshot, volume)] + rank(snapshot, volume, {volume.home.node_id})
     beside = _nodes_of_siblings(snapshot, volume)
-    nodes.sort(key=lambda node: node.id not in beside)
+    leaving = [member_id(task) for task in _tasks_with(snapshot, volume, volume.home.node_id)]
+    crowds = [Crowds(snapshot, destinations(snapshot, service), leaving) for service in users_of(snapshot, volume)]
+    nodes.sort(key=lambda node: (node.id not in beside, max((each.at(node) for each in crowds), default=(0, 0))))
     fit = (node.id for node in nodes if can_receive(node) and can_run(node, demands))
     return next((node_id for node_id in fit if not any(_is_full(snapshot, each, node_id) for each in together)), "")
 

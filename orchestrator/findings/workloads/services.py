@@ -26,6 +26,7 @@ from orchestrator.findings.stacks.releases import crashing_finding, paused_advic
 from orchestrator.findings.storage.volumes import copy_that_takes_over, has_conflict, other_contents
 from orchestrator.findings.workloads.outages import abandoned_findings, start_timeout, unready_task, why_down
 from orchestrator.queries.advice import origin_of, reference
+from orchestrator.queries.quorums import is_member
 from orchestrator.queries.update_status import IN_PROGRESS, cause_of, is_paused, reason_of, was_rolled_back
 from orchestrator.scheduler.volumes import placement
 from orchestrator.scheduler.volumes.primaries import local_volumes
@@ -115,7 +116,7 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
         yield from _progress(snapshot, service, tasks, found, now)
     yield from abandoned_findings(snapshot, service, tasks, found)
     may_be_held = found.healthy < found.left or service.spec.mode.HasField("global")  # `left` omits drained nodes
-    if may_be_held and (hold := lasting_hold(snapshot, service, now)):
+    if (may_be_held or is_member(snapshot, service)) and (hold := lasting_hold(snapshot, service, now)):
         yield finding("service", name, "held", f"waits: {hold.reason}", hold.advice)
     yield from _history(snapshot, service, tasks, now)
 

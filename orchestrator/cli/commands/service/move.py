@@ -84,10 +84,13 @@ def move(
             )
     if not moving:
         output.note(f"{service} is on {node} already, and stays there")
-    if not moving or options.dry_run or options.detach:
+    if not moving or options.dry_run:
+        return
+    _note_holds(context)
+    if options.detach:
         return
     deadline = time.monotonic() + seconds if seconds is not None else float("inf")
-    _wait_for(context, response.volumes, deadline, quiet=options.quiet)
+    wait_for_volumes(context, response.volumes, deadline, quiet=options.quiet)
     wait.wait(managers, response.service, quiet=options.quiet, timeout=seconds)
     if response.volumes and (downtime := _downtime(managers, response.service)) is not None:
         output.line(f"The service was down for {downtime:.1f}s")
@@ -126,7 +129,7 @@ def drain(context: typer.Context, node: Node, *, options: DrainFlags) -> None:
             )
     _note_holds(context)
     if not options.detach:
-        _wait_for(context, moving, deadline, quiet=options.quiet)
+        wait_for_volumes(context, moving, deadline, quiet=options.quiet)
         for name in sorted({name for volume in moving for name in volume.services}):
             service = get_service(managers, name)
             if mode_name(service.spec) == "replicated" and not service.stopped:
@@ -136,7 +139,7 @@ def drain(context: typer.Context, node: Node, *, options: DrainFlags) -> None:
 
 
 def _note_holds(context: typer.Context) -> None:
-    """Says which tasks stay for now. The drain has begun, so this does not fail if the managers are older or busy."""
+    """Says which tasks stay for now. The change has begun, so this does not fail if the managers are older or busy."""
     with suppress(SwarmError):
         for each in session(context).overview().call(lambda stub: stub.GetStatus, GetStatusRequest()).findings:
             if each.kind == "held":
@@ -178,7 +181,7 @@ def _note_differences(managers: Managers, name: str, primary: types.VolumeHome) 
         )
 
 
-def _wait_for(
+def wait_for_volumes(
     context: typer.Context,
     volumes: Sequence[types.Volume | control.VolumeSummary],
     deadline: float,

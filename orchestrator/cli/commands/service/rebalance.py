@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+import time
 from dataclasses import dataclass
 from typing import Annotated
 
@@ -12,6 +13,7 @@ from swarm.names import task_name
 from swarm.v1 import control_pb2 as control
 
 from orchestrator.cli import completion
+from orchestrator.cli.commands.service.move import wait_for_volumes
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import session
 from orchestrator.cli.progress import wait
@@ -40,6 +42,7 @@ def rebalance(
     """Move tasks from crowded nodes to emptier ones.
 
     As many tasks move at a time as an update replaces. After Ctrl-C, or with --detach, no further ones begin to move.
+    The members of a quorum move apart, with their volumes.
     """
     move_tasks(context, services or [], options)
 
@@ -60,6 +63,8 @@ def move_tasks(context: typer.Context, services: list[str], options: RebalanceFl
         moved = moved or bool(response.moves)
         if options.dry_run or options.detach or not response.unfinished:
             break
+        deadline = time.monotonic() + seconds if seconds is not None else float("inf")
+        wait_for_volumes(context, response.volumes, deadline, quiet=options.quiet)
         for service_id in sorted({move.task.service_id for move in response.moves}):
             wait.wait(managers, get_service(managers, service_id), quiet=True, timeout=seconds)
         seconds_left = STALL_TIMEOUT if response.moves else seconds_left - 1

@@ -1,0 +1,48 @@
+"""Quorums that the loss of one host would stop."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+
+from swarm.advice import swarmctl
+from swarm.names import some_of
+from swarm.specs.scheduling.declarations import Quorum
+from swarm.v1.overview_pb2 import Finding
+
+from orchestrator.controllers.majority import Standing
+from orchestrator.controllers.separation import separations
+from orchestrator.findings.finding import NOTE, WARNING, finding
+from orchestrator.queries.clones import clone_owning
+from orchestrator.queries.quorums import all_quorums, majority_of, members_of
+from orchestrator.scheduler.members import destination_of
+from orchestrator.store import Snapshot
+
+
+def quorum_findings(snapshot: Snapshot) -> Iterator[Finding]:
+    for quorum in all_quorums(snapshot):
+        yield from _gathered(snapshot, quorum)
+
+
+def _gathered(snapshot: Snapshot, quorum: Quorum) -> Iterator[Finding]:
+    members = members_of(snapshot, quorum)
+    places = [destination_of(snapshot, member) for member in members]
+    for node_id, count in Counter(filter(None, places)).most_common(1):
+        there = [member for member, place in zip(members, places, strict=True) if place == node_id]
+        name = there[0].service.spec.name
+        if count < max(2, majority_of(len(members))) or clone_owning(snapshot, name) or there[0].service.stopped:
+            return
+        advice = swarmctl("service rebalance {}", sorted({member.service.spec.name for member in there}))
+        if not all(member.is_healthy for member in members):
+            advice = f"when all members are healthy: {advice}"
+        elif not any(separations(snapshot, [Standing(member, True, False) for member in members], there)):
+            advice = f"they need another active node that meets their constraints, and no shared volume; then: {advice}"
+        yield finding(
+            "service",
+            name,
+            "majority-on-one-host",
+            f"has {count} of the {len(members)} members of its quorum on {snapshot.nodes.name_of(node_id)} "
+            f"({some_of([member.name for member in there])}), so it stops if that host fails",
+            advice,
+            severity=WARNING if len(snapshot.nodes) > 1 else NOTE,
+        )

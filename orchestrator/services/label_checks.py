@@ -1,0 +1,44 @@
+"""Checks the labels `swarm.quorum` and `swarm.singleton` of a changed service."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarm.feature_levels import DECLARATIONS
+from swarm.names import QUORUM_LABEL
+from swarm.specs.networking.networks import partner_of
+from swarm.specs.scheduling.declarations import declaration_of, quorum_of
+from swarm.specs.scheduling.modes import is_autoscaled, is_job, replicas_of
+from swarm.v1.types_pb2 import ServiceSpec
+
+from orchestrator.store import Snapshot, features
+
+
+def check_declarations(snapshot: Snapshot, spec: ServiceSpec, known: ServiceSpec) -> None:
+    """Raises FailedPrecondition if the service gains a label that some managers would ignore.
+
+    Older clients and Git sources do not know that it needs a feature level."""
+    if (label := declaration_of(spec)) and label != declaration_of(known):
+        what = f'service "{spec.name}": the label {label}'
+        features.check_writable(DECLARATIONS, features.level_of(snapshot.cluster), what)
+
+
+def label_warnings(spec: ServiceSpec, known: ServiceSpec) -> Iterator[str]:
+    """`known` is the stored spec, or empty."""
+    if (quorum := quorum_of(spec)) is None:
+        return
+    name, before, after = spec.name, replicas_of(known) or 0, replicas_of(spec) or 0
+    if quorum != quorum_of(known):
+        if is_job(spec):
+            yield f'service "{name}" is a job, so its label {QUORUM_LABEL} has no effect'
+        elif partner := partner_of(spec.task):
+            yield f'service "{name}" is a sidecar; put the label {QUORUM_LABEL} on service "{partner}" instead'
+        elif is_autoscaled(spec):
+            yield f'service "{name}" autoscales, so it adds and removes members whatever their majority'
+        elif after == 1 and not quorum.is_in_stack:
+            yield f'service "{name}" is the only member of its quorum: {QUORUM_LABEL} joins services only within a stack'
+    elif 0 < after < before and not is_job(spec):
+        yield (
+            f'service "{name}" goes from {before} to {after} members at once. '
+            "Remove them from the program's own list of members too, or it may lose its majority"
+        )
