@@ -123,9 +123,8 @@ def _separate(
     allowed = {each.id for each in group if each.id in with_volumes or not keeps_data(each.spec.task)}
     is_moving = any(each.is_healthy and destination_of(snapshot, each) != each.node_id for each in members)
     plan.under_way |= is_moving
-    for number, found in enumerate(
-        separations(snapshot, standings, [each for each in members if each.service.id in allowed])
-    ):
+    movable = [each for each in members if each.service.id in allowed]
+    for number, found in enumerate(separations(snapshot, members, movable, now)):
         needed = needed_members(standings, [found.member.id])
         may_begin = not (number or is_moving or needed)
         (plan.begin if may_begin else plan.later).append(Move(found.task, found.node_id, found.has_volumes))

@@ -14,13 +14,13 @@ from swarm.specs.scheduling.modes import current_replicas
 from swarm.specs.storage.volumes import keeps_data
 from swarm.v1.types_pb2 import Node, Task
 
-from orchestrator.controllers.majority import Standing
 from orchestrator.controllers.modes import mode_of
 from orchestrator.controllers.volumes.copies import can_receive
 from orchestrator.queries.quorums import Member, is_for_slot
 from orchestrator.scheduler.filters import Refusals, whole_demand
 from orchestrator.scheduler.members import Crowds, destination_of
 from orchestrator.scheduler.nodes import tally
+from orchestrator.scheduler.spread import avoided_nodes
 from orchestrator.scheduler.volumes.companions import linked_services
 from orchestrator.scheduler.volumes.primaries import local_volumes
 from orchestrator.store import Snapshot
@@ -33,18 +33,21 @@ class Separation(NamedTuple):
     has_volumes: bool
 
 
-def separations(snapshot: Snapshot, standings: Sequence[Standing], movable: Sequence[Member]) -> Iterator[Separation]:
-    """The moves in their order. Each of the `movable` members has at most one."""
-    places = {each.member.id: destination_of(snapshot, each.member) for each in standings}
-    peers = {each.member.service.id for each in standings}
+def separations(
+    snapshot: Snapshot, members: Sequence[Member], movable: Sequence[Member], now: float
+) -> Iterator[Separation]:
+    """The moves in their order. Each of the `movable` members has at most one. `now` is the wall-clock time."""
+    places = {each.id: destination_of(snapshot, each) for each in members}
+    peers = {each.service.id for each in members}
     left = [each for each in movable if each.node_id == places[each.id] and _can_move(snapshot, each, peers)]
     while True:
         options = []
         for number, member in enumerate(left):
             crowds = Crowds(snapshot, places, [member.id])
             here = crowds.at(snapshot.nodes[member.node_id])
+            failing = avoided_nodes(snapshot, snapshot.revisions[member.service.revision_id], now)
             for node in snapshot.nodes:
-                if crowds.at(node) < here and _fits(snapshot, member, node):
+                if crowds.at(node) < here and node.id not in failing and _fits(snapshot, member, node):
                     gain = tuple(new - old for new, old in zip(crowds.at(node), here, strict=True))
                     options.append((gain, tally(snapshot, node).tasks, node.id, -number))
         if not options:

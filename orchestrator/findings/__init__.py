@@ -80,7 +80,7 @@ def _checks(snapshot: Snapshot, observed: Observed, now: float) -> dict[str, Cal
         "paths between nodes": lambda: path_findings(snapshot, reported_paths(snapshot, now)),
         "encryption": lambda: encryption_findings(snapshot, now),
         "services": lambda: service_findings(snapshot, now, observed.own_faults),
-        "quorums": lambda: quorum_findings(snapshot),
+        "quorums": lambda: quorum_findings(snapshot, now),
         "kills for memory": lambda: memory_findings(snapshot, now),
         "releases": lambda: release_findings(snapshot, now),
         "sources": lambda: source_findings(snapshot),

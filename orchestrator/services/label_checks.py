@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from swarm.feature_levels import DECLARATIONS
-from swarm.names import QUORUM_LABEL
+from swarm.names import QUORUM_LABEL, SINGLETON_LABEL
 from swarm.specs.networking.networks import partner_of
-from swarm.specs.scheduling.declarations import declaration_of, quorum_of
+from swarm.specs.scheduling.declarations import OFF, declaration_of, is_singleton, quorum_of, text_of
 from swarm.specs.scheduling.modes import is_autoscaled, is_job, replicas_of
 from swarm.v1.types_pb2 import ServiceSpec
 
@@ -25,6 +25,9 @@ def check_declarations(snapshot: Snapshot, spec: ServiceSpec, known: ServiceSpec
 
 def label_warnings(spec: ServiceSpec, known: ServiceSpec) -> Iterator[str]:
     """`known` is the stored spec, or empty."""
+    said = text_of(spec, SINGLETON_LABEL)
+    if said != text_of(known, SINGLETON_LABEL) and said.lower() not in OFF and not is_singleton(spec):
+        yield f'service "{spec.name}": the label {SINGLETON_LABEL} is neither true nor false, so it has no effect'
     if (quorum := quorum_of(spec)) is None:
         return
     name, before, after = spec.name, replicas_of(known) or 0, replicas_of(spec) or 0

@@ -10,7 +10,6 @@ from swarm.names import some_of
 from swarm.specs.scheduling.declarations import Quorum
 from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.controllers.majority import Standing
 from orchestrator.controllers.separation import separations
 from orchestrator.findings.finding import NOTE, WARNING, finding
 from orchestrator.queries.clones import clone_owning
@@ -19,12 +18,13 @@ from orchestrator.scheduler.members import destination_of
 from orchestrator.store import Snapshot
 
 
-def quorum_findings(snapshot: Snapshot) -> Iterator[Finding]:
+def quorum_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
+    """`now` is the wall-clock time."""
     for quorum in all_quorums(snapshot):
-        yield from _gathered(snapshot, quorum)
+        yield from _gathered(snapshot, quorum, now)
 
 
-def _gathered(snapshot: Snapshot, quorum: Quorum) -> Iterator[Finding]:
+def _gathered(snapshot: Snapshot, quorum: Quorum, now: float) -> Iterator[Finding]:
     members = members_of(snapshot, quorum)
     places = [destination_of(snapshot, member) for member in members]
     for node_id, count in Counter(filter(None, places)).most_common(1):
@@ -35,7 +35,7 @@ def _gathered(snapshot: Snapshot, quorum: Quorum) -> Iterator[Finding]:
         advice = swarmctl("service rebalance {}", sorted({member.service.spec.name for member in there}))
         if not all(member.is_healthy for member in members):
             advice = f"when all members are healthy: {advice}"
-        elif not any(separations(snapshot, [Standing(member, True, False) for member in members], there)):
+        elif not any(separations(snapshot, members, there, now)):
             advice = f"they need another active node that meets their constraints, and no shared volume; then: {advice}"
         yield finding(
             "service",

@@ -103,7 +103,9 @@ class QuorumWorld(StackWorld):
         node = self.snapshot.nodes.get(task.node_id)
         if node is None:
             moving = (each.home for each in self.snapshot.table(kinds.VOLUME))
-            return bool(task.status.message) and not any(each.next_node_id and each.leaving_since.seconds for each in moving)
+            return bool(task.status.message) and not any(
+                each.next_node_id and each.leaving_since.seconds for each in moving
+            )
         return node.status.state != types.NODE_STATE_READY or task.status.state > types.TASK_STATE_RUNNING
 
     def _advance(self, agent: Agent, task: types.Task, following) -> None:

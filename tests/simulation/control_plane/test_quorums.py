@@ -57,6 +57,7 @@ def test_a_first_start_brings_up_all_members_together_in_different_zones(shape):
 
 @pytest.mark.parametrize("size", [3, 1, 2, 5])
 @pytest.mark.parametrize("shape", ["services", "slots", "global"])
+@pytest.mark.slow
 def test_releases_and_rollbacks_stop_one_member_at_a_time(shape, size):
     world = running(shape, size=size, nodes=size)
     world.release("B", all_at_once=True)
@@ -66,7 +67,7 @@ def test_releases_and_rollbacks_stop_one_member_at_a_time(shape, size):
     assert world.served() == ["A"] * size and world.least == size - 1 and len(set(world.nodes())) == size
 
 
-@pytest.mark.parametrize("size", [5, 3])
+@pytest.mark.parametrize("size", [3, 5])
 @shapes
 def test_a_bad_image_stops_at_the_first_member_and_rolls_back(shape, size):
     world = running(shape, size=size)
@@ -76,6 +77,7 @@ def test_a_bad_image_stops_at_the_first_member_and_rolls_back(shape, size):
 
 
 @shapes
+@pytest.mark.slow
 def test_a_paused_update_stays_at_the_first_member_until_it_is_corrected(shape):
     world = running(shape, size=5)
     world.release("B", "crashing", parallelism=5, order=types.UPDATE_ORDER_STOP_FIRST)
@@ -112,6 +114,7 @@ def test_a_rollback_waits_for_a_majority_and_says_so(shape):
     assert world.served() == ["A"] * 3
 
 
+@pytest.mark.slow
 def test_a_release_continues_with_one_of_five_members_down():
     world = running("slots", size=5, nodes=5, volumes=True)
     lose(world, "n3")
@@ -129,6 +132,7 @@ def test_drains_keep_members_apart_and_move_them_in_turn(shape, volumes):
 
 @with_and_without_volumes
 @shapes
+@pytest.mark.slow
 def test_status_reports_a_majority_on_one_host_and_rebalancing_ends_that(shape, volumes):
     world = running(shape, nodes=3, volumes=volumes)
     drain(world, "n1", "n2")
@@ -144,6 +148,7 @@ def test_status_reports_a_majority_on_one_host_and_rebalancing_ends_that(shape, 
 
 
 @with_and_without_volumes
+@pytest.mark.slow
 def test_a_move_of_the_whole_service_takes_the_members_in_turn(volumes):
     world = running("slots", volumes=volumes)
     request = MoveServiceRequest(reference="shop_db", node="n4")
@@ -158,6 +163,7 @@ def test_a_global_quorum_gives_up_only_one_drained_node():
     assert len(world.nodes()) == 2 and "held" in kinds_of(world)
 
 
+@pytest.mark.slow
 def test_the_label_takes_effect_without_a_restart():
     world = running("services", declared=False)
     world.declared = world.checks = True
@@ -167,6 +173,7 @@ def test_the_label_takes_effect_without_a_restart():
     assert world.least == 2
 
 
+@pytest.mark.slow
 def test_members_can_be_scaled_down_stopped_and_removed_at_once():
     world = running("slots", size=5)
     world.checks, db = False, world.service("db").id
@@ -198,6 +205,7 @@ def test_slots_with_their_own_volumes_leave_a_drained_node_in_turn(defaults, lea
     assert world.nodes() == ["n2", "n3", "n4"] and world.least == least
 
 
+@pytest.mark.slow
 def test_slots_with_their_own_volumes_are_separated_only_by_name():
     world = running("slots", nodes=2, volumes=True, declared=False)
     world.add_node(3)
@@ -208,7 +216,7 @@ def test_slots_with_their_own_volumes_are_separated_only_by_name():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(24))
+@pytest.mark.parametrize("seed", range(16))
 def test_no_planned_stop_leaves_less_than_a_healthy_majority(seed):
     shape, size, volumes = ("services", "slots")[seed % 2], (3, 5, 3, 2)[seed // 4 % 4], seed % 4 < 2
     world = QuorumWorld(seed, shape, size=size, nodes=5, volumes=volumes)

@@ -86,7 +86,7 @@ def move(
         output.note(f"{service} is on {node} already, and stays there")
     if not moving or options.dry_run:
         return
-    _note_holds(context)
+    _note_holds(context, response.service.spec.name)
     if options.detach:
         return
     deadline = time.monotonic() + seconds if seconds is not None else float("inf")
@@ -138,11 +138,11 @@ def drain(context: typer.Context, node: Node, *, options: DrainFlags) -> None:
     output.line(node)
 
 
-def _note_holds(context: typer.Context) -> None:
+def _note_holds(context: typer.Context, service: str = "") -> None:
     """Says which tasks stay for now. The change has begun, so this does not fail if the managers are older or busy."""
     with suppress(SwarmError):
         for each in session(context).overview().call(lambda stub: stub.GetStatus, GetStatusRequest()).findings:
-            if each.kind == "held":
+            if each.kind == "held" and service in ("", each.name):
                 for line in finding_lines(each, text_width()):
                     output.note(line)
 

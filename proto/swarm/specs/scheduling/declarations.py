@@ -10,14 +10,17 @@ from typing import NamedTuple
 from swarm.names import QUORUM_LABEL, SINGLETON_LABEL, STACK_LABEL
 from swarm.v1.types_pb2 import ServiceSpec
 
+OFF = ("", "false", "0", "no")
 
-def _label(spec: ServiceSpec, key: str) -> str:
+
+def text_of(spec: ServiceSpec, key: str) -> str:
+    """The value of a label of the service or its container. Empty if it is not set."""
     return spec.labels.get(key) or spec.task.container.labels.get(key, "")
 
 
 def label_of(spec: ServiceSpec, key: str) -> bool | None:
     """A switch among the labels of the service or its container. None if it is not set."""
-    said = _label(spec, key)
+    said = text_of(spec, key)
     return said.lower() in ("true", "1", "yes") if said else None
 
 
@@ -38,8 +41,8 @@ def quorum_of(spec: ServiceSpec) -> Quorum | None:
     """The quorum whose members the service's tasks are. None if it declares none.
 
     The label of a stack counts only with the stack's prefix, because teams own names and anybody can write labels."""
-    name = _label(spec, QUORUM_LABEL)
-    if name.lower() in ("", "false", "0", "no"):
+    name = text_of(spec, QUORUM_LABEL)
+    if name.lower() in OFF:
         return None
     stack = spec.labels.get(STACK_LABEL)
     if stack and spec.name.startswith(f"{stack}_"):
