@@ -51,7 +51,6 @@ COPY_SETS = 9  # `Volume.copy_set` and `rewind`; as a default: the volumes of a 
 MEMORY_KILLS = 9  # as a default: repeated kills for memory are a problem, and not only a note
 PRODUCTION_FIRST = 9  # as a default: one order of who loses on a full host, and a reserve of memory for the host
 LIBRARY_RESTARTS = 9  # as a default: `swarmd` restarts after an update of its libraries
-DEFAULT_PIDS = 9  # `TaskLimits.pids_by_default`
 CHECKED_OPTIONS = 9  # as a default: a node refuses a volume that it has with other options
 EXPECTED_PATHS = 9  # as a default: a task waits for a directory of the host that was removed after its first use
 RESTARTS_IN_PLACE = 9  # as a default: a node restarts a crashed task while no leader is reachable

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
-from swarm.feature_levels import DEFAULT_PIDS
 from swarm.specs.teams.egress import egress_of
 from swarm.specs.teams.quotas import at_least
 from swarm.v1.teams_pb2 import Quota, TeamLimits, TeamSpec
 from swarm.v1.types_pb2 import Cluster, TaskLimits
 
+DEFAULT_PIDS = 9  # the feature level of `TaskLimits.pids_by_default`
 # They stop a leak or a loop, and leave ordinary applications alone. Volumes have none, because no size fits all.
 DEFAULT_LIMITS = TeamLimits(pids=4096, log_bytes=1 << 30, build_memory_bytes=4 << 30)
 DEFAULT_QUOTA = Quota(file_bytes=64 << 20)
