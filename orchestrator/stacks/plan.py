@@ -20,6 +20,7 @@ from swarm.specs.https.conflicts import RouteConflict, route_conflicts
 from swarm.specs.https.guards import Prefix
 from swarm.specs.https.routes import needs_default_port, route_secrets, without_routes
 from swarm.specs.networking.ports import PortKey
+from swarm.specs.storage.slot_volumes import template_of
 from swarm.specs.storage.volumes import volume_mounts
 from swarm.v1 import types_pb2 as types
 from swarm.v1.routes_pb2 import Route
@@ -272,7 +273,7 @@ def _object_steps(stack: Stack, current: CurrentObjects) -> Iterator[Step]:
             yield Create("network", network)
         elif becomes_attachable(network, networks[network.name].spec, current):
             yield Update("network", networks[network.name], network, network)
-    for volume in stack.volumes:
+    for volume in (*stack.volumes, *_of_further_slots(stack, current)):
         stored = volumes.get(volume.name)
         spec = _merged_volume(volume, types.VolumeSpec() if stored is None else stored.spec)
         if stored is None:
@@ -282,6 +283,16 @@ def _object_steps(stack: Stack, current: CurrentObjects) -> Iterator[Step]:
             yield Update("volume", stored, spec, spec)
     yield from _file_steps("secret", stack, current)
     yield from _file_steps("config", stack, current)
+
+
+def _of_further_slots(stack: Stack, current: CurrentObjects) -> Iterator[types.VolumeSpec]:
+    """The volumes of slots that scaling has added get the settings that the files have for each slot."""
+    named, models = {spec.name for spec in stack.volumes}, {template_of(spec): spec for spec in stack.volumes}
+    for stored in (each.spec for each in current.volumes if stack.owns(each.spec) and each.spec.name not in named):
+        if template_of(stored) and template_of(stored) in models:
+            made = deepcopy(models[template_of(stored)])
+            made.name = stored.name
+            yield made
 
 
 def _file_steps(kind: Kind, stack: Stack, current: CurrentObjects) -> Iterator[Step]:

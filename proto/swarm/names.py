@@ -53,6 +53,7 @@ HOOK_LABEL = "swarm.hook"  # on a service; its phases as a hook of Helm, such as
 HOOK_WEIGHT_LABEL = "swarm.hook-weight"  # the hooks of a phase run in ascending order
 FRESH_LABEL = "swarm.fresh"  # on a volume; "true": a cache, so tasks may start with an empty one on another node
 DIFFERING_LABEL = "swarm.differing-files"  # on a volume with a copy's versions of files that a comparison has repaired
+SLOTS_LABEL = "swarm.each-slot"  # on the volume of one slot; the name with the placeholder, which the files declare
 OWNER_LABEL = "swarm.owner"  # on a volume; UID[:GID] that its files get when it is created
 SINGLE_WRITER_LABEL = "swarm.single-writer"  # on a volume; "true": only one container at a time may write to it
 

@@ -15,13 +15,16 @@ from swarm.specs.containers.cdi import is_device_name
 from swarm.specs.https.routes import LABEL, is_route_label, route_secrets, show_route
 from swarm.specs.networking.networks import RESERVED, set_options
 from swarm.specs.networking.options import overlay_warnings
+from swarm.specs.scheduling.modes import most_replicas
 from swarm.specs.services import changed_spec, check_service_spec, new_spec, settings
 from swarm.specs.storage.backups import set_keep
-from swarm.specs.storage.volumes import DRIVER, check_volume_spec, failover_warning
+from swarm.specs.storage.slot_volumes import for_slot
+from swarm.specs.storage.volumes import DRIVER, check_volume_spec, failover_warning, volume_mounts
 from swarm.specs.syntax import quantities
 from swarm.specs.syntax.checks import InvalidField
 from swarm.specs.syntax.quantities import duration
 from swarm.specs.syntax.setting import Field, SettingContext
+from swarm.specs.templates import in_service, in_slot
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.stacks.compose.builds import build_only_secrets, builds_of, image_of
@@ -122,6 +125,7 @@ def converted(
         each for key, spec in ordered.items() for each in with_steps(key, spec, project, convert, problems)
     ]
     problems.check()
+    stack.volumes = [each for volume in stack.volumes for each in _for_each_slot(volume, stack.services)]
     stack.uncounted = {spec.name for key, spec in ordered.items() if not _states_replicas(services[key])}
     stack.joined_commands = [node.place for node in _own_commands(model) if node.has_lines]
     stack.secrets += mounted.secrets.values()
@@ -206,6 +210,11 @@ def _ipv4_ranges(network: Node, problems: Problems) -> Iterator[dict[str, Any]]:
 def _volume(entry: Node, stack: str) -> types.VolumeSpec:
     if entry.get("external"):
         raise InvalidArgument("the volume is external; set its copies and backups with `swarmctl volume update`")
+    if "{{" in in_slot(entry.get("name"), "service", 1):
+        raise InvalidArgument(
+            "a volume with copies or backups needs the same name on all nodes and for all tasks of a slot; "
+            "use only {{.Task.Slot}} and {{.Service.Name}} in its name"
+        )
     copies = entry.get("x-copies")
     spec = types.VolumeSpec(
         name=entry.get("name"),
@@ -228,6 +237,20 @@ def _volume(entry: Node, stack: str) -> types.VolumeSpec:
     if copies:
         spec.copies.SetInParent()  # a count of 0 turns copies off; without the key they stay as they are
     return spec
+
+
+def _for_each_slot(volume: types.VolumeSpec, services: list[types.ServiceSpec]) -> Iterator[types.VolumeSpec]:
+    """The declarations for a volume whose name may have placeholders. The managers add those of later slots."""
+    if "{{" not in volume.name:
+        yield volume
+        return
+    made = {
+        (each := for_slot(volume, in_service(volume.name, spec.name), slot)).name: each
+        for spec in services
+        if any(mount.source == volume.name for mount in volume_mounts(spec.task))
+        for slot in range(1, max(1, most_replicas(spec)) + 1)
+    }
+    yield from made.values()
 
 
 def _mode(key: str, services: Mapping[str, Node]) -> str:
