@@ -36,6 +36,7 @@ from orchestrator.findings.stacks.unfinished import unfinished_findings
 from orchestrator.findings.storage.backups import backup_findings, restore_findings, set_findings
 from orchestrator.findings.storage.comparisons import comparison_findings
 from orchestrator.findings.storage.data import anonymous_data_findings
+from orchestrator.findings.storage.majorities import majority_findings
 from orchestrator.findings.storage.plugins import plugin_findings
 from orchestrator.findings.storage.read_back import read_back_findings
 from orchestrator.findings.storage.volumes import volume_findings
@@ -79,6 +80,7 @@ def _checks(snapshot: Snapshot, observed: Observed, now: float) -> dict[str, Cal
         "plugins": lambda: plugin_findings(snapshot),
         "paths between nodes": lambda: path_findings(snapshot, reported_paths(snapshot, now)),
         "encryption": lambda: encryption_findings(snapshot, now),
+        "majorities of members": lambda: majority_findings(snapshot),
         "services": lambda: service_findings(snapshot, now, observed.own_faults),
         "quorums": lambda: quorum_findings(snapshot, now),
         "kills for memory": lambda: memory_findings(snapshot, now),

@@ -8,6 +8,7 @@ from math import ceil
 from swarm.advice import swarmctl
 from swarm.forecast_outcomes import LOSES_DATA, NEEDS_PERSON, RETURNS, UNAFFECTED, UNKNOWN, inherit, rank
 from swarm.names import STACK_LABEL
+from swarm.specs.scheduling.declarations import quorum_of
 from swarm.specs.scheduling.modes import is_job
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Effect
@@ -16,8 +17,10 @@ from orchestrator.controllers.disruption import lasting_hold
 from orchestrator.controllers.progress import TaskCounts
 from orchestrator.controllers.volumes.copies import can_run
 from orchestrator.forecast.playing import Play, missing_image
+from orchestrator.forecast.quorums import doubt_volumes, judge_member
 from orchestrator.forecast.volumes import MORE_MANAGERS, lost_volumes
 from orchestrator.scheduler.filters import whole_demand
+from orchestrator.scheduler.volumes.members import peers_of
 from orchestrator.services.update_defaults import clients_of, open_ports
 from orchestrator.store import Snapshot
 
@@ -32,7 +35,14 @@ def service_effects(play: Play, services: Sequence[types.Service]) -> list[Effec
         effect.ready_before, effect.ready_after = before.of(service).healthy, after.of(service).healthy
         lost = lost_volumes(play, service)
         is_idle = service.stopped or not (service.spec.schedule.cron or before.required(service))
-        if not is_idle:
+        quorum = quorum_of(service.spec)
+        peers = peers_of(play.before, service.spec) if lost or quorum else []
+        if peers:
+            stay = (each for peer in peers for each in play.after.services.named(peer.name) if after.of(each).healthy)
+            doubt_volumes(peers, lost, others_stay=any(stay), is_declared=bool(quorum))
+        if quorum and service.spec in peers and not is_idle and play.is_complete:
+            judge_member(play, quorum, effect, lost)
+        elif not is_idle:
             _judge(play, service, effect, lost, after.problem(service))
         for volume in lost:
             volumes.setdefault(volume.name, volume)

@@ -22,9 +22,11 @@ from orchestrator.services.guard_warnings import guard_warnings
 from orchestrator.services.isolation import check_clones, yielded_domains
 from orchestrator.services.label_checks import check_declarations, label_warnings
 from orchestrator.services.placement_warnings import placement_warnings
+from orchestrator.services.quorums import check_failover, health_warnings
 from orchestrator.services.quotas import check_quotas
 from orchestrator.services.routes import check_routes
 from orchestrator.services.single_writers import check_regained_volumes, check_writers, writer_warnings
+from orchestrator.services.slot_volumes import declare_slot_volumes
 from orchestrator.services.splits import split_warnings
 from orchestrator.services.upgrades import snapshot_warnings
 from orchestrator.services.virtual_ips import check_virtual_ips
@@ -76,13 +78,14 @@ def admit(snapshot: Snapshot, proposal: Proposal) -> Admitted:
     changes = [*proposal.taken, *proposal.revisions]
     if new != old:
         changes.append(Update(new) if old.id else Create(new))
-    return Admitted([*yielded, *changes], list(_warnings(snapshot, proposal, changes)))
+    volumes = () if proposal.is_rollback else declare_slot_volumes(snapshot, new)
+    return Admitted([*yielded, *changes, *volumes], list(_warnings(snapshot, proposal, changes)))
 
 
 def check_transaction(
     snapshot: Snapshot, changes: Collection[Change], teams: Collection[str] | None, *, has_signatures: bool = True
 ) -> None:
-    """Checks rights, signatures, quotas and the isolation of clones. Raises PermissionDenied, FailedPrecondition.
+    """Checks rights, signatures, quotas, quorums and the isolation of clones. Raises PermissionDenied, FailedPrecondition.
 
     `teams`: those of a member who makes the changes; None for administrators and the managers themselves.
     `has_signatures` is false for a trial whose images are verified afterwards."""
@@ -91,6 +94,7 @@ def check_transaction(
     if has_signatures:
         check_trust(snapshot, changes)
     check_quotas(snapshot, changes)
+    check_failover(snapshot, changes)
     check_clones(snapshot, changes)
 
 
@@ -101,6 +105,7 @@ def _warnings(snapshot: Snapshot, proposal: Proposal, changes: Sequence[Change])
     yield from checks.avoidance_warnings(snapshot, new.spec, known=old.spec)
     yield from label_warnings(new.spec, old.spec)
     yield from _autoscale_warnings(snapshot, old, new)
+    yield from health_warnings(old.spec, new.spec)
     if volume_mounts(new.spec.task):
         yield from split_warnings(snapshot.with_changes(changes), new)
     if proposal.is_rollback and endangers_data(snapshot, old, new.spec):

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from swarm.feature_levels import DATA_UPGRADES, PRODUCTION_FIRST, has_defaults, level_of_node
 from swarm.names import SNAPSHOT_LABEL, STACK_LABEL, some_of
 from swarm.specs.networking.networks import partner_of
-from swarm.specs.scheduling.declarations import label_of
+from swarm.specs.scheduling.declarations import label_of, quorum_of
 from swarm.specs.storage.volumes import is_directory, volume_mounts
 from swarm.specs.storage.writers import data_paths, written_volumes
 from swarm.v1 import types_pb2 as types
@@ -74,7 +74,7 @@ def _upgrade(
         return types.DataUpgrade()
     is_over = is_paused(service) or service.update_status.state == types.UPDATE_STATE_COMPLETED
     rolls_back = failure_action(snapshot, service.spec) == types.FAILURE_ACTION_ROLLBACK and not is_over
-    upgrade = types.DataUpgrade(takes_snapshot=True, restores=rolls_back)
+    upgrade = types.DataUpgrade(takes_snapshot=True, restores=rolls_back and not quorum_of(service.spec))
     # The files that the last attempt has set aside may have the name of this second, or of the next.
     upgrade.snapshot_at.seconds = new.status.at.seconds + 2 * bool(attempts)
     return upgrade

@@ -7,14 +7,15 @@ from copy import deepcopy
 from pathlib import PurePosixPath
 
 from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, SwarmError
-from swarm.feature_levels import FINISH_UPGRADE, ONE_LINE_CHECKS, PODS, has_defaults
+from swarm.feature_levels import DECLARATIONS, FINISH_UPGRADE, ONE_LINE_CHECKS, PODS, has_defaults
 from swarm.mesh import asks_for_encryption
-from swarm.names import CLONE_LABEL, PREDEFINED_NETWORKS, some_of
+from swarm.names import CLONE_LABEL, PREDEFINED_NETWORKS, QUORUM_LABEL, some_of
 from swarm.specs.containers.task_parts import configs_of, containers_of
 from swarm.specs.https.conflicts import route_conflicts
 from swarm.specs.https.secrets import check_contents
 from swarm.specs.networking.networks import RESERVED, partner_of
 from swarm.specs.scheduling.modes import is_job, mode_name
+from swarm.specs.storage.replication import lookalikes
 from swarm.specs.storage.volumes import asks_to_spread, binds, plugin_of
 from swarm.specs.storage.writers import is_same_program
 from swarm.specs.templates import in_service
@@ -22,6 +23,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.stacks.handover import overlap, port_conflicts, taken_data
 from orchestrator.stacks.model import KINDS, CurrentObjects, Kind, Stack, becomes_attachable
+from orchestrator.validation.quorums import failover_refusals
 from orchestrator.validation.rehearsals import check_backups
 
 MAX_LEFT_OVER = 20  # services that a warning names
@@ -32,6 +34,7 @@ _PRUNE = "the files no longer name that one, so --prune removes it"
 def refusals(stack: Stack, current: CurrentObjects, *, prune: bool) -> Iterator[SwarmError]:
     """An error for each reason why the stack cannot be deployed."""
     yield from _volume_refusals(stack, current)
+    yield from map(FailedPrecondition, failover_refusals(stack.services, stack.volumes))
     yield from _service_refusals(stack, current, prune=prune)
     yield from second_writers(stack, current, prune=prune)
     yield from _sidecar_refusals(stack, current)
@@ -322,6 +325,27 @@ def _ambiguous_names(stack: Stack, current: CurrentObjects) -> Iterator[str]:
 
 
 def notes(stack: Stack, current: CurrentObjects) -> Iterator[str]:
+    yield from _bound_services(stack, current)
+    if current.has_level(DECLARATIONS):
+        yield from _undeclared_clusters(stack, current)
+
+
+def _undeclared_clusters(stack: Stack, current: CurrentObjects) -> Iterator[str]:
+    """Suggests the label for services that begin to look like members with this deployment."""
+    stored = {name: each.spec for name, each in current.by_name("service").items() if stack.owns(each.spec)}
+    known = {name for name, spec in stored.items() if lookalikes(spec, stored.values())}
+    for spec in stack.services:
+        names = [each.name for each in lookalikes(spec, stack.services)]
+        if names and known.isdisjoint(names):
+            known.update(names)
+            who = f"the replicas of {spec.name}" if len(names) == 1 else some_of(names)
+            yield (
+                f"{who} look like a cluster. If they replicate each other, add `{QUORUM_LABEL}: NAME` to their "
+                "deploy.labels, so that planned work keeps their majority"
+            )
+
+
+def _bound_services(stack: Stack, current: CurrentObjects) -> Iterator[str]:
     """The new services that their volumes will bind to a node."""
     declared = {spec.name: spec for spec in (*(volume.spec for volume in current.volumes), *stack.volumes)}
     existing = current.by_name("service")

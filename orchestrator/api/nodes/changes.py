@@ -23,8 +23,10 @@ from orchestrator.identity.revocation import revoke
 from orchestrator.images import catalog
 from orchestrator.queries.advice import reference
 from orchestrator.scheduler.volumes.contents import candidates
+from orchestrator.scheduler.volumes.members import peers_of, quorum_using
 from orchestrator.scheduler.volumes.placement import copies_of
 from orchestrator.scheduler.volumes.primaries import data_on
+from orchestrator.scheduler.volumes.remedies import volume_named
 from orchestrator.store import Change, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.store.tables import node_name
 
@@ -105,10 +107,14 @@ def lost_with(snapshot: Snapshot, node: types_pb2.Node) -> Iterator[str]:
         left = (each for each in candidates(snapshot, name) if not each.is_empty and not each.is_standalone)
         volume = snapshot.table(kinds.VOLUME).by_name(name) or types_pb2.Volume()
         is_kept = volume.home.node_id or name in dict(remember_volumes(snapshot, node, 0.0, given_up=True))
-        if is_kept and any(each.node_id != node.id for each in left):
+        if is_kept and quorum_using(snapshot, volume_named(snapshot, name)):
+            yield f'service "{service}" loses its volume {name}; `swarmctl status` says how to replace that member'
+        elif is_kept and any(each.node_id != node.id for each in left):
             yield f'service "{service}" waits for its volume {name}: {waits}'
         else:
-            yield f'service "{service}" continues without its volume {name} of node "{node_name(node)}"'
+            is_member = any(peers_of(snapshot, each.spec) for each in snapshot.services.named(service))
+            danger = "; if its tasks replicate each other, an empty one can destroy the data of the others" * is_member
+            yield f'service "{service}" continues without its volume {name} of node "{node_name(node)}"{danger}'
     for volume in snapshot.table(kinds.VOLUME):
         if volume.home.node_id == node.id and copies_of(snapshot, volume):
             if (copy := successor_copy(snapshot, volume)) is None:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Mapping, Sequence
 
 from swarm.advice import swarmctl
 from swarm.clock import seconds_of
@@ -11,7 +11,7 @@ from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarm.feature_levels import BACKUP_SETS
 from swarm.names import STACK_LABEL, some_of
 from swarm.specs.storage.backup_sets import is_one_moment, mixed_moments, set_of
-from swarm.v1.control_pb2 import RestoreStackRequest
+from swarm.v1.control_pb2 import Backup, RestoreStackRequest
 from swarm.v1.stacks_pb2 import RELEASE_SOURCE_ADOPTED, Release, StackRestore
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, BackupSet, Node, Volume
 
@@ -24,6 +24,7 @@ from orchestrator.queries.lookup import find_node
 from orchestrator.queries.restores import is_half_restored
 from orchestrator.queries.stacks import services_of
 from orchestrator.scheduler.volumes.contents import awaited_node
+from orchestrator.scheduler.volumes.members import Seat, seat_of, volumes_by_quorum
 from orchestrator.scheduler.volumes.placement import copies_of, is_lost, report_of, to_allow_users, users_of
 from orchestrator.scheduler.volumes.primaries import has_single_slot
 from orchestrator.scheduler.volumes.remedies import volume_named
@@ -63,6 +64,7 @@ def plan_restore(snapshot: Snapshot, request: RestoreStackRequest) -> StackResto
         restore.warnings.append(mixed_moments(chosen))
     if staying := [each.spec.name for each in others if each not in lost and holders_of(snapshot, each.spec.name)]:
         restore.warnings.append(f"there is no backup of {some_of(staying)}; that keeps today's files")
+    restore.warnings.extend(_split_quorums(snapshot, chosen))
     restore.warnings.extend(_cut_off(snapshot, volumes))
     label = max(map(set_of, chosen.values()), key=lambda each: each.at.seconds)  # earlier versions refuse later data
     if not request.keeps_release:
@@ -91,9 +93,11 @@ def _used_volumes(snapshot: Snapshot, stack: str) -> list[str]:
 
 
 def _choose_nodes(snapshot: Snapshot, volumes: Sequence[Volume], wanted: str) -> dict[str, Node]:
-    """By volume. Those of one lost node go to one node, because a task may need several of them."""
+    """By volume. Those of one lost node go to one node, because a task may need several of them. But the members of a
+    cluster go to different nodes, if they can."""
     chosen: dict[str, Node] = {}
-    homeless: dict[str, list[Volume]] = defaultdict(list)
+    homeless: dict[tuple[str, Seat | None], list[Volume]] = defaultdict(list)
+    seats = {each.spec.name: seat_of(snapshot, each) for each in volumes}
     for volume in volumes:
         if volume.home.next_node_id:
             raise FailedPrecondition(f'volume "{volume.spec.name}" moves to another node; wait until it has arrived')
@@ -101,12 +105,17 @@ def _choose_nodes(snapshot: Snapshot, volumes: Sequence[Volume], wanted: str) ->
         if volume.home.node_id and not needs_promotion(snapshot, volume):
             chosen[volume.spec.name] = holders[0]
         else:
-            homeless[volume.home.node_id or next((node.id for node in holders), "")].append(volume)
+            former = volume.home.node_id or next((node.id for node in holders), "")
+            homeless[former, seats[volume.spec.name]].append(volume)
     if wanted and not homeless:
         move = swarmctl("service move SERVICE NODE")
         raise InvalidArgument(f"--node is for lost volumes, and none is lost; `{move}` moves the others")
-    for former, together in homeless.items():
+    for (former, seat), together in homeless.items():
         nodes = [find_node(snapshot, wanted)] if wanted else _candidates(snapshot, former, together)
+        if seat is not None:
+            placed = {(other, chosen[name].id) for name, other in seats.items() if other and name in chosen}
+            crowd = Counter(node_id for other, node_id in placed if other.group == seat.group)
+            nodes = sorted(nodes, key=lambda node: crowd[node.id])
         chosen |= dict.fromkeys((each.spec.name for each in together), _first_fit(snapshot, nodes, together))
     return chosen
 
@@ -126,6 +135,14 @@ def _first_fit(snapshot: Snapshot, nodes: Sequence[Node], volumes: Sequence[Volu
     allow = next(filter(None, (to_allow_users(snapshot, each, node) for node in able[:1] for each in volumes)), "")
     advice = f", or add --keep-release after: {allow}" if allow else ""
     raise FailedPrecondition(f"no node can take {names} and run its tasks; add a node that can{advice}")
+
+
+def _split_quorums(snapshot: Snapshot, chosen: Mapping[str, Backup]) -> Iterator[str]:
+    for quorum, names in volumes_by_quorum(snapshot).items():
+        own = {name: backup for name, backup in chosen.items() if name in names}
+        without = [name for name in names - own.keys() if holders_of(snapshot, name)]
+        if own and (without or not is_one_moment(own)):
+            yield f"the members of the quorum {quorum.name} do not return to one moment, which can break their cluster"
 
 
 def _cut_off(snapshot: Snapshot, volumes: Sequence[Volume]) -> Iterator[str]:

@@ -13,6 +13,7 @@ from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarm.feature_levels import FINISH_UPGRADE, level_of_node
 from swarm.ids import IdSource
 from swarm.names import some_of
+from swarm.specs.scheduling.declarations import quorum_of
 from swarm.specs.scheduling.modes import mode_name
 from swarm.specs.storage.volumes import DRIVER, has_primary
 from swarm.specs.templates import in_slot
@@ -29,6 +30,7 @@ from orchestrator.scheduler.filters import Refusals, explain_one, whole_demand
 from orchestrator.scheduler.nodes import tally
 from orchestrator.scheduler.volumes.companions import linked_services
 from orchestrator.scheduler.volumes.contents import candidates, conflict_on, on_node
+from orchestrator.scheduler.volumes.members import caution
 from orchestrator.scheduler.volumes.placement import (
     NEEDS,
     copies_of,
@@ -278,7 +280,8 @@ def _advice_without_primary(snapshot: Snapshot, service: types_pb2.Service, name
     down = (node for node in snapshot.nodes.with_volume(name) if node.status.state == types_pb2.NODE_STATE_DOWN)
     move = command_to_move(snapshot, service.spec, next(down, types_pb2.Node()))
     restore = swarmctl("volume restore --node NODE {} < ARCHIVE", name)
-    return f"{move} (without the data; if you have a backup, first: {restore})"
+    backup = "" if quorum_of(service.spec) else f" (if you have a backup, first: {restore})"
+    return f"{caution(snapshot, service.spec) or 'without the data: '}{move}{backup}"
 
 
 def _moving(snapshot: Snapshot, service: types_pb2.Service, slot: int) -> dict[str, tuple[types_pb2.Service, str]]:

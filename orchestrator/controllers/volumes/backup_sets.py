@@ -1,6 +1,7 @@
 """Decides which volumes are backed up together, and when. Pure.
 
-The volumes of a stack that have the same schedule form a group. If one is due, all are backed up at one instant, as a set.
+The volumes of a stack that have the same schedule form a group. The volumes of a quorum's members are in one group, whatever
+their schedules are. If one is due, all are backed up at one instant, as a set.
 Those that cannot be backed up are left out, and the set is partial. A failed volume is tried again alone, so that it does not
 freeze the others every few minutes. When all can be backed up again, a complete set follows at once.
 """
@@ -20,6 +21,7 @@ from swarm.v1.types_pb2 import Volume
 from orchestrator.controllers.volumes.backups import backed_up_at, due_at, obstacle, planned_at
 from orchestrator.queries.clones import stack_named
 from orchestrator.queries.restores import is_half_restored
+from orchestrator.scheduler.volumes.members import volumes_by_quorum
 from orchestrator.scheduler.volumes.placement import users_of
 from orchestrator.stacks.states import has_outcome
 from orchestrator.store import Snapshot, features, kinds
@@ -58,9 +60,13 @@ def volumes_with_backups(snapshot: Snapshot, stack: str) -> list[Volume]:
 def groups(snapshot: Snapshot) -> Iterator[tuple[Owner, list[Volume]]]:
     """Without the volumes that have no data yet."""
     found: dict[tuple[Owner, str], list[Volume]] = defaultdict(list)
+    schedules = {each.spec.name: each.spec.backups.schedule or SCHEDULE for each in _backed_up(snapshot)}
+    for names in volumes_by_quorum(snapshot).values():
+        if members := sorted(names & schedules.keys()):
+            schedules |= dict.fromkeys(members, schedules[members[0]])
     for volume in _backed_up(snapshot):
         if volume.home.filled or volume.backup.HasField("contents_at") or not obstacle(snapshot, volume):
-            found[owner_of(snapshot, volume), volume.spec.backups.schedule or SCHEDULE].append(volume)
+            found[owner_of(snapshot, volume), schedules[volume.spec.name]].append(volume)
     return ((owner, volumes) for (owner, _), volumes in found.items())
 
 

@@ -54,6 +54,7 @@ from orchestrator.scheduler.volumes.contents import (
     is_current,
     on_node,
 )
+from orchestrator.scheduler.volumes.members import quorum_using
 from orchestrator.scheduler.volumes.placement import (
     Copy,
     avoided_for,
@@ -237,7 +238,8 @@ def _is_replaced(candidate: Candidate, volume: Volume) -> bool:
 
 
 def successor_copy(snapshot: Snapshot, volume: Volume) -> Copy | None:
-    """The copy that takes over from a lost primary automatically. None if that would discard other contents."""
+    """The copy that takes over from a lost primary automatically. None if that would discard other contents, or
+    put the member of a quorum back."""
     primary, found = volume.home, candidates(snapshot, volume.spec.name)
     lost = on_node(found, primary.node_id, own=True)
     last = primary.removed.contents if lost is None else lost.contents
@@ -254,7 +256,7 @@ def successor_copy(snapshot: Snapshot, volume: Volume) -> Copy | None:
         return copy.is_reachable and is_current(reported, counted) and (is_behind or not was_passed_over)
 
     beside, demands = _nodes_of_siblings(snapshot, volume), demands_on(snapshot, volume)
-    fit = [] if primary.conflict else filter(may_take_over, copies)
+    fit = [] if primary.conflict or quorum_using(snapshot, volume) else filter(may_take_over, copies)
 
     def distance(copy: Copy) -> tuple[bool, bool, int, bool]:
         left_out = sum(not _can_join(snapshot, each, volume, copy.node) for each in others_in_set(snapshot, volume))

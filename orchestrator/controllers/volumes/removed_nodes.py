@@ -15,6 +15,7 @@ from swarm.specs.storage.volumes import DRIVER, has_primary
 from swarm.v1.types_pb2 import Node, RemovedHome, Volume
 
 from orchestrator.scheduler.volumes.contents import Candidate, candidates, is_current, on_node
+from orchestrator.scheduler.volumes.members import quorum_using
 from orchestrator.scheduler.volumes.placement import set_primary, users_of
 from orchestrator.scheduler.volumes.primaries import has_single_slot, primaries_of
 from orchestrator.scheduler.volumes.remedies import volume_named
@@ -22,19 +23,22 @@ from orchestrator.store import Change, Create, Snapshot, Update, copy_of, featur
 
 
 def remember_volumes(snapshot: Snapshot, node: Node, now: float, *, given_up: bool) -> Iterator[tuple[str, Change]]:
-    """The changes that go with the removal of a node, by volume. `given_up`: the operator has agreed to lose them."""
+    """The changes that go with the removal of a node, by volume. `given_up`: the operator has agreed to lose them.
+
+    The member of a quorum waits anyway, because the other members must be prepared before it starts empty."""
     if features.level_of(snapshot.cluster) < features.CONTENTS:
         return
     primary_here = {volume.spec.name for volume in snapshot.table(kinds.VOLUME) if volume.home.node_id == node.id}
     for name in sorted(primary_here | {used.name for used in node.description.used_volumes}):
         volume, found = copy_of(volume_named(snapshot, name)), candidates(snapshot, name)
         own = on_node(found, node.id, own=True)
+        is_given_up = given_up and not quorum_using(snapshot, volume)
         if name not in primary_here:
-            if volume.home.node_id or own is None or not _is_missed(snapshot, volume, own, found, given_up=given_up):
+            if volume.home.node_id or own is None or not _is_missed(snapshot, volume, own, found, given_up=is_given_up):
                 continue
             set_primary(snapshot, volume, node.id, now, keeps_own=True)
         hostname, contents = node.description.hostname, own.contents if own else None
-        volume.home.removed.CopyFrom(RemovedHome(hostname=hostname, contents=contents, given_up=given_up))
+        volume.home.removed.CopyFrom(RemovedHome(hostname=hostname, contents=contents, given_up=is_given_up))
         if volume.id:
             yield name, Update(volume)
         else:

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from swarm.advice import quotation, swarmctl
 from swarm.clock import seconds_of
 from swarm.feature_levels import FAILED_REQUESTS, has_defaults
+from swarm.names import some_of
 from swarm.rpc.silence import Silence
 from swarm.task_causes import why_unfit
 from swarm.v1 import types_pb2 as types
@@ -16,8 +17,9 @@ from orchestrator.consensus import ConsensusStatus
 from orchestrator.findings.cluster.addresses import if_moved, to_find_managers, to_regain_address
 from orchestrator.findings.cluster.silence import advice_for
 from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, Observed, finding
-from orchestrator.queries.advice import reference
-from orchestrator.store import Snapshot
+from orchestrator.queries.advice import reference, references
+from orchestrator.scheduler.volumes.primaries import data_on
+from orchestrator.store import Snapshot, kinds
 from orchestrator.store.tables import node_name
 
 JOIN_GRACE_PERIOD = 60.0  # seconds that a new manager may need to join the others and become a voter
@@ -72,9 +74,13 @@ def way_back(node: types.Node | None, now: float, silence: Silence | None = None
     return "start swarmd there"
 
 
-def to_give_up(node: str) -> str:
-    """The advice for a node whose host is lost."""
-    return f"{swarmctl('node replace {} HOST', node)}; or: {swarmctl('node rm --force {}', node)}"
+def to_give_up(snapshot: Snapshot, node_id: str) -> str:
+    """The advice for a node whose host is lost. It first names the volumes that lose data."""
+    node = references(snapshot, [node_id])
+    names = {each.spec.name for each in snapshot.table(kinds.VOLUME) if each.home.node_id == node_id}
+    names.update(data_on(snapshot, node_id).values())
+    loss = f"give up the data that only it has in {some_of(sorted(names))}: " if names else ""
+    return f"{loss}{swarmctl('node replace {} HOST', node)}; or: {swarmctl('node rm --force {}', node)}"
 
 
 def _lost(snapshot: Snapshot, observed: Observed, now: float) -> Iterator[Finding]:
@@ -99,7 +105,7 @@ def _lost(snapshot: Snapshot, observed: Observed, now: float) -> Iterator[Findin
                 advice = "see on that host why it does not run: /var/lib/swarm/logs/manager.log"
         else:
             final = (
-                to_give_up(reference(snapshot, node) if node else node_id)
+                to_give_up(snapshot, node_id)
                 if left >= needed
                 else f"{swarmctl('swarm recover')}, on a manager that is left"
             )

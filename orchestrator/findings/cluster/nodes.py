@@ -96,7 +96,7 @@ def node_state(snapshot: Snapshot, node: types.Node, now: float, silence: Silenc
         case types.NODE_STATE_DOWN:
             kind, problem = "down", f"is down: {message}" if message else "is down"
             advice = way_back(node, now, silence) + if_moved(snapshot, node)
-            advice += f". If the host is lost: {to_give_up(reference(snapshot, node))}"
+            advice += f". If the host is lost: {to_give_up(snapshot, node.id)}"
         case _:
             since = seconds_of(node.meta.created_at)
             kind, problem, advice = "unconnected", "has not connected yet", "check that swarmd runs there"

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from swarm.advice import swarmctl
 from swarm.feature_levels import DATA_UPGRADES, has_defaults
 from swarm.names import STACK_LABEL, some_of, superseded_volume
+from swarm.specs.scheduling.declarations import quorum_of
 from swarm.specs.scheduling.modes import is_job
 from swarm.specs.storage.writers import written_volumes
 from swarm.specs.templates import in_slot
@@ -16,10 +17,13 @@ from swarm.v1.types_pb2 import Node, Service
 
 from orchestrator.findings.finding import NOTE, WARNING, finding
 from orchestrator.scheduler.volumes.contents import nodes_with
+from orchestrator.scheduler.volumes.members import peers_of
 from orchestrator.services.databases import endangers_data
 from orchestrator.services.update_defaults import DATABASE_PORTS, serving_task
 from orchestrator.stacks.states import has_served
 from orchestrator.store import Snapshot
+
+_UNLESS_MEMBER = "; it may be a member of a cluster, which an older volume can break. If that guess is wrong, you can"
 
 
 def anonymous_data_findings(snapshot: Snapshot) -> Iterator[Finding]:
@@ -51,10 +55,13 @@ def way_back(snapshot: Snapshot, service: Service) -> str:
     if not number:
         return ""
     rollback = swarmctl("service rollback --to {} {}", number, name)
+    if quorum_of(service.spec):
+        return f", or return, if the program's manual lets the earlier version open the data of this one: {rollback}"
+    other = _UNLESS_MEMBER if peers_of(snapshot, service.spec) else ", or"
     if not (restores := _restore_commands(snapshot, service, number)):
-        return f", or restore a backup of its data and return: {rollback}"
+        return f"{other} restore a backup of its data, which lacks all later writes, and return: {rollback}"
     commands = " && ".join((swarmctl("service stop {}", name), *restores, rollback, swarmctl("service start {}", name)))
-    return f", or return to the snapshot, which lacks all later writes: {commands}"
+    return f"{other} return to the snapshot, which lacks all later writes: {commands}"
 
 
 def return_to_snapshots(snapshot: Snapshot, release: Release) -> str:

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from swarm.advice import swarmctl
 from swarm.names import some_of
+from swarm.specs.scheduling.declarations import quorum_of
 from swarm.specs.storage.volumes import has_primary
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import NODE_STATE_READY, Node, Service, Volume
@@ -13,6 +14,7 @@ from swarm.v1.types_pb2 import NODE_STATE_READY, Node, Service, Volume
 from orchestrator.findings.finding import NOTE, finding
 from orchestrator.queries.advice import origin_of, reference
 from orchestrator.scheduler.volumes.contents import ignored_nodes, nodes_with, reported_by
+from orchestrator.scheduler.volumes.members import MAY_REPLICATE, peers_of
 from orchestrator.scheduler.volumes.placement import users_of
 from orchestrator.scheduler.volumes.primaries import command_to_move
 from orchestrator.scheduler.volumes.remedies import volume_named
@@ -28,13 +30,17 @@ def ignored_contents(snapshot: Snapshot) -> Iterator[Finding]:
         if nodes and (service := next(users_of(snapshot, volume := volume_named(snapshot, name)), None)):
             shown, first = some_of(sorted(map(node_name, nodes))), min(nodes, key=node_name)
             use = _to_use(snapshot, volume, service, first)
+            discard = f"to discard them: {swarmctl('volume rm --node {} {}', reference(snapshot, first), name)}"
+            guess = f"Note that {MAY_REPLICATE}" if peers_of(snapshot, service.spec) else ""
+            advice = (
+                f"use them only if you trust their source. {guess}To replace the current contents with them: {use}; "
+            )
             yield finding(
                 "volume",
                 name,
                 "contents-ignored",
                 f"has contents on {shown} that do not count, because the managers did not put them there",
-                f"use them only if you trust their source. To replace the current contents with them: {use}; "
-                f"to discard them: {swarmctl('volume rm --node {} {}', reference(snapshot, first), name)}",
+                discard if quorum_of(service.spec) else advice + discard,
                 severity=NOTE,
             )
 

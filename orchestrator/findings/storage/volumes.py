@@ -26,9 +26,11 @@ from orchestrator.findings.finding import CRITICAL, NOTE, STEP, WARNING, Kind, f
 from orchestrator.findings.storage.comparisons import has_only_differing_files
 from orchestrator.findings.storage.data import return_to_snapshots
 from orchestrator.findings.storage.ignored import ignored_contents
+from orchestrator.findings.storage.majorities import with_majority
 from orchestrator.findings.storage.room import lack_of_room
 from orchestrator.queries.advice import origin_of, reference, references
 from orchestrator.scheduler.volumes.contents import candidates, conflict_on, nodes_with, on_node
+from orchestrator.scheduler.volumes.members import quorum_using
 from orchestrator.scheduler.volumes.placement import (
     Copy,
     copies_of,
@@ -108,7 +110,8 @@ def _without_contents(snapshot: Snapshot, volume: types.Volume) -> Finding | Non
     if runs_despite_backup(snapshot, volume):
         problem += "; its tasks keep running, but no new one can start"
         advice = f"if another swarm uses {volume.spec.backups.target}, turn its backups off. Then {advice}"
-    return finding("volume", name, _CONFLICT, problem, advice, severity=CRITICAL)
+    found = finding("volume", name, _CONFLICT, problem, advice, severity=CRITICAL)
+    return found if primary is not None else with_majority(snapshot, quorum_using(snapshot, volume), found)
 
 
 def has_conflict(snapshot: Snapshot, volume: types.Volume) -> bool:
@@ -139,7 +142,8 @@ def _lost(snapshot: Snapshot, volume: types.Volume) -> Finding:
         which = "that copy" if copy else f"its copy on {node_name(best.node)}"
         where += f"; {which} {last_compared(best.held.comparison)}"
     severity = CRITICAL if copy is None else WARNING
-    return finding("volume", volume.spec.name, "home-lost", where, advice, severity=severity, since=since)
+    found = finding("volume", volume.spec.name, "home-lost", where, advice, severity=severity, since=since)
+    return with_majority(snapshot, quorum_using(snapshot, volume), found)
 
 
 def _moving(snapshot: Snapshot, volume: types.Volume) -> Finding:

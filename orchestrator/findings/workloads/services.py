@@ -12,6 +12,7 @@ from swarm.feature_levels import level_of_node
 from swarm.names import some_of, task_name
 from swarm.specs.https.routes import route_name
 from swarm.specs.images.references import parse_image_reference
+from swarm.specs.scheduling.declarations import quorum_of
 from swarm.specs.scheduling.modes import is_job, most_replicas
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
@@ -23,12 +24,14 @@ from orchestrator.controllers.runs import is_skipped
 from orchestrator.controllers.stall_reason import is_of_earlier_run, stall_reason
 from orchestrator.findings.finding import CRITICAL, NOTE, STEP, WARNING, finding
 from orchestrator.findings.stacks.releases import crashing_finding, paused_advice
+from orchestrator.findings.storage.majorities import of_member
 from orchestrator.findings.storage.volumes import copy_that_takes_over, has_conflict, other_contents
 from orchestrator.findings.workloads.outages import abandoned_findings, start_timeout, unready_task, why_down
 from orchestrator.queries.advice import origin_of, reference
 from orchestrator.queries.quorums import is_member
 from orchestrator.queries.update_status import IN_PROGRESS, cause_of, is_paused, reason_of, was_rolled_back
 from orchestrator.scheduler.volumes import placement
+from orchestrator.scheduler.volumes.members import MAY_REPLICATE, peers_of
 from orchestrator.scheduler.volumes.primaries import local_volumes
 from orchestrator.scheduler.volumes.waits import remedy_of
 from orchestrator.services.crashes import crash_loop, has_steady_task, late_crashes, newest_failed
@@ -47,7 +50,7 @@ def service_findings(snapshot: Snapshot, now: float, faults: Faults = STRICT) ->
     for service in sorted(snapshot.services, key=lambda service: service.spec.name):
         if not service.removing and not service.spec.task.HasField("one_off"):
             with faults.guard(STEP, kinds.SERVICE, service.id):
-                yield from _service(snapshot, counts, service, now)
+                yield from (of_member(snapshot, service, each) for each in _service(snapshot, counts, service, now))
                 if service.stopped:
                     yield _stopped(service)
                 if closed := _in_maintenance(service.spec):
@@ -251,18 +254,20 @@ def _left_data(
         here, there = (snapshot.nodes.name_of(id_) for id_ in (current.node_id, before[-1].node_id))
         volume, old = named[0], reference(snapshot, snapshot.nodes[before[-1].node_id])
         new = reference(snapshot, snapshot.nodes.get(current.node_id) or types.Node(id=current.node_id))
-        yield finding(
-            "service",
-            service.spec.name,
-            "data-elsewhere",
-            f"runs on {here}, but what it wrote to its volume {volume} before is on {there}",
-            f"to continue with those older contents (the current ones become {volume}.before-TIME): "
-            f"`{swarmctl('volume backup --node {} {}', old, volume)} | "
-            f"{swarmctl('volume restore --restart --node {} {}', new, volume)}`. "
-            f"Afterwards, or to discard them: {swarmctl('volume rm --node {} {}', old, volume)}, "
-            f"or if {old} is gone: {swarmctl('node rm {}', old)}",
-            since=since,
+        discard = (
+            f"to discard them: {swarmctl('volume rm --node {} {}', old, volume)}, "
+            f"or if {old} is gone: {swarmctl('node rm {}', old)}"
         )
+        advice = (
+            f"{f'{MAY_REPLICATE}To' if peers_of(snapshot, service.spec) else 'to'} continue with those older contents "
+            f"(the current ones become {volume}.before-TIME): "
+            f"`{swarmctl('volume backup --node {} {}', old, volume)} | "
+            f"{swarmctl('volume restore --restart --node {} {}', new, volume)}`. Afterwards, or {discard}"
+        )
+        if quorum_of(service.spec):
+            advice = f"a member must not return to those older contents; {discard}"
+        problem = f"runs on {here}, but what it wrote to its volume {volume} before is on {there}"
+        yield finding("service", service.spec.name, "data-elsewhere", problem, advice, since=since)
     elif is_live(current) and now - since < MOVED_FOR:
         for volume in named:
             yield from other_contents(snapshot, volume, current.node_id)

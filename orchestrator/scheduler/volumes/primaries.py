@@ -14,6 +14,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from swarm.advice import node_constraint, swarmctl
+from swarm.specs.scheduling.declarations import quorum_of
 from swarm.specs.scheduling.modes import most_replicas
 from swarm.specs.storage.volumes import binds, is_directory, volume_mounts
 from swarm.specs.templates import expanded, in_slot, values_of
@@ -24,6 +25,7 @@ from orchestrator.queries.clones import clone_owning
 from orchestrator.queries.pods import pod_of_task
 from orchestrator.scheduler.filters import Demand, demand_of
 from orchestrator.scheduler.volumes.contents import conflict_on, ignored_nodes, nodes_with
+from orchestrator.scheduler.volumes.members import caution
 from orchestrator.scheduler.volumes.placement import MISSING, copies_of, volume_sets, volumes_with_primary
 from orchestrator.scheduler.volumes.waits import Way, awaits_data
 from orchestrator.store import Snapshot, kinds
@@ -192,7 +194,8 @@ def is_excluded_by_name(node: Node, demand: Demand) -> bool:
 def may_start_elsewhere(snapshot: Snapshot, reason: str, service: ServiceSpec, node: Node) -> Waiting:
     """The status of a task that only its data binds to `node`."""
     command = origin_of(snapshot, service.labels).lasting(command_to_move(snapshot, service, node))
-    return awaits_data(reason, Way.START_ELSEWHERE, command)
+    way = Way.CONTINUE_ELSEWHERE if quorum_of(service) else Way.START_ELSEWHERE  # the latter suggests a restore
+    return awaits_data(reason, way, caution(snapshot, service) + command)
 
 
 def waits_for(snapshot: Snapshot, node: Node, why: str, volume: str, service: ServiceSpec) -> Waiting:
@@ -212,7 +215,9 @@ def why_missing(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> W
     remove = swarmctl("volume rm --node {} {}", there, name)
     restore = swarmctl("volume restore --node {} {} < ARCHIVE", there, name)
     problem = f"its volume {name} {MISSING} {node_name(node)}"
-    return awaits_data(problem, Way.START_EMPTY, f"{remove}, or with a backup: {restore}", lacks_files=True)
+    service = (snapshot.services.get(task.service_id) or Service()).spec
+    commands = remove if quorum_of(service) else f"{remove}, or with a backup: {restore}"
+    return awaits_data(problem, Way.START_EMPTY, caution(snapshot, service) + commands, lacks_files=True)
 
 
 def command_to_move(snapshot: Snapshot, service: ServiceSpec, source: Node) -> str:

@@ -28,6 +28,7 @@ from orchestrator.scheduler.volumes.contents import (
     has_unknown_backups,
     on_node,
 )
+from orchestrator.scheduler.volumes.members import MAY_REPLICATE, STARTS_EMPTY, quorum_using, seat_of
 from orchestrator.scheduler.volumes.placement import (
     avoided_for,
     copies_of,
@@ -51,8 +52,12 @@ MAX_REMEDIES = 6
 
 
 def remedy_commands(snapshot: Snapshot, volume: Volume) -> str:
-    """The commands that let the services of a lost or conflicting volume run again, the best first."""
+    """The commands that let the services of a lost or conflicting volume run again, the best first.
+
+    The text before them says what they lose."""
     name, found = volume.spec.name, best_first(candidates(snapshot, volume.spec.name))
+    if quorum_using(snapshot, volume):
+        return _for_member(snapshot, volume, found)
     if runs_despite_backup(snapshot, volume):
         found.sort(key=lambda each: not (each.is_own and each.node_id == volume.home.node_id))
     if default := default_copy(snapshot, volume):
@@ -64,7 +69,7 @@ def remedy_commands(snapshot: Snapshot, volume: Volume) -> str:
     better = f"a node that is down has {absent[0]}" if absent else ""
     empty = swarmctl("volume promote --empty --node NODE {}", name)
     if not any(each.is_reachable and not each.is_own for each in found) and (
-        not remedies or (volume.home.node_id and is_lost(snapshot, volume))
+        not remedies or _is_lost(snapshot, volume)
     ):
         restore = swarmctl("volume restore --restart --node NODE {} < ARCHIVE", name)
         remedies.append((f"{restore}, or without a backup: {empty}", better or "no node has a copy"))
@@ -72,7 +77,29 @@ def remedy_commands(snapshot: Snapshot, volume: Volume) -> str:
         remedies[0] = remedies[0][0], f"{remedies[0][1]}; {better}"
     if found and not volume.home.node_id and all(each.node is None for each in found):
         remedies.append((empty, "starts empty; the backups stay"))
-    return ", or: ".join(f"{command} ({effect})" for command, effect in remedies[:MAX_REMEDIES])
+    commands = ", or: ".join(f"{command} ({effect})" for command, effect in remedies[:MAX_REMEDIES])
+    restores_stack = any(each.node is None for each in usable) and _stack_with_sets(snapshot, volume)
+    where = ", and a restore of the stack loses the later writes of all its volumes" if restores_stack else ""
+    guess = MAY_REPLICATE if seat_of(snapshot, volume) else ""
+    loss = f"{'Its' if guess else 'its'} tasks lose the writes that the chosen contents lack{where}. To accept that: "
+    return f"{guess}{loss}{commands}" if guess or _is_lost(snapshot, volume) else commands
+
+
+def _for_member(snapshot: Snapshot, volume: Volume, found: Sequence[Candidate]) -> str:
+    """The member of a quorum continues with the newest contents that it has written itself, or else with none."""
+    if (
+        found
+        and (best := found[0]).is_own
+        and best.is_reachable
+        and not best.is_empty
+        and not _is_lost(snapshot, volume)
+    ):
+        return f"{_command(snapshot, volume, best, found)} ({_effect(volume, best)})"
+    return STARTS_EMPTY + swarmctl("volume promote --empty --node NODE {}", volume.spec.name)
+
+
+def _is_lost(snapshot: Snapshot, volume: Volume) -> bool:
+    return bool(volume.home.node_id) and is_lost(snapshot, volume)
 
 
 def _effect(volume: Volume, chosen: Candidate) -> str:
@@ -213,8 +240,14 @@ def stayed_behind(snapshot: Snapshot, task: Task, name: str, holder: Node, here:
 def _reuniting_commands(snapshot: Snapshot, task: Task, name: str, holder: Node, node: str) -> Iterator[str]:
     if holder.status.state == NODE_STATE_READY:
         yield swarmctl("service move {} {}", to_move(snapshot, task), node) + " (takes the volume along)"
-    yield swarmctl("volume restore --restart --node {} {} < ARCHIVE", node, name)
-    yield swarmctl("volume promote --empty --node {} {}", node, name) + " (without its contents)"
+    volume, empty = volume_named(snapshot, name), swarmctl("volume promote --empty --node {} {}", node, name)
+    if quorum_using(snapshot, volume):
+        yield STARTS_EMPTY + empty
+        return
+    restore = swarmctl("volume restore --restart --node {} {} < ARCHIVE", node, name)
+    lead = f"{MAY_REPLICATE}Then, without" if seat_of(snapshot, volume) else "without"
+    yield f"{lead} the writes since your archive: {restore}"
+    yield f"without its contents: {empty}"
 
 
 def to_move(snapshot: Snapshot, task: Task) -> str:

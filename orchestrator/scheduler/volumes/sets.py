@@ -16,6 +16,7 @@ from swarm.specs.storage.volumes import binds, volume_mounts
 from swarm.specs.templates import in_slot
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, Mount, Rewind, Service, Volume
 
+from orchestrator.scheduler.volumes.members import peers_of, quorum_using
 from orchestrator.scheduler.volumes.placement import others_in_set, report_of, slots_of
 from orchestrator.scheduler.volumes.remedies import volume_named
 from orchestrator.store import Snapshot, features, kinds
@@ -56,11 +57,12 @@ def copy_sets(snapshot: Snapshot) -> Mapping[str, str]:
 
 
 def promoted_with(snapshot: Snapshot, volume: Volume) -> Sequence[Volume]:
-    """The others of its set that a promotion takes along.
+    """The others of its set that a promotion takes along. It leaves the volumes of a quorum's members behind.
 
     If the volume has a lease, the operator does not confirm that its node is off. Then the others need a lease too."""
     node = snapshot.nodes.get(volume.home.node_id)
     others = others_in_set(snapshot, volume) if has_defaults(snapshot.cluster, COPY_SETS) else ()
+    others = [each for each in others if not quorum_using(snapshot, each)]
     return [each for each in others if report_of(node, each).leased or not report_of(node, volume).leased]
 
 
@@ -73,14 +75,15 @@ def ahead_of(snapshot: Snapshot, name: str, rewind: Rewind) -> Mapping[str, floa
     """The related volumes that have writes which this one loses by `rewind`, sorted by name. Each has the time up to which it
     has them, in seconds since the epoch.
 
-    The volumes of other replicas do not count, because a service that has one for each replica synchronizes them itself."""
+    The volumes of other replicas and members do not count, because their program synchronizes them itself."""
     to, mounts = seconds_of(rewind.to), list(_mounts(snapshot))
     own = {(service.id, slot) for service, slot, used, _ in mounts if used == name}
-    users = {service_id for service_id, _ in own}
+    specs = [snapshot.services[service_id].spec for service_id, _ in own]
+    users = {each.name for spec in specs for each in (spec, *peers_of(snapshot, spec))}
     written = {
         used
         for service, slot, used, mount in mounts
-        if not mount.read_only and (service.id not in users or (service.id, slot) in own)
+        if not mount.read_only and (service.spec.name not in users or (service.id, slot) in own)
     }
     ahead = {}
     for other in sorted(written.intersection(_related(snapshot).get(name, ())) - {name}) if to else ():

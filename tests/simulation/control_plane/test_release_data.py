@@ -148,6 +148,17 @@ def test_a_database_pauses_on_its_new_version_without_evidence(world: DataWorld,
     assert not world.serving(world.service("db").id)[0].upgrade.takes_snapshot, "it would displace the good one"
 
 
+def test_a_member_of_a_quorum_does_not_return_to_its_snapshot(world: DataWorld) -> None:
+    for stack in (forum("B", db="db:1"), forum("B", db="db:2-broken")):
+        stack.services[0].labels["swarm.quorum"] = "db"
+        world.deploy(stack)
+        world.finish()
+    world.run(120)
+    assert world.formats["shop_data"] == 2
+    (found,) = (each for each in findings(world) if each.kind == "update-paused")
+    assert "restore" not in found.advice
+
+
 def test_a_later_restart_of_an_old_replica_hides_no_conversion(world: DataWorld) -> None:
     (old,) = map(copy_of, world.serving(world.service("db").id))
     world.release_of(forum("A", db="db:2"))

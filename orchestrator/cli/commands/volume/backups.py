@@ -24,7 +24,7 @@ from swarm.specs.storage.volumes import binds, has_lost
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.commands.volume.copies import confirm_off, promoted
+from orchestrator.cli.commands.volume.copies import confirm_off, promoted, warn_of_quorum
 from orchestrator.cli.commands.volume.stopping import VolumeUsers, to_restart
 from orchestrator.cli.commands.volume.volumes import Name, Node
 from orchestrator.cli.flags.times import moment
@@ -219,6 +219,7 @@ def restore(
     if summary.home.node_id not in ("", node_id) and not force:
         confirm_off(managers, summary.id)
     if counts and not elsewhere:
+        warn_of_quorum(managers, summary)
         _warn_of_others(managers, summary, asks=sys.stdin.isatty() and not force)
     if at:
         chosen = _chosen(list_backups(managers, source or volume, node), at, source or volume)

@@ -15,6 +15,7 @@ from swarm.escaping import visible
 from swarm.leases import TAKEOVER_DELAY
 from swarm.names import SINGLE_WRITER_LABEL
 from swarm.packing import unpacked
+from swarm.specs.scheduling.declarations import quorum_of
 from swarm.specs.scheduling.schedules import show_time
 from swarm.specs.storage.volumes import MAX_COPIES, failover_warning
 from swarm.specs.syntax.quantities import duration
@@ -26,8 +27,9 @@ from orchestrator.cli.flags.backups import BackupFlags
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import Managers, for_each, session
 from orchestrator.cli.objects.generic import ChangeFlags, ObjectCommands, change_labels
+from orchestrator.cli.objects.volumes import summary_of
 from orchestrator.cli.startup.lazy import takes
-from orchestrator.client.objects import get_node
+from orchestrator.client.objects import get_node, get_service
 
 NONE = "none"  # as a value of --failover
 POLL_INTERVAL = 0.5  # seconds
@@ -159,6 +161,8 @@ def promote(
     Without --failover, a node that is only cut off keeps writing. So you must confirm that it is off.
     """
     managers = session(context).control()
+    if not (empty or own) and (summary := summary_of(managers, volume)).copies:
+        warn_of_quorum(managers, summary)
     if not force:
         confirm_off(managers, volume)
     primary = promoted(managers, control.PromoteVolumeRequest(reference=volume, node=node, empty=empty, own=own)).home
@@ -168,6 +172,14 @@ def promote(
     output.line(f"{volume} continues on {name}, {'with the contents of that node' if primary.keeps_own else contents}")
     if at and not primary.keeps_own and primary.HasField("comparison"):
         output.note(f"That copy {last_compared(primary.comparison)}")
+
+
+def warn_of_quorum(managers: Managers, volume: control.VolumeSummary) -> None:
+    """Warns before the member of a quorum gets older contents."""
+    for quorum in {quorum_of(get_service(managers, name).spec) for name in volume.services}:
+        if quorum is not None:
+            danger = "a member that goes back alone can break the cluster, or make it lose confirmed writes"
+            output.alert("Warning", f"{volume.spec.name} belongs to the quorum {quorum.name}: {danger}")
 
 
 def confirm_off(managers: Managers, reference: str) -> None:

@@ -267,7 +267,7 @@ def test_no_way_out_leads_to_a_node_that_constraints_forbid() -> None:
     pinned.spec.task.placement.constraints.append("node.id != n3")
     lost = node(1, down=True), node(3, copy_at=1060), pinned, volume()
     assert promote(world(*lost, node(2, copy_at=1000))) == "n2"
-    assert remedy_commands(world(*lost), volume()).startswith(f"{allow} && swarmctl volume promote data")
+    assert f"To accept that: {allow} && swarmctl volume promote data" in remedy_commands(world(*lost), volume())
     with pytest.raises(FailedPrecondition, match=allow):
         promote(world(*lost))
     with pytest.raises(FailedPrecondition, match=allow):
@@ -414,7 +414,8 @@ def test_the_advice_brings_volumes_on_different_nodes_together() -> None:
 def test_a_lost_volume_must_be_replaced_before_it_can_join_the_others() -> None:
     snapshot, volumes = apart(node(1, down=True), node(2, copy_at=1000.0))
     said = why_not_on_primary(snapshot, task(1, ""), volumes).message
-    assert "its volume data is on w1, which is not ready; to continue elsewhere: swarmctl volume promote data" in said
+    assert "its volume data is on w1, which is not ready; to continue elsewhere: its tasks lose the writes" in said
+    assert "To accept that: swarmctl volume promote data" in said
     assert promote(snapshot) == "n2"
 
 

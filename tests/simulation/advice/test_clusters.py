@@ -1,0 +1,268 @@
+"""The advice, the forecast and the backups for services that replicate their own data."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import yaml
+from swarm.clock import timestamp
+from swarm.v1 import types_pb2 as types
+from swarm.v1.control_pb2 import RestoreStackRequest
+
+from orchestrator.api.restores.plan import plan_restore
+from orchestrator.cli import main as program
+from orchestrator.controllers.volumes.backup_sets import groups
+from orchestrator.store import kinds
+from tests.simulation.advice.cases import Advice, advised, change, follows, found, lose, opened
+from tests.simulation.advice.command_line import CommandLine
+from tests.simulation.control_plane.stacks import StackWorld
+
+BACKUPS = {"x-backups": {"to": "/backups", "secret": "vault"}}
+FAILOVER = {"x-copies": {"count": 1, "failover": "1m"}}
+LABEL = {"swarm.quorum": "db"}
+HARMFUL = ("--failover", "volume restore", "stack restore", "restored volume", "keep them on one node")
+
+
+def with_slots(labels: dict[str, str] = LABEL, name: str = "shop_data-{{.Task.Slot}}", **volume: object) -> dict:
+    deploy = {"replicas": 3, "labels": labels, "update_config": {"monitor": "1s"}}
+    service = {"image": "good", "volumes": ["data:/data"], "deploy": deploy}
+    return {"services": {"db": service}, "volumes": {"data": {"name": name, **volume}}}
+
+
+def three_services(labels: dict[str, str] = LABEL, **volume: object) -> dict:
+    def service(number: int) -> dict:
+        placement = {"constraints": [f"node.hostname == n{number + 1}"]}
+        deploy = {"labels": labels, "placement": placement, "update_config": {"monitor": "1s"}}
+        return {
+            "image": "good",
+            "command": ["--peers=db1,db2,db3"],
+            "volumes": [f"data{number}:/data"],
+            "deploy": deploy,
+        }
+
+    return {
+        "services": {f"db{number}": service(number) for number in (1, 2, 3)},
+        "volumes": {f"data{number}": dict(volume) for number in (1, 2, 3)},
+    }
+
+
+class User:
+    def __init__(self, terminal: CommandLine, capsys: pytest.CaptureFixture[str]) -> None:
+        self.terminal, self.world, self._capsys = terminal, terminal.world, capsys
+
+    def says(self, line: str) -> str:
+        """The output of a command that succeeds, on one line."""
+        self._capsys.readouterr()
+        self.terminal.enter(f"swarmctl {line}")
+        return " ".join("".join(self._capsys.readouterr()).split())
+
+    def refusal(self, line: str) -> str:
+        self._capsys.readouterr()
+        assert program.run(["--host", self.terminal.host, *line.split()])
+        return " ".join(self._capsys.readouterr().err.split())
+
+    def write(self, files: dict) -> None:
+        Path("compose.yaml").write_text(yaml.safe_dump(files))
+
+    def deploy(self, files: dict) -> str:
+        self.write(files)
+        shown = self.says("stack deploy --detach shop")
+        self.world.run(30)
+        return shown
+
+    def hosts(self) -> list[str]:
+        """Of the members."""
+        return [task.node_id for each in self.world.snapshot.services for task in self.world.serving(each.id)]
+
+    def volumes(self) -> dict[str, types.Volume]:
+        return {each.spec.name: each for each in self.world.snapshot.table(kinds.VOLUME)}
+
+    def all_advice(self) -> str:
+        """That of `status`, and that of the waiting tasks."""
+        findings = (each.advice for each in self.terminal.findings())
+        return " ".join((*findings, *(task.status.message for task in self.world.snapshot.tasks)))
+
+
+@pytest.fixture
+def user(capsys: pytest.CaptureFixture[str]) -> Iterator[User]:
+    Path("password").write_text("RESTIC_PASSWORD=x")
+    with opened(StackWorld(1, nodes=5)) as terminal:
+        terminal.enter("swarmctl secret create vault password")
+        yield User(terminal, capsys)
+
+
+def spare_of(user: User) -> str:
+    return max({*user.world.agents} - {*user.hosts()})
+
+
+@pytest.mark.parametrize("files", [three_services(), with_slots(), with_slots(**BACKUPS)])
+def test_the_forecast_counts_the_majority(user: User, files: dict) -> None:
+    user.deploy(files)
+    first, second, _ = sorted(user.hosts(), reverse=True)
+
+    one = user.says(f"status --without {first}")
+    assert "keeps a majority, 2 of 3 members, and so all its data" in one and "loses" not in one
+
+    user.world.crash(first)
+    user.world.run(30)
+    user.terminal._exit_codes(["status", "--without", second])
+    two = " ".join(user._capsys.readouterr().out.split())
+    assert "does not return by itself: its quorum db keeps only 1 of 3 members" in two
+    assert not [each for each in HARMFUL if each in one + two]
+
+
+@pytest.mark.parametrize("files", [three_services({}), with_slots({}), three_services({}, **FAILOVER)])
+def test_without_the_label_everything_says_that_it_guesses(user: User, files: dict) -> None:
+    assert user.deploy(files).count("add `swarm.quorum: NAME`") == 1
+    assert "swarm.quorum" not in user.deploy(files)
+    host = max(user.hosts())
+
+    user.terminal._exit_codes(["status", "--without", host])
+    forecast = " ".join(user._capsys.readouterr().out.split())
+    assert "that is a guess" in forecast and not [each for each in HARMFUL if each in forecast]
+
+    lose(user.world, host)
+    (waits,) = found(user.terminal, "service:waits-for-data")
+    assert "can destroy the data of the other members" in waits.advice.partition("swarmctl")[0]
+
+
+@follows("service:waits-for-data")
+@pytest.mark.parametrize(
+    ("files", "command"),
+    [
+        (with_slots(**BACKUPS), "promote --empty"),
+        (with_slots(), "--constraint-add"),
+        (three_services(), "--constraint-add"),
+    ],
+)
+def test_a_lost_member_is_replaced_by_an_empty_one(user: User, finding: str, files: dict, command: str) -> None:
+    user.deploy(files)
+    spare = spare_of(user)
+    lose(user.world, max(user.hosts()))
+
+    (waits,) = found(user.terminal, finding)
+    assert waits.problem.endswith("still has its majority: 2 of 3 members are healthy")
+    assert "critical" not in {each.severity for each in user.terminal.findings()}
+    assert "loses its data" in waits.advice.partition("swarmctl")[0]
+    assert not [each for each in HARMFUL if each in user.all_advice()]
+    Advice(user.terminal, waits.advice).enter(command, NODE=spare)
+    user.world.run(60)
+    assert len(user.hosts()) == 3 and not found(user.terminal, finding)
+
+
+@follows("service:no-majority")
+def test_a_quorum_without_its_majority_is_down(user: User, finding: str) -> None:
+    user.deploy(with_slots())
+    lost = sorted(user.hosts())[1:]
+    for host in lost:
+        lose(user.world, host)
+
+    (down,) = found(user.terminal, finding)
+    assert down.severity == "critical" and "1 of 3 members is healthy" in down.problem
+    assert "--constraint-add" not in " ".join(each.advice for each in user.terminal.findings())
+    with advised(user.terminal, finding, "bring their nodes back"):
+        for host in lost:
+            user.world.heal(host)
+
+
+def test_only_a_lost_majority_is_restored_from_backups(user: User) -> None:
+    user.deploy(with_slots(**BACKUPS))
+    at = timestamp(user.world.now)
+    for volume in user.volumes().values():
+        change(user.world, volume, backup={"contents_at": at, "sets": [{"at": at}]})
+    _, second, third = sorted(user.hosts())
+
+    lose(user.world, third)
+    assert "restore" not in user.all_advice()
+
+    lose(user.world, second)
+    (down,) = found(user.terminal, "service:no-majority")
+    assert down.advice.endswith("lose all later writes: swarmctl stack restore shop")
+
+
+@pytest.mark.parametrize("files", [with_slots(**{"x-copies": {"count": 1}}), with_slots()])
+def test_the_removal_of_its_node_neither_rewinds_nor_empties_a_member(user: User, files: dict) -> None:
+    user.deploy(files)
+    for task in user.world.serving(user.world.service("db").id):
+        name, node = f"shop_data-{task.slot}", user.world.snapshot.nodes[task.node_id]
+        change(user.world, node, description={"used_volumes": [{"name": name, "used_at": timestamp(user.world.now)}]})
+    for name, volume in user.volumes().items():
+        held = {"name": name, "generation": volume.home.generation, "contents_at": timestamp(user.world.now)}
+        change(user.world, user.world.snapshot.nodes[volume.copies[0].node_id], description={"volumes": [held]})
+    host = max(user.hosts())
+    lose(user.world, host)
+    (down,) = found(user.terminal, "node:down")
+    assert "give up the data that only it has in shop_data-" in down.advice.partition("swarmctl")[0]
+
+    assert "`swarmctl status`" in user.says(f"node rm {host}")
+    user.world.run(120)
+
+    assert len(user.hosts()) == 2
+    (waits,) = found(user.terminal, "service:waits-for-data")
+    assert waits.advice.count("swarmctl") == 1 and "promote --empty" in waits.advice
+
+
+def test_every_way_to_failover_is_refused(user: User) -> None:
+    user.write(with_slots(**FAILOVER))
+    assert "cannot have failover" in user.refusal("stack deploy shop")
+    assert not user.volumes()
+
+    user.deploy(with_slots({}, **FAILOVER))
+    assert "cannot have failover" in user.refusal("service update -d --label-add swarm.quorum=db shop_db")
+    mount = "--mount type=volume,source=shop_data-2,target=/data"
+    assert "cannot have failover" in user.refusal(
+        f"service create -d --name other --label swarm.quorum=db {mount} good"
+    )
+    user.write(with_slots())  # without the key, its copies stay as they are
+    assert "cannot have failover" in user.refusal("stack deploy shop")
+
+    user.deploy(with_slots(**{"x-copies": {"count": 1}}))
+    assert "cannot have failover" in user.refusal("volume update --failover 1m shop_data-3")
+    assert "cannot have failover" in user.refusal("volume create --copies 1 --failover 1m shop_data-14")
+
+
+def test_members_without_a_health_check_get_a_warning(user: User) -> None:
+    files = with_slots()
+    assert "no health check" in user.deploy(files)
+    files["services"]["db"]["healthcheck"] = {"test": ["CMD", "true"]}
+    assert "no health check" not in user.deploy(files)
+
+
+def test_the_volume_of_each_slot_gets_the_backups_of_the_files(user: User) -> None:
+    user.deploy(with_slots(**BACKUPS))
+    user.says("service scale -d shop_db=4")
+    user.world.run(30)
+    assert {name: each.spec.backups.target for name, each in user.volumes().items()} == {
+        f"shop_data-{slot}": "/backups" for slot in (1, 2, 3, 4)
+    }
+
+    user.says("volume update --backup-schedule @hourly shop_data-2")
+    for volume in user.volumes().values():
+        change(user.world, volume, backup={"contents_at": timestamp(user.world.now)})
+    assert [len(volumes) for _, volumes in groups(user.world.snapshot)] == [4]
+
+    user.deploy(with_slots(**{"x-backups": {"to": "/other", "secret": "vault"}}))
+    assert {each.spec.backups.target for each in user.volumes().values()} == {"/other"}
+
+
+def test_a_name_that_depends_on_the_node_cannot_have_backups(user: User) -> None:
+    user.write(with_slots(name="data-{{.Node.ID}}", **BACKUPS))
+    assert "use only {{.Task.Slot}} and {{.Service.Name}}" in user.refusal("stack deploy shop")
+
+
+def test_a_restore_keeps_the_members_apart_and_warns_if_it_leaves_one_out(user: User) -> None:
+    user.deploy(with_slots(**BACKUPS))
+    for host in sorted(user.hosts())[1:]:
+        lose(user.world, host)
+    tags = ["set=x", *(f"with={name}" for name in user.volumes())]
+    chosen = [
+        {"name": name, "backup": {"id": "1", "contents_at": timestamp(1), "tags": tags}} for name in user.volumes()
+    ]
+
+    whole = plan_restore(user.world.snapshot, RestoreStackRequest(name="shop", volumes=chosen))
+    part = plan_restore(user.world.snapshot, RestoreStackRequest(name="shop", volumes=chosen[1:]))
+
+    assert len({each.node_id for each in whole.volumes}) == 3
+    assert ["do not return to one moment" in " ".join(each.warnings) for each in (whole, part)] == [False, True]
