@@ -29,7 +29,6 @@ from agent.runtime.devices import DeviceNode
 from agent.runtime.interface import BindMount, ContainerSettings, TmpfsMount
 
 DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-DEFAULT_GRACE_PERIOD = 10.0
 ETC_FILES = ("hostname", "hosts", "resolv.conf")  # each container has its own, mounted below /etc
 HOSTNAME_LENGTH = 12  # characters of the container's id, the same length as in Docker
 
@@ -40,11 +39,6 @@ def image_config(view: LocalContainer) -> ImageConfig:
 
 def hostname_of(container_id: str, container: types.ContainerSpec) -> str:
     return container.hostname or container_id[:HOSTNAME_LENGTH]
-
-
-def grace_period(container: types.ContainerSpec) -> float:
-    """Seconds between the stop signal and SIGKILL."""
-    return seconds_of(container.stop_grace_period) if container.HasField("stop_grace_period") else DEFAULT_GRACE_PERIOD
 
 
 def stop_signal(container: types.ContainerSpec, image: ImageConfig | None) -> int:

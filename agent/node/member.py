@@ -143,6 +143,15 @@ class Member:
         self.volumes = parts.volumes
         self._cdi_devices: list[types.GenericResource] = []
         self.plugins = PluginKeeper(parts.engine.backends)
+        self._leases: Leases = Leases(
+            self._options.run,
+            self._options.state / "logs" / "guard.log",
+            volumes=lambda: self.primaries.mine(),  # noqa: PLW0108 – the volumes and tasks are created next
+            tasks=lambda: self.tasks.singletons(),  # noqa: PLW0108
+            users=self.volumes.all_users,
+            parent_of=self._cgroup_parent,
+            on_first=lambda: self.primaries.changed(),  # noqa: PLW0108
+        )
         cores = len(os.sched_getaffinity(0))
         self.tasks = TaskSupervisor(
             TaskHost(
@@ -159,6 +168,7 @@ class Member:
                 last_line=last_line,
                 listeners=lambda pid: asyncio.to_thread(read_listeners, pid),
                 ask_route=route_checks.ask,
+                leases=self._leases,
                 counters=parts.counters,
             ),
             parts.new_rng(),
@@ -175,7 +185,7 @@ class Member:
             answers=lambda peer: answers(self._agent_address(peer), DEAD_PEER_TIMEOUT),
             report=self.session.describe,
             host_name=self._options.hostname,
-            is_leased=lambda volume_id: self._leases.holds(volume_id),  # noqa: PLW0108 – the leases are created next
+            is_leased=self._leases.holds,
         )
         self._volume_reporter = VolumeReporter(self.volumes, self.session.report_volumes)
         self.kept_images = ImageKeeper(
@@ -184,14 +194,6 @@ class Member:
             lambda: self.assigned.mirror.every(types.Image),
             self.session.describe,
             parts.new_rng(),
-        )
-        self._leases = Leases(
-            self._options.run,
-            self._options.state / "logs" / "guard.log",
-            volumes=self.primaries.mine,
-            users=self.volumes.all_users,
-            parent_of=self._cgroup_parent,
-            on_first=self.primaries.changed,
         )
 
         self._step_problem = self._port_problem = ""

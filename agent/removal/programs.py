@@ -12,6 +12,7 @@ from pathlib import Path
 
 from swarm import ids
 from swarm.errors import DeadlineExceeded
+from swarm.specs.containers import stopping
 from swarm.v1 import types_pb2 as types
 
 from agent.containers import settings
@@ -42,7 +43,7 @@ async def stop_containers(options: Options) -> None:
             with process, contextlib.suppress(TimeoutError):
                 await cgroups.freeze(cgroups.hierarchies(), parent, name, frozen=False)
                 process.send(signal_number)
-                await asyncio.wait_for(process.exited(), settings.grace_period(spec))
+                await asyncio.wait_for(process.exited(), stopping.grace_period(spec))
 
     await asyncio.gather(*(stop(*container) for container in _containers(directories)))
 

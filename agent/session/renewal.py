@@ -1,4 +1,4 @@
-"""When a node asks for the leases of its volumes, and how long it waits for a manager. Pure; the time is passed in.
+"""When a node asks for its leases, and how long it waits for a manager. Pure; the time is passed in.
 
 One hung manager must not cost a lease (`swarm.leases`), whatever the heartbeat period. So these steps fit into it together:
 

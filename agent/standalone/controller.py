@@ -29,6 +29,7 @@ from swarm.errors import (
     SwarmError,
 )
 from swarm.rpc.cancellation import cancelled, carried_through
+from swarm.specs.containers import stopping
 from swarm.supervision import Loop
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
@@ -332,7 +333,7 @@ class StandaloneController:
             else:
                 await self.sync()
                 return
-        grace_period = settings.grace_period(self.record.spec.task.container)
+        grace_period = stopping.grace_period(self.record.spec.task.container)
         await self.container.stop(signal_number or self._stop_signal, grace_period if timeout is None else timeout)
         await self.sync()
 
@@ -341,7 +342,7 @@ class StandaloneController:
         async with self._lock:
             await self._unpause()
         if self.container.is_running:
-            await self.container.stop(self._stop_signal, settings.grace_period(self.record.spec.task.container))
+            await self.container.stop(self._stop_signal, stopping.grace_period(self.record.spec.task.container))
         async with self._lock:  # waits until the exit is recorded
             pass
 

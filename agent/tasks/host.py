@@ -63,6 +63,14 @@ class StatusSink(Protocol):
     def forgotten(self, task_id: str) -> None: ...
 
 
+class TaskLeases(Protocol):
+    """See `agent.volumes.leases`."""
+
+    async def wait_for_task(self, task_id: str) -> None: ...
+
+    async def admit_task(self, task_id: str) -> None: ...
+
+
 @dataclass(frozen=True)
 class TaskHost:
     engine: Engine
@@ -78,6 +86,7 @@ class TaskHost:
     last_line: Callable[[Path], Awaitable[str]]  # reads the last line of a container's log
     listeners: Callable[[int], Awaitable[list[types.Listener] | None]]  # see `read_listeners`
     ask_route: Ask
+    leases: TaskLeases
     counters: TaskCounters = field(default_factory=TaskCounters)
 
     @property

@@ -24,6 +24,8 @@ from agent.images.interface import Image
 from agent.tasks.events import Event, PrepareProgress
 from agent.tasks.launch import TaskLaunch
 
+PREPARED = PrepareProgress("ready", urgent=True, state=types.TASK_STATE_READY, cause=types.TASK_CAUSE_PREPARED)
+
 
 class StepFailed(FailedPrecondition):
     """A step could not start, did not finish in time, or exited with an error."""
@@ -57,7 +59,7 @@ def step_spec(task_id: str, spec: types.ServiceSpec, step: types.ContainerSpec) 
 async def wait_for_turn(post: Callable[[Event], None], may_start: asyncio.Event) -> None:
     """Lets the managers stop the task's predecessor, and waits until they have."""
     if not may_start.is_set():
-        post(PrepareProgress("ready", urgent=True, state=types.TASK_STATE_READY, cause=types.TASK_CAUSE_PREPARED))
+        post(PREPARED)
         await may_start.wait()
 
 

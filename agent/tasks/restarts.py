@@ -33,7 +33,7 @@ MAXIMUM_DELAY = 60.0  # seconds; a run of this length resets the delay
 
 
 def is_restartable(task: types.Task, spec: types.ServiceSpec, *, has_failed: bool) -> bool:
-    """Only the managers can count attempts and completions, and restart a pod as a whole."""
+    """Only the managers can count attempts and completions, restart a pod as a whole, and let a singleton run."""
     policy = spec.task.restart
     is_wanted = policy.condition != types.RESTART_CONDITION_NONE and (
         has_failed or policy.condition != types.RESTART_CONDITION_ON_FAILURE
@@ -41,7 +41,9 @@ def is_restartable(task: types.Task, spec: types.ServiceSpec, *, has_failed: boo
     is_of_pod = bool(task.partner_id or task.sidecars or partner_of(spec.task))
     binds = (types.MOUNT_TYPE_BIND, types.MOUNT_TYPE_UNSPECIFIED)  # a host's directory may be on a file server
     writes_to_host = any(each.type in binds and not each.read_only for each in spec.task.container.mounts)
-    return is_wanted and not (policy.max_attempts or task.run or is_job(spec) or is_of_pod or writes_to_host)
+    return is_wanted and not (
+        policy.max_attempts or task.run or task.lease or is_job(spec) or is_of_pod or writes_to_host
+    )
 
 
 def _has_only_own_volumes(volumes: VolumeStore, task_id: str) -> bool:

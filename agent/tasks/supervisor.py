@@ -293,6 +293,10 @@ class TaskSupervisor:
             if worker.machine.state in (types.TASK_STATE_STARTING, types.TASK_STATE_RUNNING)
         ]
 
+    def singletons(self) -> list[str]:
+        """The ids of the unfinished tasks that need a lease."""
+        return [id_ for id_, worker in self.workers.items() if worker.task.lease and not worker.machine.finished]
+
     def pids(self) -> dict[str, int]:
         """The processes of the tasks in the state RUNNING, by task id."""
         running = (worker for worker in self.workers.values() if worker.machine.state == types.TASK_STATE_RUNNING)

@@ -22,6 +22,7 @@ from swarm.clock import seconds_of
 from swarm.errors import FailedPrecondition, InternalError, SwarmError
 from swarm.names import AWAITS_CLIENT, STACK_LABEL, task_name
 from swarm.rpc.cancellation import cancelled, carried_through
+from swarm.specs.containers import stopping
 from swarm.specs.containers.health import has_check, start_timeout
 from swarm.specs.networking.networks import partner_of
 from swarm.specs.templates import Values, values_of
@@ -47,7 +48,7 @@ from agent.tasks.machine import TaskMachine, is_final, is_stop
 from agent.tasks.one_off import AwaitedClient
 from agent.tasks.pods import PodReadiness, sidecar_problem
 from agent.tasks.ports import AwaitedPorts
-from agent.tasks.pre_start import StepLaunch, Steps, step_spec, wait_for_turn
+from agent.tasks.pre_start import PREPARED, StepLaunch, Steps, step_spec, wait_for_turn
 from agent.tasks.pre_stop import drain_connections, run_pre_stop
 from agent.tasks.readiness import Readiness
 from agent.tasks.records import TaskRecord, differs, next_status, with_memory_kills
@@ -59,6 +60,9 @@ log = logging.getLogger(__name__)
 
 WITHDRAWAL_TIMEOUT = 2.0  # seconds that a stop waits until all nodes have removed the task from DNS and virtual IPs
 LEASE_EXPIRED = "killed because the lease of its volume expired: the node did not reach the managers in time"
+SINGLETON_EXPIRED = (
+    "killed because it is a singleton and its lease expired: the node did not reach the managers in time"
+)
 SIDECAR_MARGIN = 5.0  # seconds that a stopped task keeps its network after the grace period of its sidecars
 _PAST_DRAINING = (events.Phase.STOPPING, events.Phase.CLEANING, events.Phase.DONE, events.Phase.FORGOTTEN)
 
@@ -185,7 +189,7 @@ class TaskWorker:
 
     @property
     def grace_period(self) -> float:
-        return settings.grace_period(self._container_spec)
+        return stopping.grace_period(self._container_spec)
 
     def _view(self, status: types.TaskStatus | None = None) -> LocalContainer:
         view = views.container_view(self.task, status or self.status, self.spec, self._networks)
@@ -291,7 +295,7 @@ class TaskWorker:
                 launches = [step for step in launches if not step.finds_its_volumes()]
             await steps.run(launches, launch, self._may_start)
         await self.container.create(launch)
-        if self._upgrade is not None:
+        if self._upgrade is not None or task.lease:
             await self._before_start(launch, launch)
         if launch.spec.HasField("one_off"):
             self._post(events.PrepareProgress(AWAITS_CLIENT, urgent=True, cause=types.TASK_CAUSE_AWAITS_CLIENT))
@@ -305,12 +309,22 @@ class TaskWorker:
         async def turn() -> None:
             await wait_for_turn(self._post, self._may_start)
             await self._others.wait_for_old_writers(self.task)
+            await self._wait_for_lease()
 
         await (self._upgrade.begin(main, first, turn) if self._upgrade else turn())
+
+    async def _wait_for_lease(self) -> None:
+        """A singleton's task gets its lease when the older tasks have stopped, however long that takes."""
+        if self.task.lease:
+            self._post(PREPARED)
+            await self._host.leases.wait_for_task(self.task_id)
+            await self._host.leases.admit_task(self.task_id)
 
     async def _start(self) -> None:
         if self.spec is not None and self.spec.task.container.mounts:
             await self._others.wait_for_old_writers(self.task)
+        if self.task.lease:  # an earlier agent process may have prepared it
+            await self._host.leases.admit_task(self.task_id)
         async with self._host.starts:
             self._post(events.Started(await self.container.start()))
             self._started_at = self._backends.clock.monotonic()
@@ -328,7 +342,7 @@ class TaskWorker:
         last_line = await self._last_line() if state.exit_code else ""
         exit_code = state.exit_code if state.exit_code is not None else -1
         is_guarded = exit_code == KILLED and guard.has_expired(self._backends.directories.run, self.task_id)
-        reason = LEASE_EXPIRED if is_guarded else state.reason
+        reason = (SINGLETON_EXPIRED if self.task.lease else LEASE_EXPIRED) if is_guarded else state.reason
         by_host = is_guarded or (bool(reason) and not state.out_of_memory)  # see `ContainerState.reason`
         has_failed = exit_code != 0 or self.machine.phase is events.Phase.STOPPING  # it was unhealthy
         again = self._restarts.applies(self.task, self.spec, has_failed=has_failed)
@@ -486,7 +500,7 @@ class TaskWorker:
     async def _limit_grace(self) -> None:
         """The managers may shorten the grace period while it runs. The limit includes the connections and the hook."""
         await self._has_short_grace.wait()
-        await self._backends.sleep(settings.DEFAULT_GRACE_PERIOD)
+        await self._backends.sleep(stopping.DEFAULT_GRACE_PERIOD)
         await self.container.retry("it cannot be stopped", partial(self.container.kill, signal.SIGKILL))
 
     async def _clean_up(self) -> None:

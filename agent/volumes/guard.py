@@ -1,4 +1,4 @@
-"""Kills containers whose volume lease has expired, even if `swarmd` is dead (`swarm.leases` has the rules).
+"""Kills containers whose lease has expired, even if `swarmd` is dead (`swarm.leases` has the rules).
 
 `python -m agent.volumes.guard RUN` is a small process that survives `swarmd`. It reads RUN/leases, where `swarmd` writes until
 when each container may run. From then on it kills every process of the container, repeatedly, until `swarmd` removes
@@ -70,6 +70,10 @@ def has_expired(run: Path, container_id: str) -> bool:
     return entry is not None and entry.until <= now()
 
 
+def has_processes(container_id: str, entry: Entry) -> bool:
+    return not cgroups.is_empty(cgroups.hierarchies(), entry.cgroup_parent, container_id)
+
+
 def write(run: Path, entries: Mapping[str, Entry]) -> None:
     """Replaces the file in one step. Raises OSError."""
     new = run / f"{FILE}.new"
@@ -95,9 +99,9 @@ async def guard(run: Path, is_asked_to_stop: Callable[[], bool] = lambda: False)
         for id_, entry in entries.items():
             if entry.until > now():
                 is_needed = True
-            elif not cgroups.is_empty(host, entry.cgroup_parent, id_):
+            elif has_processes(id_, entry):
                 is_needed = True
-                log.warning("killing container %s, because the lease of its volume has expired", id_)
+                log.warning("killing container %s, because its lease has expired", id_)
                 cgroups.kill(host, entry.cgroup_parent, id_)
                 await cgroups.freeze(host, entry.cgroup_parent, id_, frozen=False)  # frozen processes do not exit
         if is_asked_to_stop() and not is_needed:

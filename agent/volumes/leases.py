@@ -1,15 +1,15 @@
-"""This node's leases of volumes that can move to another node without it (`swarm.leases` has the rules).
+"""This node's leases of volumes that can fail over, and of singletons' tasks (`swarm.leases` has the rules).
 
-Each heartbeat requests them. A separate process (`guard`) gets a list of the containers that use these volumes, and kills
-them when the lease expires. If the guard cannot start, this process does its work. No container may start with the volume
-without a lease.
+Each heartbeat requests them. A separate process (`guard`) gets a list of the containers that need a lease, and kills
+them when it expires. If the guard cannot start, this process does its work. No container may start without its leases.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Mapping, Sequence
+import math
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 
 from swarm.errors import SwarmError, Unavailable
@@ -37,9 +37,10 @@ def needs_lease(volume: types.Volume) -> bool:
 
 
 class Leases:
-    """`volumes` returns the volumes whose primary node is this one, `users` the containers that use each volume, by its
-    name, and `parent_of` the parent cgroup of a container. `on_first` is called when a volume has got its first lease:
-    the managers let it fail over only after this node has reported that."""
+    """`volumes` returns the volumes whose primary node is this one, `tasks` the ids of the tasks that need a lease,
+    `users` the containers that use each volume, by its name, and `parent_of` the parent cgroup of a container.
+    `on_first` is called when a volume has got its first lease: the managers let it fail over only after this node has
+    reported that."""
 
     def __init__(
         self,
@@ -47,6 +48,7 @@ class Leases:
         log_path: Path,
         *,
         volumes: Callable[[], Iterable[types.Volume]],
+        tasks: Callable[[], Collection[str]],
         users: Callable[[], Mapping[str, Sequence[str]]],
         parent_of: Callable[[str], str],
         on_first: Callable[[], None],
@@ -56,13 +58,15 @@ class Leases:
         self._run = run
         self._log_path = log_path
         self._volumes = volumes
+        self._tasks = tasks
         self._users = users
         self._parent_of = parent_of
         self._on_first = on_first
         self._now = now
         self._number = 0
         self._asked: dict[int, float] = {}  # when each request was sent
-        self._until: dict[str, float] = {}  # by volume id
+        self._until: dict[str, float] = {}  # by the id of a volume or task
+        self._leased_tasks: set[str] = set()  # the tasks in `_until`
         self._granted = Pulse()
         self._admit_timeout = admit_timeout
         self._writing = asyncio.Lock()
@@ -72,15 +76,21 @@ class Leases:
         """The number for a heartbeat that is sent now. 0 if this node needs no lease.
 
         Forgets the leases of volumes whose failover was turned off, because nothing kills their containers any more."""
-        volumes = list(self._volumes())
-        for volume in volumes:
+        for volume in self._volumes():
             if not needs_lease(volume):
                 self._until.pop(volume.id, None)
-        if not any(map(needs_lease, volumes)):
+        tasks = set(self._tasks())
+        for id_ in self._leased_tasks - tasks:
+            del self._until[id_]
+        self._leased_tasks &= tasks
+        if not self._needed():
             return 0
         self._number += 1
         self._asked[self._number] = self._now()
         return self._number
+
+    def _needed(self) -> set[str]:
+        return {each.id for each in self._volumes() if needs_lease(each)}.union(self._tasks())
 
     async def answered(self, response: dispatcher.Leases) -> bool:
         """A lease counts from the moment when this node asked for it, however late the response arrives.
@@ -91,14 +101,15 @@ class Leases:
             return False
         self._asked = {number: at for number, at in self._asked.items() if number > response.request}
         has_first = not all(map(self.holds, response.volume_ids))
-        for id_ in response.volume_ids:
+        granted = {*response.volume_ids, *response.task_ids}
+        self._leased_tasks.update(response.task_ids)
+        for id_ in granted:
             self._until[id_] = max(sent + LEASE, self._until.get(id_, 0.0))
         await self._update_guard()
         self._granted.beat()
         if has_first:
             self._on_first()
-        refused = {each.id for each in self._volumes() if needs_lease(each)}.difference(response.volume_ids)
-        return any(self._until.get(id_, 0.0) > self._now() for id_ in refused)
+        return any(self._until.get(id_, 0.0) > self._now() for id_ in self._needed() - granted)
 
     def holds(self, volume_id: str) -> bool:
         """Whether containers that use the volume are killed when this node's lease expires."""
@@ -110,13 +121,25 @@ class Leases:
         volume = next((each for each in self._volumes() if each.spec.name == name), None)
         if volume is None or not needs_lease(volume):
             return
-        if not await self._granted.wait_until(
-            lambda: self._until.get(volume.id, 0.0) >= self._now() + MIN_REMAINING, self._admit_timeout
-        ):
-            raise Unavailable(
-                f"the managers do not confirm that this node may use the volume {name}, which could be in use elsewhere"
-            )
+        if volume.home.keeps_lease and volume.home.HasField("leaving_since"):  # the lease is only for those that stop
+            raise Unavailable(f"the volume {name} is moving to another node")
+        await self._admit(volume.id, f"use the volume {name}, which could be in use elsewhere")
+
+    async def wait_for_task(self, task_id: str) -> None:
+        """Waits without a timeout until the task has its lease."""
+        await self._granted.wait_until(lambda: self._lasts(task_id))
+
+    async def admit_task(self, task_id: str) -> None:
+        """Call this before the container of a singleton's task starts. Raises Unavailable if the task has no lease."""
+        await self._admit(task_id, "run the singleton, which could be running elsewhere")
+
+    async def _admit(self, id_: str, purpose: str) -> None:
+        if not await self._granted.wait_until(lambda: self._lasts(id_), self._admit_timeout):
+            raise Unavailable(f"the managers do not confirm that this node may {purpose}")
         await self._update_guard()
+
+    def _lasts(self, id_: str) -> bool:
+        return self._until.get(id_, 0.0) >= self._now() + MIN_REMAINING
 
     async def run(self) -> None:
         """Removes containers that are gone from the guard's list, and starts a guard that has died."""
@@ -140,7 +163,9 @@ class Leases:
         async with self._writing:
             users = await asyncio.to_thread(self._users)
             before = guard.read(self._run)
-            entries = entries_of(self._volumes(), users, self._until, before, self._parent_of)
+            entries = entries_of(
+                needs_of(self._volumes(), users, self._tasks()), users, self._until, before, self._parent_of
+            )
             if entries != before:
                 guard.write(self._run, entries)
             if entries and not guard.is_running(self._run):
@@ -155,8 +180,19 @@ class Leases:
                     )
 
 
+def needs_of(
+    volumes: Iterable[types.Volume], users: Mapping[str, Sequence[str]], tasks: Iterable[str]
+) -> dict[str, set[str]]:
+    """The ids of the leases that each container needs. An empty set means that its volumes need none."""
+    needs = {id_: {id_} for id_ in tasks}
+    for volume in volumes:
+        for id_ in users.get(volume.spec.name, ()):
+            needs.setdefault(id_, set()).update([volume.id] if needs_lease(volume) else [])
+    return needs
+
+
 def entries_of(
-    volumes: Iterable[types.Volume],
+    needs: Mapping[str, set[str]],
     users: Mapping[str, Sequence[str]],
     until: Mapping[str, float],
     before: Mapping[str, guard.Entry],
@@ -164,15 +200,13 @@ def entries_of(
 ) -> dict[str, guard.Entry]:
     """The guard's new entries. `before` are its current ones.
 
-    A container stays listed until it is gone, also if its volume has left this node. It is no longer listed if its volume
-    needs no lease any more."""
+    A container stays listed until it is gone, also if its volume has left this node, or this process does not know its task.
+    It is no longer listed if its volumes need no lease any more. A lease from an earlier agent process keeps its time."""
     existing = {id_ for ids in users.values() for id_ in ids}
-    entries = {id_: entry for id_, entry in before.items() if id_ in existing}
-    leased: dict[str, float] = {}
-    for volume in volumes:
-        for id_ in users.get(volume.spec.name, ()):
-            if not needs_lease(volume):
-                entries.pop(id_, None)
-            elif volume.id in until:
-                leased[id_] = min(until[volume.id], leased.get(id_, float("inf")))
-    return entries | {id_: guard.Entry(parent_of(id_), at) for id_, at in leased.items()}
+    unknown = {id_: entry for id_, entry in before.items() if id_ not in needs}
+    entries = {id_: entry for id_, entry in unknown.items() if id_ in existing or guard.has_processes(id_, entry)}
+    for id_, leases in needs.items():
+        earlier = before[id_].until if id_ in before else math.inf
+        if (at := min((until.get(each, earlier) for each in leases), default=math.inf)) < math.inf:
+            entries[id_] = guard.Entry(parent_of(id_), at)
+    return entries

@@ -36,6 +36,7 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator import allocator, scheduler
 from orchestrator.controllers.agenda import Agenda
+from orchestrator.controllers.leases import TaskLeases
 from orchestrator.controllers.losses import ReplacementBudget
 from orchestrator.controllers.mesh import keep_mesh, mesh_traits
 from orchestrator.controllers.modes import mode_of
@@ -72,6 +73,7 @@ class ControlCore:
     rotation: allocator.Rotation = field(default_factory=allocator.Rotation)
     budget: ReplacementBudget = field(default_factory=ReplacementBudget)
     volume_primaries: VolumePrimaries = field(default_factory=VolumePrimaries)
+    task_leases: TaskLeases = field(default_factory=TaskLeases)
     image_holders: ImageHolders = field(default_factory=ImageHolders)
     node_cache: scheduler.NodeCache = field(default_factory=scheduler.NodeCache)
     faults: Faults = STRICT
@@ -104,6 +106,7 @@ class ControlCore:
         self._services.update(snapshot.tasks.service_ids())
         self._nodes.update(snapshot.nodes.ids())
         self._nodes.update(snapshot.tasks.node_ids())
+        self.task_leases.touch(self._nodes)
         self._networks = self._versions = self._attachments = self._team_limits = True
         self._volumes_at = self._mesh_at = 0.0
         self.image_holders.touch_all()
@@ -151,6 +154,8 @@ class ControlCore:
             self._touch_nodes(snapshot, nodes)
 
     def _touch_task(self, snapshot: Snapshot, change: ObjectChange, task: Task) -> None:
+        if task.lease:
+            self.task_leases.touch([task.node_id])
         if _has_only_started(snapshot, change):
             self._services.add(task.service_id)
         else:
@@ -169,6 +174,7 @@ class ControlCore:
     def _touch_nodes(self, snapshot: Snapshot, node_ids: set[str]) -> None:
         """Touches nodes and the services that they affect. Takes all nodes at once, because a thousand may fail together."""
         self._nodes |= node_ids
+        self.task_leases.touch(node_ids)
         following = [service.id for service in snapshot.services if mode_of(service).follows_nodes]
         for node_id in node_ids:
             for task in snapshot.tasks.on_node(node_id):
@@ -220,7 +226,7 @@ class ControlCore:
         self._undecided = (services | self._waiting, nodes, networks, versions)
         self._services, self._nodes, self._networks = set(), set(), False
 
-        moved = self._move_volumes(snapshot, now, steady)
+        moved = [*self._move_volumes(snapshot, now, steady), *self._time_leases(snapshot, now, steady)]
         if moved:
             snapshot, effects = apply_changes(snapshot, moved, None)
             self.touch(snapshot, effects)
@@ -276,6 +282,11 @@ class ControlCore:
                 primaries = self.volume_primaries.step(snapshot, now, steady, self.faults)
                 self._volumes_at = primaries.wake_at
                 return primaries.changes
+        return ()
+
+    def _time_leases(self, snapshot: Snapshot, now: float, steady: float) -> Sequence[Change]:
+        with self.faults.guard("the controller of singletons"):
+            return self.task_leases.step(snapshot, now, steady)
         return ()
 
     def _reap_versions(self, snapshot: Snapshot) -> _Parts:
@@ -341,7 +352,13 @@ class ControlCore:
 
     def wake_at(self) -> float | None:
         """The wall-clock time at which the next round is due even if nothing changes."""
-        others = self._rebalance_at, self._volumes_at, self._mesh_at, self.image_holders.wake_at()
+        others = (
+            self._rebalance_at,
+            self._volumes_at,
+            self._mesh_at,
+            self.image_holders.wake_at(),
+            self.task_leases.wake_at(),
+        )
         at = earliest([*self._service_wakes.values(), *self._node_wakes.values(), *others])
         return at if self._retry_at is None else self._retry_at
 

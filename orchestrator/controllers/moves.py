@@ -18,6 +18,7 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.controllers.expectations import Expectations
 from orchestrator.controllers.rebalancing import Move, plan_moves
+from orchestrator.queries.singletons import first_lease
 from orchestrator.services.update_defaults import effective_update
 from orchestrator.services.upgrades import with_data_settings
 from orchestrator.store import Create, Decision, Snapshot
@@ -54,5 +55,6 @@ def _successor(snapshot: Snapshot, move: Move, now: float, task_id: str) -> Task
         status=TaskStatus(state=TASK_STATE_NEW, at=timestamp(now)),
         service_name=service.spec.name,
         sidecars=move.task.sidecars,
+        lease=first_lease(snapshot, service.spec),
     )
     return with_data_settings(snapshot, service, Expectations(snapshot, service).applied_to(task))

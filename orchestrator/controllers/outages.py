@@ -7,7 +7,7 @@ Silence is only a suspicion. So what can be undone happens early, and what canno
   It stays wanted until that successor finds another node after all, as after a failover.
 * A job's task gets no successor for JOB_WAIT, because its work would be done twice. Then its restart policy decides.
 * A task that writes to shared storage waits for GAP_WAIT, because two tasks would write to the same files. So do all tasks
-  of a node that keeps falling silent.
+  of a node that keeps falling silent, and those of singletons, whose successors also wait for the lease to expire (`leases`).
 * If the node returns while its task is still wanted, that task serves again, and the successor is dropped.
 
 A task on an unfit node may be the last one that serves. So it stays until its successor can take over, as in a drain.
@@ -49,7 +49,7 @@ def replaced_at(view: ServiceView, task: Task) -> float:
     if is_job(view.service.spec):
         return _since(view, task) + JOB_WAIT
     is_writer = view.writes_to_shared_storage and has_defaults(view.snapshot.cluster, SILENT_HOSTS)
-    return _since(view, task) + GAP_WAIT if is_writer or view.budget.is_flapping(node) else 0.0
+    return _since(view, task) + GAP_WAIT if is_writer or task.lease or view.budget.is_flapping(node) else 0.0
 
 
 def is_lost_for_good(state: ServiceState, slot: Slot) -> bool:
@@ -78,7 +78,7 @@ def is_only_suspected(state: ServiceState, task: Task) -> bool:
     """Whether the task's node is silent, and it does no harm if the task and its successor both run for a while."""
     if state.node_condition(task) is not NodeCondition.LOST or not is_silent(state.snapshot.nodes[task.node_id]):
         return False
-    is_stateless = not (_has_data(state) or state.writes_to_shared_storage or is_job(state.service.spec))
+    is_stateless = not (_has_data(state) or state.writes_to_shared_storage or is_job(state.service.spec) or task.lease)
     return is_stateless and _may_stay(state, task)
 
 

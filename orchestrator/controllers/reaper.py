@@ -17,6 +17,7 @@ from itertools import chain
 
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, TASK_STATE_ASSIGNED, TASK_STATE_REMOVE, Service, Task
 
+from orchestrator.queries.singletons import may_hold_lease
 from orchestrator.queries.update_status import IN_PROGRESS
 from orchestrator.scheduler.volumes.primaries import local_volumes
 from orchestrator.services.databases import may_be_database, may_have_written, was_ready
@@ -66,8 +67,9 @@ def reap_versions(snapshot: Snapshot) -> list[Change]:
 
 
 def may_forget(snapshot: Snapshot, task: Task) -> bool:
-    """Whether the task certainly runs on no node of the swarm."""
-    return is_confirmed_stopped(task) or bool(task.node_id and task.node_id not in snapshot.nodes)
+    """Whether the task certainly runs on no node of the swarm. A singleton's task must not run on a removed node either."""
+    is_gone = bool(task.node_id and task.node_id not in snapshot.nodes)
+    return is_confirmed_stopped(task) or (is_gone and not may_hold_lease(task))
 
 
 def _forgettable(snapshot: Snapshot, service: Service, tasks: tuple[Task, ...], *, is_idle: bool) -> list[Task]:

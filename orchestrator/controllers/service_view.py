@@ -32,6 +32,7 @@ from swarm.v1.types_pb2 import (
     Service,
     ServiceRevision,
     Task,
+    TaskLease,
     TaskSpec,
     TaskState,
     TaskStatus,
@@ -41,10 +42,11 @@ from swarm.v1.types_pb2 import (
 from orchestrator.controllers.expectations import Expectations
 from orchestrator.controllers.losses import ReplacementBudget
 from orchestrator.queries.pods import is_held, listed_sidecars, next_sidecars, sidecars_of, whole_pod
+from orchestrator.queries.singletons import first_lease, may_hold_lease
 from orchestrator.queries.task_networks import is_ingress, needs_ingress
 from orchestrator.scheduler.filters import whole_demand
 from orchestrator.scheduler.volumes.contents import conflict_on
-from orchestrator.scheduler.volumes.placement import has_slot_volumes, volumes_with_primary
+from orchestrator.scheduler.volumes.placement import has_slot_volumes, stops_service, volumes_with_primary
 from orchestrator.scheduler.volumes.primaries import local_volumes
 from orchestrator.services.revisions import meets, only_constrains, replaces
 from orchestrator.services.update_defaults import default_order
@@ -104,6 +106,11 @@ class ServiceState:
     @cached_property
     def default_order(self) -> UpdateOrder.ValueType:
         return default_order(self.snapshot, self.service)
+
+    @cached_property
+    def first_lease(self) -> TaskLease.ValueType:
+        """Unspecified unless the service is a singleton."""
+        return first_lease(self.snapshot, self.service.spec)
 
     @cached_property
     def watched_until(self) -> float | None:
@@ -167,7 +174,7 @@ class ServiceState:
             return {}
         primaries = [volume.home for volume in volumes_with_primary(self.snapshot, spec, self.service.spec.name, slot)]
         leaving = {primary.node_id: False for primary in primaries if primary.next_node_id}
-        return leaving | {primary.node_id: True for primary in primaries if primary.HasField("leaving_since")}
+        return leaving | {primary.node_id: True for primary in primaries if stops_service(primary, self.service.id)}
 
     def node_condition(self, task: Task) -> NodeCondition:
         key = task.node_id, task.slot if self._has_slot_volumes else 0
@@ -223,6 +230,8 @@ class ServiceState:
 
     def is_released(self, task: Task) -> bool:
         """Whether a successor may start, because the task has stopped or its node is lost."""
+        if task.lease:
+            return not may_hold_lease(task)
         if is_confirmed_stopped(task) or is_ended(task):
             return True
         condition = self.node_condition(task)
@@ -264,7 +273,16 @@ class ServiceState:
 
     def is_dirty(self, task: Task) -> bool:
         """Whether the task must be replaced by one of the current revision."""
-        return self.has_old_spec(task) or self._ports_moved(task) or bool(self.old_sidecars(task))
+        return (
+            self.has_old_spec(task)
+            or self.has_old_label(task)
+            or self._ports_moved(task)
+            or bool(self.old_sidecars(task))
+        )
+
+    def has_old_label(self, task: Task) -> bool:
+        """Whether the service has become a singleton since the task was created, or the reverse. A job's task continues."""
+        return bool(task.lease) != bool(self.first_lease) and not task.run
 
     def old_sidecars(self, task: Task) -> list[str]:
         """The ids of the sidecar services that have an old spec in the task's pod."""
@@ -339,7 +357,7 @@ class ServiceView(ServiceState):
     def _blank_task(self) -> Task:
         service, status = self.service, TaskStatus(state=TASK_STATE_NEW, at=timestamp(self.now))
         task = Task(service_id=service.id, service_name=service.spec.name, revision_id=self.revision.id, status=status)
-        task.canary = self.is_canary
+        task.canary, task.lease = self.is_canary, self.first_lease
         return task
 
 

@@ -276,7 +276,7 @@ def _drain_deadline(view: ServiceView, drained: Task, newest: Task) -> float:
 
 
 def _can_take_over(view: ServiceView, newest: Task, older: list[Task], plan: _Plan, limiter: HandoverLimiter) -> bool:
-    if newest.desired_state == TASK_STATE_READY or needs_old_address(newest):
+    if newest.desired_state == TASK_STATE_READY or newest.lease or needs_old_address(newest):
         is_prepared = newest.status.state >= TASK_STATE_READY and has_prepared_sidecars(view.snapshot, newest)
         if (is_prepared or needs_old_address(newest)) and limiter.take(older[-1], newest):
             return True
@@ -305,7 +305,8 @@ def _may_run(view: ServiceView, task: Task) -> bool:
 
 def _prepared(view: ServiceView, slot: Slot, revision_id: str, order: UpdateOrder.ValueType) -> list[Change]:
     """Creates a successor while the old task keeps serving."""
-    if order != UPDATE_ORDER_START_FIRST or any(map(must_stop_first, view.sidecars)):
+    is_singleton = view.first_lease or any(task.lease for task in slot.current)
+    if order != UPDATE_ORDER_START_FIRST or is_singleton or any(map(must_stop_first, view.sidecars)):
         return [view.new_task(slot.key, revision_id=revision_id, desired=TASK_STATE_READY)]
     if slot.leaving:
         return []  # wait for the stopping container, so that a slot never has three

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from swarm.clock import seconds_of
+from swarm.leases import TAKEOVER_DELAY
 from swarm.names import task_name
 from swarm.task_causes import cause_of
 from swarm.v1.types_pb2 import (
@@ -17,14 +18,17 @@ from swarm.v1.types_pb2 import (
     TASK_CAUSE_JUST_STARTED,
     TASK_CAUSE_NOT_READY,
     TASK_CAUSE_PREPARED,
+    TASK_LEASE_REVOKED,
     TASK_STATE_ASSIGNED,
     TASK_STATE_PENDING,
+    TASK_STATE_READY,
     TASK_STATE_RUNNING,
     Service,
     Task,
 )
 
 from orchestrator.controllers.modes.global_mode import kept_nodes
+from orchestrator.queries.singletons import awaited_predecessor
 from orchestrator.queries.update_status import is_paused
 from orchestrator.services.update_defaults import config_of, monitor_period
 from orchestrator.services.watching import WATCH_PERIOD, watched_until
@@ -93,7 +97,21 @@ def _reason(snapshot: Snapshot, task: Task, slot: Sequence[Task], now: float) ->
         return ""
     if task.consecutive_failures:
         return next((other.status.error for other in reversed(slot) if other.id != task.id and other.status.error), "")
-    return _slow_step(snapshot, task, slot) if _is_slow(task, now) else ""
+    return _waits_for_lease(snapshot, task) or (_slow_step(snapshot, task, slot) if _is_slow(task, now) else "")
+
+
+def _waits_for_lease(snapshot: Snapshot, ready: Task) -> str:
+    """Why a singleton's prepared task waits, if its own slot does not show that, or a node is lost."""
+    old = awaited_predecessor(snapshot, ready) if ready.lease and ready.status.state == TASK_STATE_READY else None
+    if old is None:
+        return ""
+    node = snapshot.nodes.name_of(old.node_id) if old.node_id in snapshot.nodes else "a removed node"
+    if old.lease == TASK_LEASE_REVOKED:
+        return f"is a singleton, and waits up to {TAKEOVER_DELAY:.0f} s until the lease of its old task on {node} has expired"
+    if (old.service_id, old.run) == (ready.service_id, ready.run):
+        return ""
+    owner = "an earlier run" if old.service_id == ready.service_id else "the removed service"
+    return f"is a singleton, and waits for the task of {owner} to stop"
 
 
 def _is_slow(task: Task, now: float) -> bool:

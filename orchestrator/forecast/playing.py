@@ -177,9 +177,9 @@ class Play:
         return []
 
     def _expired_leases(self) -> Iterator[Change]:
-        """Without a leader, agents stop the tasks whose volumes could fail over."""
+        """Without a leader, agents stop singletons, and the tasks whose volumes could fail over."""
         for service in self.after.services:
             for task in filter(is_serving, self.after.tasks.of_service(service.id)):
                 volumes = volumes_with_primary(self.after, service.spec.task, service.spec.name, task.slot)
-                if any(each.spec.copies.HasField("failover") for each in volumes):
+                if task.lease or any(each.spec.copies.HasField("failover") for each in volumes):
                     yield self._report(task, types.TASK_STATE_FAILED)

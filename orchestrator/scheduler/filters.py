@@ -11,13 +11,13 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
 from swarm.feature_levels import DECLARATIONS, Need, level_of_node, needed_level
-from swarm.names import DISK_FULL, some_of
+from swarm.names import DISK_FULL, SINGLETON_LABEL, some_of
 from swarm.specs.containers.cdi import show_shared
 from swarm.specs.containers.devices import show_resource
 from swarm.specs.images.platforms import runs_on, show_platform, show_platforms
 from swarm.specs.networking.ports import port_key
 from swarm.specs.scheduling.constraints import Constraint, parse_constraint
-from swarm.specs.scheduling.declarations import declaration_of
+from swarm.specs.scheduling.declarations import declaration_of, is_singleton
 from swarm.specs.teams.limits import task_limits
 from swarm.v1.teams_pb2 import TeamSpec
 from swarm.v1.types_pb2 import (
@@ -34,6 +34,7 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.queries.mesh_keys import KeyNeed, is_too_old, key_for_tasks
 from orchestrator.queries.plugins import driver_on, plugins_of
+from orchestrator.queries.pods import sidecars_of
 from orchestrator.scheduler.nodes import NodeTally
 from orchestrator.scheduler.priority import has_low_priority
 from orchestrator.store import Snapshot, features
@@ -180,6 +181,8 @@ def whole_demand(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> Demand:
         )
     if service and (label := declaration_of(service.spec)):
         demand = replace(demand, version=max(demand.version, Need(DECLARATIONS, f"the label {label}")))
+    if service and any(is_singleton(each.spec) for each in sidecars_of(snapshot, service_id)):
+        demand = replace(demand, version=max(demand.version, Need(DECLARATIONS, f"the label {SINGLETON_LABEL}")))
     team = snapshot.teams.owner_of(service.spec.name) if service else None
     return _for_team(snapshot, demand, team.spec) if team else demand
 

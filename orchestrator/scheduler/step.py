@@ -27,6 +27,7 @@ from itertools import groupby
 from operator import itemgetter
 
 from swarm.clock import timestamp
+from swarm.feature_levels import DECLARATIONS, level_of_node
 from swarm.specs.networking.networks import partner_of
 from swarm.specs.networking.ports import PortKey, port_key
 from swarm.specs.storage.volumes import keeps_data
@@ -353,6 +354,8 @@ class _Group:
         partner = self.snapshot.tasks.get(task.partner_id)
         is_listed = partner is not None and task.revision_id in partner.sidecars
         if not is_listed or found.conflicts(task.service_name, self.demand.avoid):
+            return False
+        if task.lease and level_of_node(found.node.description) < DECLARATIONS:  # the label is newer than its pod
             return False
         return found.choose(self.demand.resources) is not None
 

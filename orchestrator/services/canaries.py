@@ -8,6 +8,7 @@ from copy import deepcopy
 from swarm.clock import timestamp
 from swarm.errors import FailedPrecondition, InvalidArgument
 from swarm.specs.scheduling.autoscaling import keep_count
+from swarm.specs.scheduling.declarations import is_singleton
 from swarm.specs.scheduling.modes import MAX_REPLICAS, mode_name, most_replicas
 from swarm.specs.storage.volumes import volume_mounts
 from swarm.v1 import types_pb2 as types
@@ -35,6 +36,10 @@ def as_canary(
     revision = after.revisions[updated.revision_id]
     _check_service(service, request)
     _check_change(service, updated)
+    if any(is_singleton(each.spec) for each in (service, updated)):
+        raise FailedPrecondition(
+            f'service "{service.spec.name}" is a singleton, and a canary would run beside it; update it without --canary'
+        )
     together = deepcopy(updated.spec)
     together.mode.replicated.replicas = most_replicas(together) + request.canary_tasks
     together.ClearField("autoscale")

@@ -11,6 +11,7 @@ from swarm.feature_levels import DATA_UPGRADES, has_defaults
 from swarm.ids import IdSource
 from swarm.specs.comparison import with_settings
 from swarm.specs.scheduling.autoscaling import keep_count
+from swarm.specs.scheduling.declarations import is_singleton
 from swarm.specs.scheduling.modes import mode_name, replicas_of
 from swarm.v1 import types_pb2
 
@@ -75,8 +76,9 @@ def update_service(
     changed.spec.CopyFrom(stored)
     keep_count(service, changed)
     if current is not None and current.spec.task == stored.task:
-        if stored.ports != service.spec.ports and is_paused(service):
-            changed.ClearField("update_status")  # a paused update would keep the new ports from the tasks
+        needs_new_tasks = stored.ports != service.spec.ports or is_singleton(stored) != is_singleton(service.spec)
+        if needs_new_tasks and is_paused(service):
+            changed.ClearField("update_status")  # a paused update would keep the change from the tasks
         rolled_back = service.update_status.state == types_pb2.UPDATE_STATE_ROLLBACK_COMPLETED
         if rolled_back and replicas_of(stored) == replicas_of(service.spec):
             # The user requested the spec that runs, so the rollback is no problem any more.

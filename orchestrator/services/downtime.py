@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from swarm.names import STACK_LABEL
+from swarm.specs.scheduling.declarations import is_singleton
 from swarm.specs.scheduling.modes import is_job, replicas_of
 from swarm.v1 import types_pb2 as types
 
@@ -44,7 +45,13 @@ def downtime_warnings(snapshot: Snapshot, spec: types.ServiceSpec) -> list[str]:
     mounts = (*spec.task.container.mounts, *stored.spec.task.container.mounts)
     writes = any(mount.source and not mount.read_only for mount in mounts)
     has_single_sidecar = any(map(must_stop_first, sidecars_of(snapshot, service.id)))
-    if writes or ports & DATABASE_PORTS or has_single_sidecar or has_loose_sidecar(snapshot, service):
+    if (
+        writes
+        or is_singleton(spec)
+        or ports & DATABASE_PORTS
+        or has_single_sidecar
+        or has_loose_sidecar(snapshot, service)
+    ):
         return [warning]  # start-first would do harm, or would not help
     if not all(map(is_ingress, spec.ports)):
         return [f"{warning}\n  To avoid that, publish its ports with `mode: ingress`."]

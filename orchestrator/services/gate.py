@@ -26,6 +26,7 @@ from orchestrator.services.quorums import check_failover, health_warnings
 from orchestrator.services.quotas import check_quotas
 from orchestrator.services.routes import check_routes
 from orchestrator.services.single_writers import check_regained_volumes, check_writers, writer_warnings
+from orchestrator.services.singletons import check_no_canary, singleton_warnings
 from orchestrator.services.slot_volumes import declare_slot_volumes
 from orchestrator.services.splits import split_warnings
 from orchestrator.services.upgrades import snapshot_warnings
@@ -60,6 +61,7 @@ _CHECKS: Sequence[Callable[[Snapshot, Proposal], None]] = (
     lambda snapshot, it: checks.check_published_ports(snapshot, it.new.spec, service_id=it.old.id),
     lambda snapshot, it: check_routes(snapshot, it.new.spec, it.old.spec),
     lambda snapshot, it: check_writers(snapshot, it.new.spec),
+    lambda snapshot, it: check_no_canary(it.new),
     lambda snapshot, it: check_regained_volumes(snapshot, it.old, it.new.spec) if it.is_rollback else None,
     lambda snapshot, it: None if it.is_rollback else check_declared_options(snapshot, it.new.spec, it.old.spec),
     lambda snapshot, it: check_virtual_ips(snapshot, it.new.spec),
@@ -106,6 +108,7 @@ def _warnings(snapshot: Snapshot, proposal: Proposal, changes: Sequence[Change])
     yield from label_warnings(new.spec, old.spec)
     yield from _autoscale_warnings(snapshot, old, new)
     yield from health_warnings(old.spec, new.spec)
+    yield from singleton_warnings(new.spec, old.spec)
     if volume_mounts(new.spec.task):
         yield from split_warnings(snapshot.with_changes(changes), new)
     if proposal.is_rollback and endangers_data(snapshot, old, new.spec):

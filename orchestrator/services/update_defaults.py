@@ -17,6 +17,7 @@ from swarm.names import PREDEFINED_NETWORKS, STACK_LABEL
 from swarm.specs.containers.devices import is_cdi_kind
 from swarm.specs.manifests import is_hook
 from swarm.specs.networking.networks import partner_of
+from swarm.specs.scheduling.declarations import is_singleton
 from swarm.specs.scheduling.modes import is_job
 from swarm.v1 import types_pb2 as types
 from swarm.v1.types_pb2 import UPDATE_STATE_ROLLBACK_PAUSED, UPDATE_STATE_ROLLBACK_STARTED, Service, UpdateConfig
@@ -74,6 +75,8 @@ def effective_update(snapshot: Snapshot, service: types.Service) -> types.Update
     config = deepcopy(service.spec.update)
     config.failure_action = failure_action(snapshot, service.spec)
     config.order = config.order or default_order(snapshot, service)
+    if is_singleton(service.spec):
+        config.order = types.UPDATE_ORDER_STOP_FIRST
     return config
 
 
@@ -97,7 +100,7 @@ def has_loose_sidecar(snapshot: Snapshot, service: types.Service) -> bool:
 def must_stop_first(sidecar: types.Service) -> bool:
     """Whether it keeps its pod from running twice, whatever the order of the main service."""
     is_allowed = sidecar.spec.update.order == types.UPDATE_ORDER_START_FIRST
-    return not is_allowed and any(_single_uses(sidecar.spec.task))
+    return is_singleton(sidecar.spec) or (not is_allowed and any(_single_uses(sidecar.spec.task)))
 
 
 def _single_uses(task: types.TaskSpec) -> Iterator[str]:
@@ -116,12 +119,16 @@ def why_not_twice(snapshot: Snapshot, service: types.Service) -> str:
 
 def _conflicts(snapshot: Snapshot, service: types.Service) -> Iterator[str]:
     spec = service.spec
+    if is_singleton(spec):
+        yield "it is a singleton"
     old = snapshot.revisions.get((serving_task(snapshot, service) or types.Task()).revision_id)
     for task in (spec.task, *([old.spec.task] if old else [])):
         yield from (f"it {use}" for use in _single_uses(task))
         if any(each.network in PREDEFINED_NETWORKS for each in task.networks):
             yield "it has no network of its own"
     for sidecar in sidecars_of(snapshot, service.id):
+        if is_singleton(sidecar.spec):
+            yield f"its sidecar {sidecar.spec.name} is a singleton"
         yield from (f"its sidecar {sidecar.spec.name} {use}" for use in _single_uses(sidecar.spec.task))
     if has_loose_sidecar(snapshot, service):
         yield "another service uses its network"

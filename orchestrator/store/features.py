@@ -57,6 +57,7 @@ GIVEN_VOLUMES = 10  # `Node.given`: an older leader would not keep it up to date
 VOLUME_ROOM = 10  # `NodeDescription.volume_room`
 MOVES = 10  # `NodeStatus.moved_at`
 SHORT_GRACE = 10  # `Task.has_short_grace`
+GRACEFUL_MOVES = 10  # `VolumeHome.keeps_lease`; as a default: `VolumeHome.stopping_first`
 SUPPORTED = 10  # the highest level that this program reads and writes
 
 

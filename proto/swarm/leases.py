@@ -1,12 +1,14 @@
-"""Leases limit how long a node may use a volume that can fail over to another node.
+"""Leases limit how long a node may use a volume that can fail over, or run the task of a singleton.
 
-If a volume has a failover time, its primary node needs a lease. Each heartbeat of that node's agent requests one
-(`Heartbeat.lease_request`). A manager grants it only after a linearizable read that began after the request arrived. The
-read must show that the node is the primary and is not leaving. The lease lasts `LEASE` seconds from the moment when the agent
-*sent* the request, by the agent's monotonic clock.
+Each heartbeat of that node's agent requests its leases (`Heartbeat.lease_request`). A manager grants one only after a
+linearizable read that began after the request arrived. The read must show that the node is the holder, and that the lease
+was not revoked. The lease lasts `LEASE` seconds from the moment when the agent *sent* the request, by its monotonic clock.
 
-When the lease expires, the agent stops the containers that use the volume, within `STOPPING` seconds. Another node may become
-the primary `TAKEOVER_DELAY` seconds after the managers committed that the old one is leaving.
+When a lease expires, the agent kills the containers that need it, within `STOPPING` seconds. Another node may take over
+`TAKEOVER_DELAY` seconds after the managers committed the revocation, or as soon as the holder reports that it has stopped.
+
+A volume's lease is revoked by `VolumeHome.leaving_since` without `keeps_lease`, and a task's lease by `Task.lease`.
+In a planned stop, both are renewed during the grace period.
 """
 
 from __future__ import annotations

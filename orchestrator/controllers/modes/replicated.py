@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from itertools import count, filterfalse, islice
 
+from swarm.specs.scheduling.declarations import is_singleton
 from swarm.specs.scheduling.modes import current_replicas, is_autoscaled
 from swarm.specs.storage.volumes import keeps_data
 from swarm.v1.types_pb2 import Service
@@ -53,7 +54,8 @@ class Replicated(Mode):
             changes = [stop(task) for slot in victims for task in slot.current]
             return Arrangement(changes, [slot for slot in claimed if slot.key not in keys])
         stopping, busy = {slot.key for slot in slots if slot.leaving}, {slot.key for slot in slots if slot.current}
-        if not (is_ordered or keeps_data(view.whole_spec)):
+        runs_once = any(is_singleton(each.spec) for each in (view.service, *view.sidecars))
+        if not (is_ordered or runs_once or keeps_data(view.whole_spec)):
             busy |= stopping
         awake = filterfalse(view.idle.__contains__, count(view.first_awake))
         free = (number for number in awake if number not in busy)

@@ -69,7 +69,8 @@ def _follow(view: ServiceView, task: Task, partner: Task) -> Decision:
         revision_id = listed.id
     elif view.is_dirty(task) and not is_healthy(task) and not view.service.waiting:
         revision_id = view.revision.id  # its pod does without it, so no update of the pod replaces it
-    if revision_id != task.revision_id or (is_live(task) and view.node_condition(task) is NodeCondition.DATA_MOVING):
+    must_stop = view.node_condition(task) is NodeCondition.DATA_MOVING or view.has_old_label(task)
+    if revision_id != task.revision_id or (is_live(task) and must_stop):
         return Decision((stop(task), _beside(view, partner, revision_id)))
     if is_ended(task):
         at = _restart_at(view.snapshot, task)

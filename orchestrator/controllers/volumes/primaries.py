@@ -7,7 +7,8 @@ primary changes in one of these ways:
   and the old primary has compared that with the volume, `leaving_since` stops the tasks. The old primary sends the rest, and
   the new one reports a complete copy (`settled`). Then it becomes the primary. If anything fails before that, the old primary
   stays, and the tasks start there again. A move does not wait for the comparison while the old primary is unfit or shuts down.
-  It outlasts a short silence of either node.
+  It outlasts a short silence of either node. Slow services stop before the others (`stopping`). While the tasks stop, the
+  lease is still renewed (`keeps_lease`), unless the old primary is lost or unfit.
 * **A lost primary.** The newest copy is promoted if the operator requests it (`promoted_node_id`), if the node was removed
   from the swarm, or after the volume's failover time. If the volume has a failover time, the old primary may still run tasks
   with it, and its lease must expire first. So `leaving_since` is committed as soon as the node is down: from then on no
@@ -21,8 +22,8 @@ primary changes in one of these ways:
 
 No automatic decision discards newer or diverged contents, except those of the lost primary and of a copy that gave way.
 
-The leader times the lease with its monotonic clock, from the moment when it first sees `leaving_since` in the store. A new
-leader starts counting again. Clocks of different hosts are never compared.
+The leader times the lease with its monotonic clock, from the moment when it first sees `leaving_since` without `keeps_lease`
+in the store. A new leader starts counting again. Clocks of different hosts are never compared.
 """
 
 from __future__ import annotations
@@ -40,8 +41,10 @@ from swarm.task_causes import is_out_of_service
 from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, Node, Task, Volume, VolumeCopy, VolumeHome
 
 from orchestrator.controllers.disruption import holding_on
+from orchestrator.controllers.leases import Stopwatch
 from orchestrator.controllers.losses import doubt_ends
 from orchestrator.controllers.volumes.copies import can_receive, can_run, choose_copies, demands_on, rank, siblings
+from orchestrator.controllers.volumes.stopping import stop_time, stopping_first
 from orchestrator.queries.gaps import gap_ends
 from orchestrator.queries.quorums import is_member, member_id
 from orchestrator.scheduler.members import Crowds, destinations
@@ -89,7 +92,7 @@ VOLUMES_STEP = "the controller of volumes"
 class VolumePrimaries:
     """The leader's timers for volumes that are leaving their primary node. A new leader starts with an empty one."""
 
-    _leaving: dict[str, tuple[bytes, float]] = field(default_factory=dict)  # volume → what was seen, and since when
+    _leaving: Stopwatch = field(default_factory=Stopwatch)
 
     def step(self, snapshot: Snapshot, now: float, steady: float, faults: Faults) -> Decision:
         """Decides for all volumes. `now` is the wall-clock time, `steady` the monotonic time, both in seconds."""
@@ -115,15 +118,10 @@ class VolumePrimaries:
         return Decision(tuple(changes), earliest(wakes))
 
     def _waited(self, volume: Volume, steady: float) -> float:
-        """The seconds since this leader first saw that the volume is leaving its primary."""
-        if not volume.home.HasField("leaving_since"):
-            self._leaving.pop(volume.id, None)
-            return 0.0
-        since = volume.home.leaving_since.SerializeToString()
-        known = self._leaving.get(volume.id)
-        if known is None or known[0] != since:
-            known = self._leaving[volume.id] = since, steady
-        return steady - known[1]
+        """The seconds since this leader first saw that the volume is leaving its primary, with or without its lease."""
+        primary = volume.home
+        state = primary.leaving_since.ToNanoseconds(), primary.keeps_lease
+        return self._leaving.elapsed(volume.id, state if primary.HasField("leaving_since") else None, steady)
 
 
 def decide_primary(snapshot: Snapshot, volume: Volume, now: float, waited: float) -> float | None:
@@ -136,6 +134,10 @@ def decide_primary(snapshot: Snapshot, volume: Volume, now: float, waited: float
             set_primary(snapshot, volume, node_id, now, keeps_own=True)
         return None
     node = snapshot.nodes.get(primary.node_id)
+    if primary.keeps_lease and not _may_keep_lease(snapshot, volume, node, waited):
+        primary.keeps_lease, waited = False, 0.0  # the wait for the lease begins when this is committed
+    if not primary.next_node_id:
+        primary.ClearField("stopping_first")
     if node is None or has_lost(node, volume):
         if node is not None and is_out_of_service(node) and not primary.promoted_node_id:
             return _leave_unfit(snapshot, volume, node, now, waited)
@@ -353,11 +355,12 @@ def _move(snapshot: Snapshot, volume: Volume, node: Node, now: float, waited: fl
             _has_arrived(node, target, each, now) and not _awaits_comparison(snapshot, node, target, each)
             for each in (volume, *together)
         ):
+            primary.ClearField("stopping_first")
             return None
         if _is_held(snapshot, node, [volume, *together], now):
+            primary.ClearField("stopping_first")
             return now + HOLD_CHECK_INTERVAL
-        primary.leaving_since.CopyFrom(timestamp(now))
-        return now + FINAL_SYNC_TIMEOUT
+        return _stop_tasks(snapshot, volume, node, together, now)
     return _settle(snapshot, volume, node, target, now=now, waited=waited)
 
 
@@ -380,6 +383,29 @@ def _tasks_with(snapshot: Snapshot, volume: Volume, node_id: str) -> Iterator[Ta
             yield task
 
 
+def _stop_tasks(snapshot: Snapshot, volume: Volume, node: Node, together: Sequence[Volume], now: float) -> float:
+    """Stops the next services of a volume that is ready to move. With the last ones, it begins to leave."""
+    primary = volume.home
+    has_time = has_defaults(snapshot.cluster, features.GRACEFUL_MOVES) and not _is_emergency(node)
+    primary.stopping_first[:] = stopping_first(snapshot, [volume, *together]) if has_time else []
+    if primary.stopping_first:
+        return now + HOLD_CHECK_INTERVAL
+    primary.leaving_since.CopyFrom(timestamp(now))
+    primary.keeps_lease = _may_keep_lease(snapshot, volume, node, 0.0)
+    return now + FINAL_SYNC_TIMEOUT
+
+
+def _may_keep_lease(snapshot: Snapshot, volume: Volume, node: Node | None, waited: float) -> bool:
+    """Whether the volume's tasks stop for a move, as planned, and their grace periods last."""
+    primary = volume.home
+    if node is None or has_lost(node, volume) or node.status.HasField("unfit") or primary.promoted_node_id:
+        return False
+    if min(features.level_of(snapshot.cluster), level_of_node(node.description)) < features.GRACEFUL_MOVES:
+        return False
+    is_moving = bool(primary.next_node_id) and primary.HasField("leaving_since")
+    return is_moving and volume.spec.copies.HasField("failover") and waited < stop_time(snapshot, volume)
+
+
 def _settle(snapshot: Snapshot, volume: Volume, node: Node, target: Node, *, now: float, waited: float) -> float | None:
     """Finishes a move whose tasks were marked for shutdown, when the target has everything or the timeout expires."""
     primary, held, problem = volume.home, report_of(target, volume), report_of(node, volume).problem
@@ -393,7 +419,7 @@ def _settle(snapshot: Snapshot, volume: Volume, node: Node, target: Node, *, now
         primary.next_node_id = ""
         primary.ClearField("leaving_since")
         return None
-    return now + timeout - waited
+    return now + (HOLD_CHECK_INTERVAL if primary.keeps_lease else timeout - waited)
 
 
 def _has_arrived(node: Node, target: Node, volume: Volume, now: float) -> bool:
@@ -407,8 +433,11 @@ def _has_arrived(node: Node, target: Node, volume: Volume, now: float) -> bool:
 def _awaits_comparison(snapshot: Snapshot, node: Node, target: Node, volume: Volume) -> bool:
     """Whether the tasks must keep running on `node`, until it has compared the target's copy with the volume."""
     levels = features.level_of(snapshot.cluster), level_of_node(node.description), level_of_node(target.description)
-    is_emergency = node.status.HasField("unfit") or node.description.shutting_down
-    return min(levels) >= COMPARISONS and not is_emergency and report_of(node, volume).compared_with != target.id
+    return min(levels) >= COMPARISONS and not _is_emergency(node) and report_of(node, volume).compared_with != target.id
+
+
+def _is_emergency(node: Node) -> bool:
+    return node.status.HasField("unfit") or node.description.shutting_down
 
 
 def _nodes_of_siblings(snapshot: Snapshot, volume: Volume) -> set[str]:

@@ -1,4 +1,4 @@
-"""Grants nodes the leases for their volumes (`swarm.leases` has the rules).
+"""Grants nodes the leases for their volumes and singletons (`swarm.leases` has the rules).
 
 Only the leader grants them. It first makes sure that it still leads and knows all that was committed. One such check serves all
 requests that arrived before it began.
@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from swarm.errors import SwarmError
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
+from orchestrator.queries.singletons import gets_lease
 from orchestrator.store import Snapshot, kinds
 
 BARRIER_TIMEOUT = 5.0  # seconds
@@ -30,8 +31,13 @@ def leased_volumes(snapshot: Snapshot, node_id: str) -> Sequence[str]:
         for volume in snapshot.table(kinds.VOLUME)
         if volume.home.node_id == node_id
         and volume.spec.copies.HasField("failover")
-        and not volume.home.HasField("leaving_since")
+        and (volume.home.keeps_lease or not volume.home.HasField("leaving_since"))
     )
+
+
+def leased_tasks(snapshot: Snapshot, node_id: str) -> Sequence[str]:
+    """The ids of the node's tasks that may run, if they need a lease for that."""
+    return sorted(task.id for task in snapshot.tasks.on_node(node_id) if gets_lease(snapshot, task))
 
 
 class LeaseGranter:
@@ -63,4 +69,5 @@ class LeaseGranter:
                 continue
             snapshot = self._snapshot()
             for node_id, (request, reply) in requests.items():
-                reply(dispatcher.Leases(request=request, volume_ids=leased_volumes(snapshot, node_id)))
+                volume_ids, task_ids = leased_volumes(snapshot, node_id), leased_tasks(snapshot, node_id)
+                reply(dispatcher.Leases(request=request, volume_ids=volume_ids, task_ids=task_ids))

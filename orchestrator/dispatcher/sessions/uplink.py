@@ -35,7 +35,7 @@ class Uplink(Protocol):
     def alive(self, node_id: str) -> None: ...
 
     def lease_requested(self, session: Session, request: int) -> None:
-        """The node asks for leases of its volumes."""
+        """The node asks for the leases of its volumes and singletons."""
 
     def programmed(self, node_id: str, index: int) -> None:
         """The node has applied every change up to `index`."""

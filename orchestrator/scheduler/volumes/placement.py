@@ -98,6 +98,11 @@ def slots_of(snapshot: Snapshot, service: Service) -> list[int]:
     return sorted({tasks[0].slot for _, tasks in slots}) or [0]
 
 
+def stops_service(primary: VolumeHome, service_id: str) -> bool:
+    """Whether the service must not use the volume on its primary node any more."""
+    return primary.HasField("leaving_since") or (bool(primary.next_node_id) and service_id in primary.stopping_first)
+
+
 def users_of(snapshot: Snapshot, volume: Volume) -> Iterator[Service]:
     return (each for each in snapshot.services if not each.removing and uses(snapshot, each, volume))
 

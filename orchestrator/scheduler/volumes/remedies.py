@@ -38,6 +38,7 @@ from orchestrator.scheduler.volumes.placement import (
     is_lost,
     origin_of_constraints,
     report_of,
+    stops_service,
     to_allow,
     to_allow_users,
     users_of,
@@ -196,7 +197,7 @@ def why_not_on_primary(snapshot: Snapshot, task: Task, volumes: Sequence[Volume]
         message = f"no suitable node: it belongs to another node than its volume ({where[0]})"
         return Waiting(message, TASK_CAUSE_NO_SUITABLE_NODE)
     moving = next((volume for volume in volumes if volume.home.next_node_id), None)
-    if moving is not None and moving.home.HasField("leaving_since"):
+    if moving is not None and stops_service(moving.home, task.service_id):
         target = snapshot.nodes.name_of(moving.home.next_node_id)
         return Waiting(f"waits for its volume {moving.spec.name}, which moves to {target}")
     return None

@@ -197,7 +197,8 @@ class World:
         """A round of the core. It must decide the same as a core that looks at all slots and counts all nodes from scratch."""
         drawn = self.rng.getstate()
         twin = ControlCore(**{name: copy.copy(part) for name, part in vars(self.core).items()})
-        twin.rotation, twin.volume_primaries = pickle.loads(pickle.dumps((twin.rotation, twin.volume_primaries)))
+        memory = twin.rotation, twin.volume_primaries, twin.task_leases
+        twin.rotation, twin.volume_primaries, twin.task_leases = pickle.loads(pickle.dumps(memory))
         twin.forget()
         expected = twin.decide(self.snapshot, self.now, self.leader_clock())
         self.rng.setstate(drawn)

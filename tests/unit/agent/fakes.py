@@ -484,6 +484,16 @@ class AllNetworks:
         pass
 
 
+class FakeLeases:
+    def __init__(self) -> None:
+        self.granted = asyncio.Event()
+
+    async def wait_for_task(self, task_id: str) -> None:
+        await self.granted.wait()
+
+    admit_task = wait_for_task
+
+
 class FakeHost:
     """The host outlives the agents that a test starts on it."""
 
@@ -498,6 +508,7 @@ class FakeHost:
         self.objects = NamedObjects()
         self.watermark = Gate()
         self.is_unfit = False
+        self.leases = FakeLeases()
         self.slept: list[float] = []
         self.mount_timeout = 10.0
         self.listeners: Callable[[], list[types.Listener] | None] = lambda: None
@@ -558,6 +569,7 @@ class FakeHost:
                 last_line=self.last_line,
                 listeners=self.read_listeners,
                 ask_route=self.ask_route,
+                leases=self.leases,
                 counters=self.counters,
             ),
             random.Random(7),

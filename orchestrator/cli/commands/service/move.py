@@ -154,6 +154,8 @@ def _state(managers: Managers, name: str, primary: types.VolumeHome) -> str:
         return f"{held.problem}; retrying"
     if primary.HasField("leaving_since"):
         return "the tasks stop, and the last differences follow"
+    if primary.stopping_first:
+        return "services with long grace periods stop, while the others still serve"
     if held.compared_with == primary.next_node_id:
         return "the copy is compared"
     if held.compared_bytes:
