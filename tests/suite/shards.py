@@ -121,6 +121,11 @@ SHARDS = (
         "agent/containers/* agent/runtime/* agent/standalone/* agent/exec/* agent/logs/* orchestrator/docker*",
     ),
     Shard("bad-network", "cluster/test_bad_network.py", f"{_NODES} orchestrator/controllers/* agent/network/*"),
+    Shard(
+        "leases",
+        "cluster/test_leases.py",
+        "agent/tasks/* agent/volumes/* orchestrator/controllers/* orchestrator/dispatcher/*",
+    ),
     Shard("thin-links", "cluster/test_thin_links.py", "proto/swarm/rpc/* agent/images/* agent/volumes/replication/*"),
     Shard(
         "node-faults",

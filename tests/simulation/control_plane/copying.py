@@ -1,4 +1,4 @@
-"""A world whose agents copy volumes and need leases, with late messages, pauses, and clocks that run too fast or too slowly.
+"""A `LeasingWorld` whose agents copy a volume.
 
 Each container that uses the volume writes one record a second. Two rules hold at any time: containers of two nodes never use
 the volume at once, and a primary node begins with exactly what the managers say. One exception: a host that slept as a whole
@@ -12,23 +12,19 @@ from dataclasses import dataclass, field
 
 from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.clock import duration, seconds_of, timestamp
-from swarm.leases import LEASE, STOPPING
 from swarm.v1.types_pb2 import (
     MOUNT_TYPE_VOLUME,
     NODE_STATE_READY,
-    TASK_STATE_FAILED,
-    TASK_STATE_STARTING,
     HeldVolume,
     ServiceSpec,
     Task,
-    TaskState,
     Volume,
     VolumeSpec,
 )
 
-from orchestrator.dispatcher.leader.leases import leased_volumes
 from orchestrator.store import Create, Update, copy_of, kinds
-from tests.simulation.control_plane.world import Agent, World, service_spec
+from tests.simulation.control_plane.leasing import LeasingWorld
+from tests.simulation.control_plane.world import service_spec
 
 NAME = "data"
 EVERY = 60.0  # seconds between two copies
@@ -50,78 +46,29 @@ class Disk:
 class Host:
     """The agent's part of the volume."""
 
-    rate: float = 1.0  # how fast its clock runs
-    lease_until: float = 0.0  # by its own clock
     disk: Disk | None = None
-    paused_until: float = 0.0  # its agent does nothing
-    asleep_until: float = -STOPPING  # nor do its guard and its containers
 
 
-class CopyingWorld(World):
-    """One volume, which a service `db` uses. `counts_from_answer` and `clock_sleeps` plant defects in all agents."""
+class CopyingWorld(LeasingWorld):
+    """One volume, which a service `db` uses."""
 
-    def __init__(
-        self,
-        seed: int,
-        *,
-        nodes: int = 4,
-        copies: int = 1,
-        failover: float | None = None,
-        counts_from_answer: bool = False,
-        clock_sleeps: bool = False,
-        clock_error: float = 0.0,
-    ) -> None:
-        self.hosts: dict[str, Host] = {}
-        self.leader_rate = 1.0
-        self.clock_error = clock_error
-        self.counts_from_answer = counts_from_answer
-        self.clock_sleeps = clock_sleeps
+    def __init__(self, seed: int, *, copies: int = 1, failover: float | None = None, **options) -> None:
         self.truth: list[str] = []  # the records of the current primary node
         self.compares = True  # whether the comparison of a move finishes
-        self.slow_answers = 0.0  # the longest time that answers of managers may take
-        super().__init__(seed, nodes=nodes)
+        super().__init__(seed, **options)
+        self.hosts = {node_id: Host() for node_id in self.agents}
         spec = VolumeSpec(name=NAME)
         spec.copies.count = copies
         if failover is not None:
             spec.copies.failover.CopyFrom(duration(failover))
         self.volume_id = self.new_id()
         self._api([Create(Volume(id=self.volume_id, spec=spec))])
-        for node_id in self.agents:
-            self.hosts[node_id] = Host(rate=self._rate())
-            self.after(self.rng.random(), lambda node_id=node_id: self.beat(node_id))  # type: ignore[misc]
         self.after(1.0, self.write)
         self.after(MOVE_ROUND, self.copy_for_move)
         self.after(EVERY, self.copy_for_safety)
         db: ServiceSpec = service_spec(1)
         db.task.container.mounts.add(type=MOUNT_TYPE_VOLUME, source=NAME, target="/data")
         self.db = self.create_service("db", db)
-
-    def _rate(self) -> float:
-        """Two clocks differ by at most `CLOCK_ERROR`."""
-        return 1 + self.rng.uniform(0, self.clock_error)
-
-    def leader_clock(self) -> float:
-        return self.now * self.leader_rate
-
-    def elect(self) -> None:
-        """Another manager leads, with another clock."""
-        self.leader_rate = self._rate()
-        self.new_leader()
-
-    def pause(self, node_id: str, seconds: float, *, whole_host: bool) -> None:
-        """The agent stands still, or its whole host. Afterwards it finds the answers that arrived, but no manager yet."""
-        host = self.hosts[node_id]
-        self.cut(node_id)
-        host.paused_until = self.now + seconds
-        if whole_host:
-            host.asleep_until = host.paused_until
-            host.lease_until += seconds * host.rate * self.clock_sleeps
-
-    def heal(self, node_id: str) -> None:
-        if self.now < self.hosts[node_id].paused_until:
-            self.after(1.0, lambda: self.heal(node_id))
-        elif not self.agents[node_id].reachable:
-            super().heal(node_id)
 
     # --------------------------------------------------------------------------------------------------------- views
 
@@ -134,7 +81,7 @@ class CopyingWorld(World):
         return sorted(agent.node_id for agent in self.agents.values() if agent.running)
 
     def _check_alone(self, *starting: str) -> None:
-        users = {*starting, *(id_ for id_ in self.users() if self.now > self.hosts[id_].asleep_until + STOPPING)}
+        users = {*starting, *(id_ for id_ in self.users() if self.is_awake(id_))}
         assert len(users) < 2 or not self._is_leased(), f"{sorted(users)} use the volume at once"
 
     def records(self, node_id: str) -> Sequence[str]:
@@ -146,16 +93,14 @@ class CopyingWorld(World):
 
     # ---------------------------------------------------------------------------------------------------- containers
 
-    def _advance(self, agent: Agent, task: Task, following: TaskState.ValueType) -> None:
-        host = self.hosts[agent.node_id]
-        if following == TASK_STATE_STARTING:
-            if self.now < host.paused_until or (self._is_leased() and host.lease_until <= self.now * host.rate):
-                self._schedule_step(agent, task.id)
-                return
-            self._adopt(agent.node_id)
-            assert self.volume.home.node_id == agent.node_id, f"{agent.node_id} does not have the volume"
-            self._check_alone(agent.node_id)
-        super()._advance(agent, task, following)
+    def needs(self, task: Task) -> list[str]:
+        return [*super().needs(task), *([self.volume_id] if self._is_leased() else [])]
+
+    def starts(self, task: Task) -> None:
+        super().starts(task)
+        self._adopt(task.node_id)
+        assert self.volume.home.node_id == task.node_id, f"{task.node_id} does not have the volume"
+        self._check_alone(task.node_id)
 
     def _adopt(self, node_id: str) -> None:
         """The agent learns that its node is the primary node. What does it have there?"""
@@ -179,7 +124,7 @@ class CopyingWorld(World):
         self.after(1.0, self.write)
         self._check_alone()
         for node_id in self.users():
-            if self.now < self.hosts[node_id].asleep_until:
+            if self.now < self.guards[node_id].asleep_until:
                 continue
             disk = self.hosts[node_id].disk
             assert disk is not None
@@ -231,41 +176,10 @@ class CopyingWorld(World):
         changed.description.volumes.append(held)
         self.commit("dispatcher", [Update(changed)])
 
-    # -------------------------------------------------------------------------------------------------------- leases
-
     def beat(self, node_id: str) -> None:
-        """The agent's heartbeat, and what it does when its lease has ended."""
-        agent, host = self.agents.get(node_id), self.hosts[node_id]
-        if agent is None:
-            return
-        self.after(1.0, lambda: self.beat(node_id))
-        self._adopt(node_id)
-        if not self._is_leased():
-            return
-        sent = self.now * host.rate
-        if agent.reachable:
-            self.after(self.rng.uniform(0.0, 0.5), lambda: self._answer(node_id, sent))
-        if host.lease_until <= sent and agent.running:
-            self.after(self.rng.uniform(0.0, (STOPPING - 1) / host.rate), lambda: self._stop_all(agent))
-
-    def _answer(self, node_id: str, sent: float) -> None:
-        """The leader reads the newest state and answers. The answer may take long."""
-        if self.volume_id in leased_volumes(self.snapshot, node_id):
-            self.after(self.rng.uniform(0.0, 0.5 + self.slow_answers), lambda: self._granted(node_id, sent))
-
-    def _granted(self, node_id: str, sent: float) -> None:
-        host = self.hosts[node_id]
-        if self.now < host.paused_until:
-            self.after(1.0, lambda: self._granted(node_id, sent))
-            return
-        since = self.now * host.rate if self.counts_from_answer else sent
-        host.lease_until = max(host.lease_until, since + LEASE)
-
-    def _stop_all(self, agent: Agent) -> None:
-        host = self.hosts[agent.node_id]
-        if self.now >= host.asleep_until and host.lease_until <= self.now * host.rate:
-            for task_id in sorted(agent.running):
-                self._end(agent, task_id, TASK_STATE_FAILED, "the lease of its volume ended")
+        if node_id in self.agents:
+            self._adopt(node_id)
+        super().beat(node_id)
 
     def is_up(self, node_id: str) -> bool:
         node = self.snapshot.nodes.get(node_id)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from swarm.specs.networking.networks import attachment_to, partner_of
+from swarm.specs.scheduling.declarations import is_singleton
 from swarm.v1 import types_pb2 as types
 from swarm.v1.types_pb2 import Service, Task, TaskStatus
 
@@ -67,7 +68,7 @@ class PodRules(Rules):
             return
         for task in filter(is_serving, before.tasks.of_service(service.id)):
             partner = before.tasks.get(task.partner_id)
-            if partner is not None and is_serving(partner):
+            if partner is not None and is_serving(partner) and bool(task.lease) == is_singleton(service.spec):
                 assert is_wanted(after.tasks[task.id]), "a pod that serves has lost a sidecar that works"
 
     def _was_replaced_in_order(self, world: World, service: Service, old: Task, new: Task) -> None:

@@ -141,6 +141,8 @@ class Rules:
 
     def _was_replaced_in_order(self, world: World, service: Service, old: Task, new: Task) -> None:
         """With the order start-first, an old task stops after the new one has outlived the monitor period."""
+        if old.lease or new.lease:
+            return
         if config_of(service).order != UPDATE_ORDER_START_FIRST or new.meta.created_index < old.meta.created_index:
             return
         if not new.node_id and any(each.spec.task.placement.avoid for each in world.snapshot.services):

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 from swarm.clock import seconds_of
 from swarm.identity.peers import Peer, Role
-from swarm.names import MONITORING_STACK, PROMETHEUS_SERVICE, STACK_LABEL
+from swarm.names import MONITORING_STACK, PROMETHEUS_SERVICE, SINGLETON_LABEL, STACK_LABEL
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Effect, ForecastRequest
 
@@ -20,6 +20,7 @@ from orchestrator.scheduler.volumes.placement import report_of
 from orchestrator.scheduler.volumes.remedies import volume_named
 from orchestrator.store import Create, Decision, Update, copy_of
 from tests.simulation.control_plane.copying import CopyingWorld
+from tests.simulation.control_plane.leasing import LeasingWorld
 from tests.simulation.control_plane.world import DOWN_AFTER, World, service_spec
 from tests.simulation.volumes.world import VolumeWorld
 
@@ -58,6 +59,8 @@ class Swarm(CopyingWorld):
     def _any_spec(self, number: int) -> types.ServiceSpec:
         rng, spec = self.rng, service_spec(self.rng.choice((1, 1, 2, 3)))
         node_id, container = rng.choice(sorted(self.agents)), spec.task.container
+        if number == 3:
+            spec.labels[SINGLETON_LABEL] = "true"
         match rng.randrange(7):
             case 0:
                 spec.task.placement.constraints.append(f"node.hostname=={node_id}")
@@ -95,16 +98,14 @@ class Swarm(CopyingWorld):
 
     # Only the containers of `db` use the copied volume.
 
-    def _advance(self, agent, task, following) -> None:
-        (CopyingWorld if task.service_id == self.db else World)._advance(self, agent, task, following)
+    def needs(self, task: types.Task) -> list[str]:
+        return (CopyingWorld if task.service_id == self.db else LeasingWorld).needs(self, task)
+
+    def starts(self, task: types.Task) -> None:
+        (CopyingWorld if task.service_id == self.db else LeasingWorld).starts(self, task)
 
     def users(self) -> list[str]:
         return sorted({task.node_id for task in self.tasks(self.db) if task.id in self.containers()})
-
-    def _stop_all(self, agent) -> None:
-        if self.hosts[agent.node_id].lease_until <= self.now:
-            for task in self.tasks(self.db):
-                self.container_ends(agent, task.id)
 
 
 @pytest.mark.parametrize("seed", range(200))

@@ -19,7 +19,7 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.controllers.volumes import primaries
-from orchestrator.store import Update, copy_of
+from orchestrator.store import Update, copy_of, features
 from orchestrator.store.states import is_live
 from tests.simulation.control_plane.copying import CopyingWorld
 
@@ -43,6 +43,10 @@ def decide(world: CopyingWorld, **primary: str) -> None:
     for name, value in primary.items():
         setattr(changed.home, name, value)
     world.commit("api", [Update(changed)])
+
+
+def set_grace_period(world: CopyingWorld, service_id: str, seconds: int) -> None:
+    world.update_service(service_id, lambda spec: spec.task.container.stop_grace_period.FromSeconds(seconds))
 
 
 def test_a_volume_has_one_primary_and_copies_elsewhere() -> None:
@@ -197,6 +201,131 @@ def test_a_move_waits_for_its_comparison_until_there_is_an_emergency(emergency: 
     assert primary_of(world) == target and not world.volume.home.HasField("contents_at")
 
 
+def stopping_slowly(seed: int = 1, *, level: int = features.SUPPORTED) -> tuple[CopyingWorld, str]:
+    """A world whose primary node is drained, and has just begun a stop of two minutes. `level` is that of the node."""
+    world = CopyingWorld(seed, failover=0, clock_error=CLOCK_ERROR)
+    set_grace_period(world, world.db, 120)
+    world.run(70)
+    primary = primary_of(world)
+    node = copy_of(world.snapshot.nodes[primary])
+    node.description.feature_level = level
+    world.commit("dispatcher", [Update(node)])
+    world.set_availability(primary, AVAILABILITY_DRAIN)
+    while not world.volume.home.HasField("leaving_since"):
+        world.run(0.5)
+    return world, primary
+
+
+def test_a_drain_with_failover_honours_the_grace_period() -> None:
+    world, primary = stopping_slowly()
+    world.run(60)
+    world.elect()
+    world.run(55)
+    assert world.users() == [primary]
+    world.run(25)
+    assert primary_of(world) != primary and not world.killed and not world.volume.home.HasField("contents_at")
+
+
+def test_an_older_agent_does_not_keep_its_lease_because_it_would_admit_new_containers() -> None:
+    world, _ = stopping_slowly(level=9)
+    world.run(30)
+    assert world.killed
+
+
+@pytest.mark.parametrize("cause", ["unfit", "promoted"])
+def test_the_lease_is_not_renewed_for_an_unfit_node_or_after_a_promotion(cause: str) -> None:
+    world, primary = stopping_slowly()
+    if cause == "unfit":
+        node = copy_of(world.snapshot.nodes[primary])
+        node.status.unfit.spared = 1
+        world.commit("dispatcher", [Update(node)])
+    else:
+        decide(world, promoted_node_id=world.volume.home.next_node_id)
+    world.run(LEASE + 10)
+    assert world.killed and primary not in world.users()
+
+
+def cut_off_while_stopping(seed: int) -> None:
+    world, primary = stopping_slowly(seed)
+    world.run(world.rng.uniform(0, 110))
+    world.cut(primary)
+    world.run(world.rng.uniform(0, 30))
+    if world.rng.random() < 0.5:
+        world.elect()
+    world.run(50)
+    assert primary_of(world) != primary
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_a_host_that_is_cut_off_during_its_grace_period_never_overlaps_with_its_successor(seed: int) -> None:
+    cut_off_while_stopping(seed)
+
+
+@pytest.mark.slow
+def test_a_leader_that_counts_the_grace_period_as_waiting_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+    def since_leaving(self, volume: Volume, steady: float) -> float:
+        return self._leaving.elapsed(volume.id, volume.home.leaving_since.seconds or None, steady)
+
+    monkeypatch.setattr(primaries.VolumePrimaries, "_waited", since_leaving)
+    monkeypatch.setattr(primaries, "failover_time", lambda *_: 0.0)
+    with pytest.raises(AssertionError, match="use the volume at once"):
+        for seed in range(12):
+            cut_off_while_stopping(seed)
+
+
+@pytest.mark.parametrize("defaults", [9, 10])
+def test_services_with_long_grace_periods_stop_first_while_the_site_serves(defaults: int) -> None:
+    world = CopyingWorld(1, failover=30)
+    world.set_defaults(defaults)
+    workers = {}
+    for name, seconds in (("mail", 40), ("video", 120)):
+        spec = copy_of(world.snapshot.services[world.db]).spec
+        spec.task.container.stop_grace_period.FromSeconds(seconds)
+        workers[name] = world.create_service(name, spec)
+    world.run(70)
+    primary = primary_of(world)
+    world.set_availability(primary, AVAILABILITY_DRAIN)
+    world.run(100)
+    assert not world.serving(workers["video"])
+    assert bool(world.serving(workers["mail"])) == bool(world.serving(world.db)) == (defaults == 10)
+    outage = 0
+    for _ in range(120):
+        world.run(1)
+        outage += not world.serving(world.db)
+    assert (outage < 15) == (defaults == 10)
+    assert primary_of(world) != primary and all(map(world.serving, workers.values())) and not world.killed
+
+
+def test_a_database_stops_last_whatever_its_grace_period() -> None:
+    world = CopyingWorld(1)
+    set_grace_period(world, world.db, 300)
+    spec = copy_of(world.snapshot.services[world.db]).spec
+    spec.task.container.stop_grace_period.FromSeconds(60)
+    worker = world.create_service("worker", spec)
+    world.run(400)
+    (db,) = map(copy_of, world.serving(world.db))
+    db.status.open_ports.append(5432)
+    world.report(world.agents[db.node_id], db.id, db.status)
+    decide(world, next_node_id=world.volume.copies[0].node_id)
+    world.run(30)
+    assert world.serving(world.db) and not world.serving(worker)
+
+
+def test_a_cancelled_move_starts_the_services_again_that_stopped_first() -> None:
+    world = CopyingWorld(1)
+    spec = copy_of(world.snapshot.services[world.db]).spec
+    spec.task.container.stop_grace_period.FromSeconds(60)
+    worker = world.create_service("worker", spec)
+    world.run(70)
+    (site,) = world.serving(world.db)
+    decide(world, next_node_id=world.volume.copies[0].node_id)
+    world.run(30)
+    assert list(world.volume.home.stopping_first) == [worker]
+    decide(world, next_node_id="")
+    world.run(60)
+    assert world.serving(worker) and world.serving(world.db) == [site]
+
+
 def live(seed: int, **defects: bool) -> None:
     """Partitions, pauses, drains, moves, new leaders and late answers. The world checks each start of a container."""
     rng = random.Random(seed)
@@ -206,6 +335,7 @@ def live(seed: int, **defects: bool) -> None:
         clock_error=CLOCK_ERROR,
         **defects,
     )
+    set_grace_period(world, world.db, rng.choice((0, 45, 120)))
     world.run(rng.uniform(60, 130))
     for _ in range(30):
         node_id = rng.choice(sorted(world.agents))

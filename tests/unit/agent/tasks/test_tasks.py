@@ -579,6 +579,17 @@ async def test_a_task_that_the_guard_killed_says_so(agents: Agents) -> None:
         assert ("lease" in status.error) == (status.cause == types.TASK_CAUSE_HOST_RESTARTED) == (task_id == "t1")
 
 
+async def test_a_singleton_stays_prepared_until_it_has_its_lease(agents: Agents) -> None:
+    tasks, task = await agents.start(), make_task()
+    task.lease = types.TASK_LEASE_RENEWED
+    tasks.apply(world(task))
+    await agents.host.sink.until("t1", types.TASK_STATE_READY)
+    await idle()
+    assert (tasks.workers["t1"].status.state, tasks.singletons()) == (types.TASK_STATE_READY, ["t1"])
+    agents.host.leases.granted.set()
+    await agents.host.sink.until("t1", RUNNING)
+
+
 async def test_a_task_that_stops_with_its_host_has_that_cause_also_after_the_boot(agents: Agents) -> None:
     tasks = await agents.start()
     tasks.apply(world(make_task()))

@@ -34,11 +34,13 @@ class Node:
         self.volume = types.Volume(id="v1", spec=types.VolumeSpec(name="data"))
         self.volume.spec.copies.failover.CopyFrom(duration(60))
         self.users = {"data": ["c1"], "other": ["c2"]}
+        self.tasks: list[str] = []
         self.reports: list[bool] = []
         self.leases = Leases(
             run,
             run / "log",
             volumes=lambda: [self.volume],
+            tasks=lambda: self.tasks,
             users=lambda: self.users,
             parent_of=lambda _: "/parent",
             on_first=lambda: self.reports.append(self.leases.holds("v1")),
@@ -92,6 +94,36 @@ async def test_a_container_begins_only_with_a_lease(node: Node) -> None:
     node.now += LEASE - 5
     with pytest.raises(Unavailable):
         await node.leases.admit("data")
+
+
+async def test_a_volume_that_keeps_its_lease_for_a_move_admits_no_new_container(node: Node) -> None:
+    await node.answer(node.leases.request(), "v1")
+    node.volume.home.keeps_lease, node.volume.home.leaving_since.seconds = True, 1
+    with pytest.raises(Unavailable, match="is moving"):
+        await node.leases.admit("data")
+
+
+async def test_a_singleton_starts_only_with_a_lease_and_is_guarded_until_the_first_one_expires(node: Node) -> None:
+    node.tasks += ["c1", "t2"]
+    with pytest.raises(Unavailable, match="may run the singleton"):
+        await node.leases.admit_task("t2")
+    await node.leases.answered(dispatcher.Leases(request=node.leases.request(), volume_ids=["v1"], task_ids=node.tasks))
+    await node.leases.admit_task("t2")
+    node.now += 5
+    await node.leases.answered(dispatcher.Leases(request=node.leases.request(), volume_ids=["v1"], task_ids=["t2"]))
+    assert {id_: entry.until for id_, entry in guard.read(node.run).items()} == {"c1": 100 + LEASE, "t2": 105 + LEASE}
+
+
+@pytest.mark.parametrize("is_known", [True, False])
+async def test_a_new_agent_process_neither_extends_nor_drops_the_lease_of_a_singleton(
+    node: Node, monkeypatch: pytest.MonkeyPatch, is_known: bool
+) -> None:
+    earlier = {"t1": guard.Entry("/parent", 90.0)}
+    guard.write(node.run, earlier)
+    monkeypatch.setattr(guard, "has_processes", lambda *_: True)
+    node.tasks, node.users = (["t1"], {"data": ["t1"]}) if is_known else ([], {})
+    await node.answer(node.leases.request(), "v1")
+    assert guard.read(node.run) == earlier
 
 
 async def test_a_container_stays_listed_until_it_is_gone(node: Node) -> None:
