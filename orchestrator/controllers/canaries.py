@@ -62,7 +62,7 @@ def reconcile_canary(own: ServiceView, slots: Sequence[Slot], opened: Collection
     if view is None:
         return Decision(tuple(stop(task) for slot in current if not _lingers(own, slot) for task in slot.current))
     wanted = view.service.spec.mode.replicated.replicas
-    fitting = victims_first([slot for slot in current if not view.is_dirty(slot.newest)])
+    fitting = victims_first(view, [slot for slot in current if not view.is_dirty(slot.newest)])
     stay = fitting[max(0, len(fitting) - wanted) :]
     if not own.service.canary.failure and (what := failures(view, stay, wanted)):
         return Decision((Update(_failed(own, what)),))

@@ -16,13 +16,12 @@ The members of a quorum move only to get apart, one at a time (`separation`).
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from swarm.clock import seconds_of
 from swarm.specs.networking.networks import partner_of
-from swarm.specs.scheduling.constraints import attribute
 from swarm.specs.storage.volumes import keeps_data
 from swarm.v1.types_pb2 import (
     TASK_STATE_FAILED,
@@ -45,6 +44,7 @@ from orchestrator.queries.quorums import is_member, peers_of
 from orchestrator.scheduler.filters import Demand, Refusals, whole_demand
 from orchestrator.scheduler.members import destination_of
 from orchestrator.scheduler.nodes import NodeTally, tally
+from orchestrator.scheduler.spread import BranchKey, branches_of
 from orchestrator.services.update_defaults import parallelism, to_set_parallelism
 from orchestrator.store import Snapshot
 from orchestrator.store.states import is_healthy, is_live
@@ -217,20 +217,19 @@ class _Movable:
         _leave(self.tallies, move.task)
         self.tallies[move.node_id].take(move.task, self.demand.resources, self.demand.avoid)
 
-    def _branches(self) -> Counter[tuple[str, ...]]:
+    def _branches(self) -> Counter[BranchKey]:
         """The number of the service's tasks in each branch of the placement preferences."""
-        counts: Counter[tuple[str, ...]] = Counter()
+        counts: Counter[BranchKey] = Counter()
         if self.preferences:
             for found in self.tallies.values():
                 for branch in self._path(found.node):
                     counts[branch] += found.by_service.get(self.service.id, 0)
         return counts
 
-    def _path(self, node: Node) -> Iterator[tuple[str, ...]]:
-        values = [attribute(node, key) for key in self.preferences]
-        return (tuple(values[: depth + 1]) for depth in range(len(values)))
+    def _path(self, node: Node) -> list[BranchKey]:
+        return branches_of(node, self.preferences)
 
-    def _change(self, branches: Counter[tuple[str, ...]], source: NodeTally, target: NodeTally) -> tuple[int, ...]:
+    def _change(self, branches: Counter[BranchKey], source: NodeTally, target: NodeTally) -> tuple[int, ...]:
         """Half the change of the sum of squares at each level. Negative values mean a more even load."""
         change = [
             0 if left == entered else branches[entered] + 1 - branches[left]

@@ -17,18 +17,21 @@ everywhere, for example while its database is down, its tasks must not gather on
 that keeps failing on one node tries another.
 
 Choosing a node costs O(branches + log nodes), and so does a change of one node.
+
+Scaling down and moves of volumes count a service's tasks in the same tree (`Spread`), so they keep the tasks spread.
 """
 
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable, Mapping
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from swarm.specs.networking.ports import PortKey
 from swarm.specs.scheduling.constraints import attribute
-from swarm.v1.types_pb2 import ServiceRevision, Task
+from swarm.v1.types_pb2 import Node, ServiceRevision, Task
 
 from orchestrator.scheduler.nodes import NodeTally
 from orchestrator.scheduler.volumes.companions import Companions
@@ -37,6 +40,7 @@ from orchestrator.store.task_table import slot_key
 
 Refuses = Callable[[NodeTally], bool]
 Rank = tuple[bool, int, int, int, int, int, int, int, str]
+BranchKey = tuple[str, ...]  # the values of the placement preferences, from the root down to a branch
 
 AVOIDED_FROM = 3  # recent failures of a revision on a node before the node is avoided
 FAILURE_WINDOW = 300.0  # seconds for which a failure counts against its node
@@ -57,6 +61,44 @@ def failing_node(snapshot: Snapshot, task: Task) -> str:
     return nodes.pop() if len(nodes) == 1 else ""
 
 
+def branches_of(node: Node, preferences: Sequence[str]) -> list[BranchKey]:
+    """The branches that contain the node, from the widest to the narrowest."""
+    values = tuple(attribute(node, key) for key in preferences)
+    return [values[: depth + 1] for depth in range(len(values))]
+
+
+class Spread:
+    """The tasks of one service in the tree. `node_ids` has the node of each task."""
+
+    def __init__(self, snapshot: Snapshot, preferences: Sequence[str], node_ids: Iterable[str]) -> None:
+        self._preferences = list(preferences)
+        self._node_ids = list(node_ids)
+        self._paths = {id_: self._path(snapshot.nodes.get(id_) or Node(id=id_)) for id_ in set(self._node_ids)}
+        self._tasks = Counter(branch for id_ in self._node_ids for branch in self._paths[id_])
+
+    def _path(self, node: Node) -> list[BranchKey]:
+        branches = branches_of(node, self._preferences)
+        return [*branches, (*(branches[-1] if branches else ()), node.id)]
+
+    def crowding(self, node: Node) -> list[int]:
+        """The numbers of tasks in the node's branches, and last on the node. The next task belongs where this is lowest."""
+        return [self._tasks[branch] for branch in self._path(node)]
+
+    def most_crowded_first(self) -> list[int]:
+        """The indexes of the tasks, in the order in which removing them keeps the rest most evenly spread.
+
+        Of equally crowded tasks, the later one comes first. This costs one sort for each level of the tree."""
+        order = list(range(len(self._node_ids)))
+        for level in reversed(range(len(self._preferences) + 1)):
+            counted: Counter[BranchKey] = Counter()
+            places = {}
+            for index in order:
+                branch = self._paths[self._node_ids[index]][level]
+                counted[branch] = places[index] = counted[branch] + 1
+            order.sort(key=places.__getitem__)
+        return order[::-1]
+
+
 class PlacementRequest(NamedTuple):
     """The tasks to place, and what affects their ranking of nodes."""
 
@@ -69,7 +111,7 @@ class PlacementRequest(NamedTuple):
 @dataclass
 class _Branch:
     tasks: int = 0  # of the service
-    branches: dict[str, _Branch] = field(default_factory=dict)
+    branches: dict[BranchKey, _Branch] = field(default_factory=dict)
     heap: list[Rank] = field(default_factory=list)  # of a leaf; it may also contain ranks that are outdated
     ranks: dict[str, Rank] = field(default_factory=dict)  # of a leaf's nodes, unless they were refused
 
@@ -91,8 +133,8 @@ class SpreadTree:
         self.remove(node_id)
         leaf = self._root
         path = [leaf]
-        for key in self._preferences:
-            leaf = leaf.branches.setdefault(attribute(tally.node, key), _Branch())
+        for key in branches_of(tally.node, self._preferences):
+            leaf = leaf.branches.setdefault(key, _Branch())
             path.append(leaf)
         for branch in path:
             branch.tasks += tasks

@@ -1,9 +1,9 @@
 """Replicated services have as many slots as their spec says, or as autoscaling has chosen.
 
 New slots get the lowest free numbers. A slot whose task is still stopping is not free. But a service with data waits for it,
-because another slot would not find that data. Scaling down first stops tasks that do not run, then tasks on the nodes with the
-most tasks of the service, then the highest slot numbers. A service with volumes always stops the highest slots, because the
-lowest have its oldest data.
+because another slot would not find that data. Scaling down first stops tasks that do not run, then tasks in the zones and on
+the nodes with the most tasks of the service (`scheduler.spread`), then the highest slot numbers. A service with volumes always
+stops the highest slots, because the lowest have its oldest data.
 
 An ordered service adds a slot only when all lower ones are ready, and stops the highest only when the one before has stopped.
 """
@@ -21,6 +21,7 @@ from swarm.v1.types_pb2 import Service
 from orchestrator.controllers.modes.mode import Arrangement, Mode
 from orchestrator.controllers.service_view import ServiceView, Slot, stop
 from orchestrator.queries.pods import main_of
+from orchestrator.scheduler.spread import Spread
 from orchestrator.scheduler.volumes.primaries import local_volumes
 from orchestrator.store import Change, Snapshot
 from orchestrator.store.states import is_ended, is_healthy
@@ -44,7 +45,7 @@ class Replicated(Mode):
         surplus = len(claimed) + len(view.idle) - self.desired(view.snapshot, view.service)
         is_ordered = view.service.spec.ordered
         if surplus > 0:
-            victims = victims_first([*claimed, *view.slots(view.idle)])
+            victims = victims_first(view, [*claimed, *view.slots(view.idle)])
             if is_ordered or any(local_volumes(view.snapshot, view.whole_spec, with_fresh=False)):
                 victims.sort(key=lambda slot: -slot.current[0].slot)
             victims = victims[:surplus]
@@ -72,16 +73,25 @@ def _next_in_order(missing: Iterator[int], claimed: Sequence[Slot]) -> Iterator[
             yield number
 
 
-def victims_first(claimed: Sequence[Slot]) -> list[Slot]:
+def victims_first(view: ServiceView, claimed: Sequence[Slot]) -> list[Slot]:
     """The slots in the order in which scaling down stops them."""
-    by_node: dict[str, list[Slot]] = {}
+
+    def most_crowded_first(slots: Sequence[Slot]) -> list[Slot]:
+        spread = Spread(view.snapshot, view.whole_spec.placement.spread, (slot.current[0].node_id for slot in slots))
+        return [slots[index] for index in spread.most_crowded_first()]
+
+    running: list[Slot] = []
+    others: list[Slot] = []
     for slot in sorted(claimed, key=lambda slot: slot.key):
-        by_node.setdefault(slot.current[0].node_id, []).append(slot)
-    crowd = {slot.key: rank for members in by_node.values() for rank, slot in enumerate(members)}
+        (running if _runs(slot) else others).append(slot)
+    if others:
+        others = sorted(filterfalse(_runs, most_crowded_first(running + others)), key=_progress)
+    return others + most_crowded_first(running)
 
-    def worth(slot: Slot) -> tuple[bool, int, int, int]:
-        runs = any(is_healthy(task) for task in slot.current)
-        progress = max(0 if is_ended(task) else int(task.status.state) for task in slot.current)
-        return runs, 0 if runs else progress, -crowd[slot.key], -slot.current[0].slot
 
-    return sorted(claimed, key=worth)
+def _runs(slot: Slot) -> bool:
+    return any(is_healthy(task) for task in slot.current)
+
+
+def _progress(slot: Slot) -> int:
+    return max(0 if is_ended(task) else int(task.status.state) for task in slot.current)

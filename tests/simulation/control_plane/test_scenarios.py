@@ -105,6 +105,28 @@ def test_scaling_down_gives_up_the_fullest_nodes_and_forgets_the_tasks() -> None
     assert {task.slot for task in world.tasks(web)} == {1}
 
 
+@pytest.mark.parametrize(("zones", "most"), [("abab", 4), ("abbb", 8)])
+def test_scaling_down_keeps_the_zones_even(zones: str, most: int) -> None:
+    world = World(2)
+    world.run(1)
+    zone_of = dict(zip(("n1", "n2", "n3", "n4"), zones, strict=True))
+    for node_id, zone in zone_of.items():
+        node = copy_of(world.snapshot.nodes[node_id])
+        node.spec.labels["zone"] = zone
+        node.spec.availability = AVAILABILITY_ACTIVE if zone == "a" else AVAILABILITY_PAUSE
+        world.commit("api", [Update(node)])
+    spec = service_spec(most // 2)
+    spec.task.placement.spread.append("node.labels.zone")
+    web = world.create_service("web", spec)
+    world.run(10)
+    for node_id in zone_of:
+        world.set_availability(node_id, AVAILABILITY_ACTIVE)
+    for replicas in (most, most // 2):
+        world.scale(web, replicas)
+        world.run(10)
+        assert Counter(zone_of[task.node_id] for task in world.serving(web)) == dict.fromkeys("ab", replicas // 2)
+
+
 def test_scaling_down_takes_tasks_that_do_not_run_first() -> None:
     world = World(3)
     spec = service_spec(4)

@@ -181,7 +181,7 @@ def test_a_drain_sends_no_volume_to_a_node_with_the_maximum_of_replicas() -> Non
     assert drain(world(*spread, node(3), service("web", ""), task(1, "n3", "web"))) == {"data-1": "n3"}
 
     db.spec.mode.replicated.replicas, db.spec.task.placement.max_replicas_per_node = 3, 2
-    assert drain(world(*spread, task(3, "n1"), node(3))) == {"data-1": "n2", "data-3": "n3"}
+    assert drain(world(*spread, task(3, "n1"), node(3))) == {"data-1": "n3", "data-3": "n2"}
 
 
 def test_a_missing_volume_does_not_move() -> None:
