@@ -74,6 +74,7 @@ nav:
       - reference/git.md
       - reference/clones.md
       - reference/services.md
+      - reference/clusters.md
       - reference/logs.md
       - reference/https.md
       - reference/failover.md
