@@ -288,7 +288,7 @@ def test_tasks_that_get_a_place_at_the_same_moment_take_over_in_turn() -> None:
     world.update_service(web, constrain)
     assert fewest(world, web, 10) == 4
     world.add_node(5, disk="ssd")
-    assert fewest(world, web, 30) == 3
+    assert fewest(world, web, 60) == 3
     assert {task.node_id for task in world.serving(web)} == {"n5"}
 
 

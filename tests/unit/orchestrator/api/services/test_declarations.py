@@ -56,7 +56,7 @@ def test_labels_without_effect_get_a_warning(swarm: Swarm) -> None:
     assert "is a job" in said("create -d --name job --mode replicated-job --label swarm.quorum=db web")
     assert "only member" in said("create -d --name one --label swarm.quorum=db web")
     assert "neither true nor false" in said("create -d --name beat --label swarm.singleton=always web")
-    assert "Warning" not in said("create -d --name db --replicas 5 --label swarm.quorum=db web")
+    assert "Warning" not in said("create -d --name db --replicas 5 --label swarm.quorum=db --health-cmd true web")
     assert "from 5 to 3 members" in said("scale -d db=3")
 
 

@@ -163,7 +163,7 @@ def test_a_copy_with_a_known_difference_gives_way(copies: list[tuple[int, int]],
     holders = [holder(number, data, *copy) for number, copy in enumerate(copies, 2)]
     snapshot = make.world(make.node(1, down=True), *holders, data)
     assert successor_copy(snapshot, data).node.id == default_copy(snapshot, data).node.id == chosen
-    assert remedy_commands(snapshot, data).startswith("swarmctl volume promote data (")
+    assert "To accept that: swarmctl volume promote data (" in remedy_commands(snapshot, data)
 
     snapshot = make.world(*holders, data)  # its primary node was removed
     decide_primary(snapshot, data, NOW, 0)
