@@ -92,8 +92,8 @@ def move(
     deadline = time.monotonic() + seconds if seconds is not None else float("inf")
     wait_for_volumes(context, response.volumes, deadline, quiet=options.quiet)
     wait.wait(managers, response.service, quiet=options.quiet, timeout=seconds)
-    if response.volumes and (downtime := _downtime(managers, response.service)) is not None:
-        output.line(f"The service was down for {downtime:.1f}s")
+    if response.volumes and (downtime := _downtime(managers, response.service, "The service")):
+        output.line(downtime)
 
 
 @dataclass
@@ -134,7 +134,7 @@ def drain(context: typer.Context, node: Node, *, options: DrainFlags) -> None:
             service = get_service(managers, name)
             if mode_name(service.spec) == "replicated" and not service.stopped:
                 wait.wait(managers, service, quiet=options.quiet, timeout=seconds)
-                output.line(f"{name} was down for {_downtime(managers, service) or 0:.1f}s")
+                output.line(_downtime(managers, service, name) or f"{name} was down for 0.0s")
     output.line(node)
 
 
@@ -237,12 +237,19 @@ def _failure_message(managers: Managers, name: str, planned: types.VolumeHome) -
     return f"volume {name} did not move, and the service keeps running where it was; {why}"
 
 
-def _downtime(managers: Managers, service: types.Service) -> float | None:
-    """How many seconds the slot of the service's newest task had no running task."""
+def _downtime(managers: Managers, service: types.Service, subject: str) -> str:
+    """Says how long the slot of the service's newest task had no running task. Empty if that is not known.
+
+    `subject` names the service. If other replicas kept running, the sentence names the slot instead."""
     request = control.ListTasksRequest(filters=[control.Filter(key="service", value=service.id)])
     tasks = managers.call(lambda stub: stub.ListTasks, request).tasks
     ran = [task for task in tasks if task.status.HasField("running_since")]
     newest = max(ran, key=lambda task: seconds_of(task.status.running_since), default=types.Task())
     started, slot = seconds_of(newest.status.running_since), [task for task in ran if task.slot == newest.slot]
     ended = [seconds_of(task.status.at) for task in slot if task.status.state >= types.TASK_STATE_COMPLETE]
-    return max(0.0, started - max(ended)) if ended else None
+    if not ended:
+        return ""
+    running = (task for task in ran if task.status.state == types.TASK_STATE_RUNNING)
+    if any(seconds_of(task.status.running_since) < max(ended) for task in running):
+        subject = task_name(newest.service_name, newest.slot, newest.node_id)
+    return f"{subject} was down for {max(0.0, started - max(ended)):.1f}s"
