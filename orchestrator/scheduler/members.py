@@ -7,11 +7,12 @@ itself still runs.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 
 from swarm.v1.types_pb2 import Node, Service
 
-from orchestrator.queries.quorums import Member, MemberId, members_in, peers_of
+from orchestrator.queries.quorums import Member, MemberId, is_member, members_in, peers_of
+from orchestrator.scheduler.spread import Spread
 from orchestrator.scheduler.volumes.placement import volumes_with_primary
 from orchestrator.store import Snapshot
 from orchestrator.store.states import is_live
@@ -44,3 +45,16 @@ class Crowds:
     def at(self, node: Node) -> tuple[int, int]:
         """The number of members on the node, and in its zone. A node without a zone is one by itself."""
         return self._nodes[node.id], self._zones[zone_of(node)] or self._nodes[node.id]
+
+
+def ranking_for_move(
+    snapshot: Snapshot, service: Service, leaving: Collection[MemberId]
+) -> Callable[[Node], list[int]]:
+    """Ranks nodes for slots that move with their volumes, as the scheduler ranks them for a new task. The lowest is best.
+
+    The other members of a quorum count first, and then the service's other replicas."""
+    places = destinations(snapshot, service)
+    crowds = Crowds(snapshot, places if is_member(snapshot, service) else {}, leaving)
+    replicas = (node_id for id_, node_id in places.items() if node_id and id_[0] == service.id and id_ not in leaving)
+    spread = Spread(snapshot, service.spec.task.placement.spread, replicas)
+    return lambda node: [*crowds.at(node), *spread.crowding(node)]

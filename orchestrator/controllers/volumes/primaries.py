@@ -38,7 +38,7 @@ from swarm.feature_levels import COMPARISONS, STOP_RULE, has_defaults, level_of_
 from swarm.leases import TAKEOVER_DELAY
 from swarm.specs.storage.volumes import has_contents, has_lost, has_primary
 from swarm.task_causes import is_out_of_service
-from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, Node, Service, Task, Volume, VolumeCopy, VolumeHome
+from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, Node, Task, Volume, VolumeCopy, VolumeHome
 
 from orchestrator.controllers.disruption import holding_on
 from orchestrator.controllers.leases import Stopwatch
@@ -47,8 +47,7 @@ from orchestrator.controllers.volumes.copies import can_receive, can_run, choose
 from orchestrator.controllers.volumes.stopping import stop_time, stopping_first
 from orchestrator.queries.gaps import gap_ends
 from orchestrator.queries.quorums import is_member, member_id
-from orchestrator.scheduler.members import Crowds, destinations
-from orchestrator.scheduler.spread import Spread
+from orchestrator.scheduler.members import ranking_for_move
 from orchestrator.scheduler.volumes.contents import (
     Candidate,
     awaited_node,
@@ -453,22 +452,10 @@ def drain_target(snapshot: Snapshot, volume: Volume) -> str:
     nodes = [copy.node for copy in copies_of(snapshot, volume)] + rank(snapshot, volume, {volume.home.node_id})
     beside = _nodes_of_siblings(snapshot, volume)
     leaving = [member_id(task) for task in _tasks_with(snapshot, volume, volume.home.node_id)]
-    crowds = [Crowds(snapshot, destinations(snapshot, service), leaving) for service in users_of(snapshot, volume)]
-    spreads = [_other_replicas(snapshot, service, volume) for service in users_of(snapshot, volume)]
-    nodes.sort(key=lambda node: [spread.crowding(node) for spread in spreads])
-    nodes.sort(key=lambda node: (node.id not in beside, max((each.at(node) for each in crowds), default=(0, 0))))
+    rankings = [ranking_for_move(snapshot, service, leaving) for service in users_of(snapshot, volume)]
+    nodes.sort(key=lambda node: (node.id not in beside, max((crowding(node) for crowding in rankings), default=[])))
     fit = (node.id for node in nodes if can_receive(node) and can_run(node, demands))
     return next((node_id for node_id in fit if not any(_is_full(snapshot, each, node_id) for each in together)), "")
-
-
-def _other_replicas(snapshot: Snapshot, service: Service, volume: Volume) -> Spread:
-    """Where the replicas that do not use the volume are, or will be after their own moves."""
-    spec, nodes = service.spec, {}
-    for task in filter(is_wanted, snapshot.tasks.of_service(service.id)):
-        used = list(volumes_with_primary(snapshot, spec.task, spec.name, task.slot))
-        if all(each.id != volume.id for each in used):
-            nodes[task.slot] = next((each.home.next_node_id for each in used), "") or task.node_id
-    return Spread(snapshot, spec.task.placement.spread, filter(None, nodes.values()))
 
 
 def _is_full(snapshot: Snapshot, volume: Volume, node_id: str) -> bool:

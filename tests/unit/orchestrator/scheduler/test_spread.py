@@ -43,11 +43,11 @@ def test_the_work_for_each_task_does_not_grow_with_the_service() -> None:
         assert len(Spread(snapshot, PREFERENCES, node_ids).most_crowded_first()) == 3000
 
 
-def targets(places: str, replicas: list[str], *, source: str = "data-{{.Task.Slot}}") -> Counter[str]:
-    """Where the volumes go if n1 is drained. `places` has the zone of each node, and `replicas` the node of each task."""
+def targets(places: list[str], replicas: list[str], *, source: str = "data-{{.Task.Slot}}") -> Counter[str]:
+    """Where the volumes go if n1 is drained. `places` are those of the nodes, and `replicas` has the node of each task."""
     service, hosts = make.service(volume=source), nodes(*places)
     service.spec.mode.replicated.replicas = len(replicas)
-    service.spec.task.placement.spread.append("node.labels.zone")
+    service.spec.task.placement.spread.append("node.labels.rack")
     tasks = [make.task(slot, node_id) for slot, node_id in enumerate(replicas, 1)]
     drained, ids = types.NodeSpec(availability=types.AVAILABILITY_DRAIN), iter("uvwxyz")
     changes = follow_drain(make.world(*hosts, service, *tasks), hosts[0], drained, 2000.0, ids=ids.__next__)
@@ -57,14 +57,14 @@ def targets(places: str, replicas: list[str], *, source: str = "data-{{.Task.Slo
 @pytest.mark.parametrize(
     ("places", "replicas", "expected"),
     [
-        pytest.param("aaaa", ["n1", "n2", "n3"], ["n4"], id="a node without a replica"),
-        pytest.param("abba", ["n1", "n2"], ["n4"], id="a zone without a replica"),
-        pytest.param("aaa", ["n1", "n1"], ["n2", "n3"], id="replicas on their way count"),
+        pytest.param(["ax"] * 4, ["n1", "n2", "n3"], ["n4"], id="a node without a replica"),
+        pytest.param(["ax", "ay", "by", "ax"], ["n1", "n2"], ["n4"], id="the preference of the service"),
+        pytest.param(["ax"] * 3, ["n1", "n1"], ["n2", "n3"], id="replicas on their way count"),
     ],
 )
 def test_a_drain_keeps_replicas_with_their_own_volumes_spread(places, replicas, expected) -> None:
     assert targets(places, replicas) == Counter(expected)
 
 
-def test_a_moving_replica_does_not_count_against_its_own_zone() -> None:
-    assert targets("aab", ["n1"], source="data") == {"n2": 1}
+def test_a_moving_replica_does_not_count_against_its_own_rack() -> None:
+    assert targets(["ax", "ax", "ay"], ["n1"], source="data") == {"n2": 1}
