@@ -38,6 +38,7 @@ nav:
           - guides/kubernetes.md
           - guides/services.md
           - guides/jobs.md
+          - guides/clusters.md
           - guides/secrets.md
           - guides/https.md
           - guides/networks.md

@@ -28,11 +28,13 @@ ELSEWHERE = {
     "web",
     "signed",
     "django",
+    "etcd",
     "first-site",
     "guestbook",
     "hello",
     "postgres-ha",
     "production",
+    "queue",
     "traefik",
     "volume-plugin",
 }  # parts of the others, and what other tests deploy
