@@ -65,6 +65,11 @@ SHARDS = (
         "cluster/servers/test_containers.py cluster/servers/test_drift.py cluster/servers/test_shutdown.py",
         f"{_SERVERS} agent/node/*",
     ),
+    Shard(
+        "clusters",
+        "cluster/test_examples_clusters.py cluster/servers/test_clusters.py",
+        f"{_CORE} {_SERVERS} compose-examples/etcd/* compose-examples/queue/* tests/support/clusters.py",
+    ),
     Shard("servers", "cluster/servers/*test_*", f"{_SERVERS} agent/node/*"),
     Shard("soak", "cluster/test_soak.py", f"{_RELEASES} tests/soak/* compose-examples/production/*"),
     Shard(
