@@ -1,6 +1,6 @@
 """The replicated log: `pysyncobj` with our own journal, transport, snapshots and a corrected core.
 
-Begin with `core`, which has the order of one tick. The rest of the manager uses only `RaftNode` of `node`.
+Begin with `core`, which has the order of one tick. The manager's process runs the log through `RaftNode` of `node`.
 It imports only `orchestrator.consensus` and `swarm`. docs/internals/raft.md describes its guarantees.
 """
 

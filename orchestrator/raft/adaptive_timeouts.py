@@ -44,7 +44,9 @@ class ResponseTimes:
 
 
 class AdaptiveTimings:
-    """See the module's description. `timings` are in use now, and fit responses that take `delay` seconds."""
+    """Chooses timings that fit the members' response times.
+
+    `timings` are in use now, and fit responses that take `delay` seconds."""
 
     def __init__(self, usual: Timings) -> None:
         self.timings = self._usual = usual

@@ -28,7 +28,9 @@ _TAKE_BYTES_PER_TICK = 4 << 20
 
 
 class Commands(Handover):
-    """Commands. Everything except `propose` runs on the tick thread."""
+    """Appends proposals, applies committed entries and answers the callers.
+
+    Everything except `propose` runs on the tick thread."""
 
     machine: StateMachine
 
@@ -45,7 +47,9 @@ class Commands(Handover):
         self.links.post(_nothing)
 
     def _checkCommandsToApply(self) -> None:
-        """Overrides the library, which loses track of commands that it forwards to the leader (defect M)."""
+        """Takes the queued commands, a bounded number per tick.
+
+        This overrides the library, which loses track of commands that it forwards to the leader (defect M)."""
         if self.is_handing_over() and self.role is Role.LEADER:
             return  # the commands stay queued until the handover has ended
         commands, taken = self.command_queue(), 0

@@ -30,7 +30,7 @@ _QUIET_COOLDOWN = 30  # after a snapshot, a quiet log triggers no other one for 
 
 
 class Compaction(Configurations):
-    """Snapshots, on the tick thread."""
+    """Takes snapshots, and installs those from the leader. Runs on the tick thread."""
 
     machine: StateMachine
     snapshots: SnapshotStore

@@ -29,7 +29,7 @@ Change = Callable[[pb.RaftConfiguration], pb.RaftConfiguration]
 
 
 class Configurations(Replication):
-    """Membership, on the tick thread."""
+    """Changes the members of the running log. Runs on the tick thread."""
 
     links: Links
     _observer: Observer

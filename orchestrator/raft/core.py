@@ -49,7 +49,7 @@ class _Wait:
 
 
 class Core(Quiet):
-    """See the module's description."""
+    """One member of the log, with its state machine and its snapshots. Runs on one thread, in ticks."""
 
     def __init__(
         self,
@@ -308,7 +308,7 @@ class Core(Quiet):
             self.last_response[node] = self.clock()
 
     def peer_gone(self, node_id: str) -> None:
-        """Another member's connection to us broke."""
+        """Handles a broken connection from another member. It matters only if that member is our leader."""
         if self.leader_node is not None and self.leader_node.id == node_id and self.role is Role.FOLLOWER:
             self._leader_connection_broke()
 

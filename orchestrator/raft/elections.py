@@ -35,7 +35,7 @@ _UNREACHABLE_ELECTIONS = 3  # a member that was silent for this many election ti
 
 
 class Elections(Engine):
-    """Elections, on the tick thread."""
+    """Decides when an election begins, and handles the votes. Runs on the tick thread."""
 
     history: membership.History
 

@@ -38,7 +38,7 @@ class _Transfer:
 
 
 class Handover(Compaction):
-    """Leadership transfer, on the tick thread."""
+    """Transfers the leadership to another voter. Runs on the tick thread."""
 
     def __init__(self, *arguments: Any) -> None:
         self._transfer: _Transfer | None = None

@@ -44,7 +44,7 @@ def _name(sequence: int) -> str:
 
 
 class Journal(LibraryJournal):  # type: ignore[misc]
-    """See the module's description. Used by one thread."""
+    """Stores the log, the term and the vote on disk, by the rules in the module's description. Used by one thread."""
 
     def __init__(
         self,
@@ -238,7 +238,9 @@ class Journal(LibraryJournal):  # type: ignore[misc]
         self.deleteEntriesTo(max(0, index - keep - first))
 
     def start_new_segment(self) -> None:
-        """Called after a snapshot is stored, so that the current segment can be removed later."""
+        """Starts a new segment, unless the current one is small.
+
+        Called after a snapshot is stored, so that the current segment can be removed later."""
         if self._offset > _SMALL_SEGMENT:
             self.sync()
             self._roll()

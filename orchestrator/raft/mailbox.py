@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 
 class Mailbox:
-    """Call `open` on the event loop before the first `post`."""
+    """Passes actions from other threads to the event loop. Call `open` on the event loop before the first `post`."""
 
     def __init__(self) -> None:
         self._waiting: deque[tuple[Callable[..., None], tuple[Any, ...]]] = deque()

@@ -204,24 +204,28 @@ class RaftNode(Consensus):
     # ---- from the tick thread to the event loop
 
     def disk_begins(self, peers: list[str], message: pb.RaftMessage) -> None:
-        """Called by the core on the tick thread."""
+        """Starts the keepalives to `peers` while the tick thread waits for the disk. Called by the core on the tick thread."""
         self._presence.begin(peers, message)
 
     def disk_ended(self) -> None:
-        """Called by the core on the tick thread."""
+        """Stops the keepalives, because the disk has responded. Called by the core on the tick thread."""
         self._presence.end()
 
     def leadership_changed(self, leadership: Leadership) -> None:
-        """Called by the core on the tick thread."""
+        """Passes the new leadership to the event loop. Called by the core on the tick thread."""
         self._mailbox.post(self._set_leadership, leadership)
 
     def configuration_changed(self, configuration: pb.RaftConfiguration) -> None:
-        """Called by the core on the tick thread."""
+        """Passes the new configuration to the event loop, and its lost members to the links.
+
+        Called by the core on the tick thread."""
         self._links.lost = frozenset(configuration.lost)
         self._mailbox.post(self._set_configuration, configuration)
 
     def _is_stalled(self) -> bool:
-        """Never the only member, because no other manager could take over."""
+        """Whether this member's log has stopped advancing.
+
+        The only member never counts as stalled, because no other manager could take over."""
         return self._stalls.is_stalled and len(self._configuration.members) > 1
 
     def _stall_changed(self) -> None:

@@ -41,7 +41,7 @@ class Proposal:
         self._lock = threading.Lock()
 
     def begin(self) -> bool:
-        """Called just before the command is appended to the log. False if the caller has given up."""
+        """Marks the proposal as appended, just before its command is. False if the caller has given up."""
         with self._lock:
             if self.stage is not Stage.QUEUED:
                 return False
@@ -71,7 +71,7 @@ class Proposal:
         )
 
     def __call__(self, _result: object, reason: int) -> None:
-        """The library calls this if its queue is full."""
+        """Fails the proposal. The library calls this if its queue is full."""
         if reason == FAIL_REASON.QUEUE_FULL:
             self.end(
                 ResourceExhausted("too many writes are waiting on this manager; nothing was written, repeat later")

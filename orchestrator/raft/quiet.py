@@ -22,7 +22,7 @@ from orchestrator.raft.engine import MemberNode, Role
 
 
 class Quiet(Commands):
-    """Pauses, on the tick thread."""
+    """Pauses the heartbeats while nothing is written. Runs on the tick thread."""
 
     def __init__(self, *arguments: Any) -> None:
         self.paused_until = 0.0  # when the next heartbeat is due; 0: there is no pause
@@ -101,5 +101,7 @@ class Quiet(Commands):
                 self._ask_to_check(self.leader_node)
 
     def _ask_to_check(self, node: MemberNode) -> None:
-        """Not with `send_message`: there is no response whose delay could be measured."""
+        """Sends `CheckLeader` to a member.
+
+        It bypasses `send_message`, because there is no response whose delay could be measured."""
         self.links.transmit(node.id, pb.RaftMessage(check_leader=pb.CheckLeader()))

@@ -21,7 +21,7 @@ class _Read:
 
 
 class Reads:
-    """The reads that wait for this proof."""
+    """The reads that wait until the leader has proved that it still leads."""
 
     def __init__(self) -> None:
         self._new: list[Done] = []

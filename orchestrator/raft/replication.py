@@ -72,7 +72,7 @@ class Conflict(InternalError):
 
 
 class Replication(Elections):
-    """Replication, on the tick thread."""
+    """Sends entries from the leader, and accepts them on a follower. Runs on the tick thread."""
 
     snapshot: Snapshot | None
 

@@ -12,7 +12,7 @@ from orchestrator.raft.framing import BUNDLE_MESSAGES
 
 
 class Session:
-    """See the module's description."""
+    """The queue of responses to one member, on the stream that it opened."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop

@@ -70,7 +70,7 @@ class SnapshotStore:
     def __init__(
         self, directory: Directory, sealer: Sealer | None = None, *, yield_cpu: Callable[[], None] = lambda: None
     ) -> None:
-        """`write` calls `yield_cpu` after each block, so that the other threads can run."""
+        """Keeps the snapshots in `directory`. `write` calls `yield_cpu` after each block, so that the other threads can run."""
         self._directory = directory
         self._sealer = sealer
         self._yield_cpu = yield_cpu

@@ -15,7 +15,9 @@ CHECKS = round(LONGEST / INTERVAL)  # they are counted, so a pause of the whole 
 
 
 class StallWatch:
-    """`changed` is called on the event loop when `is_stalled` has changed."""
+    """Notices that this member's log has stopped advancing.
+
+    `changed` is called on the event loop when `is_stalled` has changed."""
 
     def __init__(self, changed: Callable[[], None]) -> None:
         self._changed = changed
@@ -24,7 +26,7 @@ class StallWatch:
         self.is_stalled = False
 
     def advanced(self) -> None:
-        """Called by the tick thread."""
+        """Records that the log has advanced. Called by the tick thread."""
         self._missed = 0
 
     def start(self) -> None:

@@ -40,10 +40,10 @@ _IMPLIED = (
 
 
 class AuditLog:
-    """All methods are safe on any thread. Records are kept serialised, which saves memory."""
+    """The audit records of the swarm. All methods are safe on any thread. Records are kept serialised, which saves memory."""
 
     def __init__(self, records: Iterable[bytes] = ()) -> None:
-        """`records` is what `all` returned."""
+        """Starts with `records`, which are what `all` returned."""
         self._shares: defaultdict[str, deque[tuple[int, bytes]]] = defaultdict(deque)
         self._bytes: Counter[str] = Counter()
         self._newest = 0
@@ -66,7 +66,7 @@ class AuditLog:
                 self._bytes[share] -= len(self._shares[share].popleft()[1])
 
     def changes_since(self, at: Timestamp) -> list[AuditRecord]:
-        """The oldest first."""
+        """The records of changes from the time `at` on, the oldest first."""
         with self._lock:
             kept = list(self._shares[CHANGE])
         records = (AuditRecord.FromString(data) for _, data in reversed(kept))
@@ -123,7 +123,7 @@ def _describe(change: ObjectChange, level: int) -> tuple[str, str, str] | None:
 
 
 def _of_stack(old: stacks.Stack, new: stacks.Stack) -> tuple[str, str, str] | None:
-    """Only the settings that no release describes."""
+    """The action, target and detail for a changed stack, or None. It covers only the settings that no release describes."""
     settings = {"x-release": old.policy != new.policy, "scheduled rehearsal": old.scheduled != new.scheduled}
     changed = [name for name, differs in settings.items() if differs]
     return ("stack update", new.spec.name, ", ".join(changed)) if changed else None

@@ -35,7 +35,9 @@ def acyclic(kind: T) -> T:
 
 
 def exempt_store() -> None:
-    """From now on, the collector ignores all that exists now, and the objects of stores. Call it when a manager has started."""
+    """Makes the collector ignore all objects that exist now, and all later objects of stores.
+
+    Call it when a manager has started."""
     gc.collect()
     gc.freeze()
     gc.set_threshold(*THRESHOLDS)
@@ -44,8 +46,10 @@ def exempt_store() -> None:
 
 
 def _hide_new(phase: str, _: object) -> None:
-    """No other thread may run while we hold the young objects. It may be filling a tuple, and Python raises SystemError if
-    that has a second reference. So the steps are lazy, and one call runs them all without any Python code."""
+    """Hides the new objects of exempt types from the collector when a collection starts.
+
+    No other thread may run while we hold the young objects. It may be filling a tuple, and Python raises SystemError if that
+    has a second reference. So the steps are lazy, and one call runs them all without any Python code."""
     if phase == "start":
         young: list[object] = []
         fetch = map(young.extend, map(gc.get_objects, [0]))

@@ -52,7 +52,7 @@ def wrap_key(key: Key) -> store_pb2.ObjectKey:
 
 
 def unwrap_key(key: store_pb2.ObjectKey) -> Key:
-    """Raises NewerVersion if this program does not know the kind."""
+    """The kind and the id in a stored key. Raises NewerVersion if this program does not know the kind."""
     kind = KINDS.get(key.kind)
     if kind is None:
         raise NewerVersion(f"the log names an object of the unknown kind {key.kind!r}; update this manager")

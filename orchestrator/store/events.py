@@ -107,7 +107,9 @@ def _node_fields(node: types.Node) -> dict[str, str]:
 
 
 def _of_service(old: types.Service | None, new: types.Service | None, snapshot: Snapshot) -> Described:
-    """A service counts as removed as soon as the removal is requested. Its tasks stop a little later."""
+    """Yields the event for a change of a service.
+
+    A service counts as removed as soon as the removal is requested. Its tasks stop a little later."""
     service = new or old
     assert service is not None
     attributes = {"name": service.spec.name}
@@ -137,7 +139,7 @@ def _service_fields(service: types.Service) -> dict[str, str]:
 
 
 def _canary(canary: types.Canary) -> str:
-    """`revision 4 x2`, or `none`."""
+    """Describes a canary, for example `revision 4 x2` or `none`."""
     if not canary.tasks:
         return "none"
     share = f" at {canary.percent}%" if canary.HasField("percent") else ""
@@ -182,7 +184,9 @@ def task_attributes(task: types.Task, snapshot: Snapshot) -> dict[str, str]:
 
 
 def _differences(old: Mapping[str, str], new: Mapping[str, str]) -> dict[str, str]:
-    """`{"state.old": "ready", "state.new": "down"}` if only the state differs."""
+    """The old and new values of the fields that differ.
+
+    For example `{"state.old": "ready", "state.new": "down"}` if only the state differs."""
     found: dict[str, str] = {}
     for name, value in new.items():
         if old.get(name, "") != value:
@@ -191,7 +195,9 @@ def _differences(old: Mapping[str, str], new: Mapping[str, str]) -> dict[str, st
 
 
 def _word(enum: Any, value: int) -> str:
-    """`NODE_STATE_DOWN` → `down`. Empty for a value that is unset, or that a newer version wrote."""
+    """An enum's value as a word: `NODE_STATE_DOWN` gives `down`.
+
+    Empty for a value that is unset, or that a newer version wrote."""
     names = enum.DESCRIPTOR.values_by_number
     prefix = names[0].name.removesuffix("UNSPECIFIED")
     return str(names[value].name).removeprefix(prefix).lower() if value and value in names else ""

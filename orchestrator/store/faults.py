@@ -24,7 +24,9 @@ class Fault(NamedTuple):
 
 
 class Faults:
-    """`found` has the faults of the last round, and any thread may read it. `raises`: guards catch nothing."""
+    """Collects the exceptions that guards catch in each round.
+
+    `found` has the faults of the last round, and any thread may read it. If `raises` is set, guards catch nothing."""
 
     def __init__(self, *, raises: bool = False) -> None:
         self.found: tuple[Fault, ...] = ()
@@ -33,17 +35,19 @@ class Faults:
         self._logged: set[tuple[str, str]] = set()  # one bug may hit thousands of objects in each round
 
     def fork(self) -> Faults:
-        """For one round that may run beside others. All forks together log each bug once."""
+        """A new `Faults` for one round that may run beside others. All forks together log each bug once."""
         forked = Faults(raises=self._raises)
         forked._logged = self._logged
         return forked
 
     def guard(self, step: str, kind: Kind[Any] | None = None, id_: str = "") -> Guard:
-        """The block must do what may raise before it changes any state that other objects share."""
+        """A context manager that records an exception in its block as a fault.
+
+        The block must do what may raise before it changes any state that other objects share."""
         return Guard(self, step, kind, id_)
 
     def caught(self, fault: Fault, error: Exception) -> bool:
-        """Returns whether the round continues."""
+        """Records a fault, and logs it if it is new. Returns whether the round continues."""
         if self._raises:
             return False
         self._new[fault] = None
@@ -59,7 +63,9 @@ class Faults:
 
 
 class Guard(NamedTuple):
-    """Not a generator, which would cost several times as much for each task."""
+    """The context manager that `Faults.guard` returns.
+
+    It is not a generator, which would cost several times as much for each task."""
 
     faults: Faults
     step: str

@@ -23,7 +23,7 @@ Difference = frozenset[tuple[str, int]]  # the kinds that differ, each with the 
 
 
 def hashes_of(snapshot: Snapshot) -> dict[str, int]:
-    """64 bits for each kind, by its name. It reads every object, so it also notices one that was changed in place."""
+    """A hash of 64 bits for each kind, by its name. It reads every object, so it also notices one that was changed in place."""
     hashes = dict.fromkeys(KINDS, 0)
     obj: Any
     for name, kind in KINDS.items():

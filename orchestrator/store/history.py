@@ -24,7 +24,9 @@ _Kept = tuple[int, int, bytes]  # the index of the entry, the position among all
 
 
 class History:
-    """All methods are safe on any thread. Events are kept serialised, which takes a fraction of a message's memory."""
+    """The newest events of the swarm.
+
+    All methods are safe on any thread. Events are kept serialised, which takes a fraction of a message's memory."""
 
     def __init__(self) -> None:
         self._kept: dict[tuple[str, str], deque[_Kept]] = {}

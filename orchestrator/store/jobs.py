@@ -18,7 +18,9 @@ PAUSE = 0.1  # seconds until a job that has returned may run again
 
 
 class Job(NamedTuple):
-    """`run` is called again after an error, so it reads its object from the store."""
+    """The background work for one stored object.
+
+    `run` is called again after an error, so it reads its object from the store."""
 
     name: str  # unique in the process; `status` shows it if the job fails
     run: Loop

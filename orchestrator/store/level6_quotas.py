@@ -26,7 +26,9 @@ _ROLLBACKS = (
 
 
 def check_level6_quotas(before: Snapshot, after: Snapshot, changes: Iterable[Change]) -> None:
-    """`changes` lead from `before` to `after`. Raises FailedPrecondition."""
+    """Raises FailedPrecondition if a service that the changes write breaks its team's quota.
+
+    `changes` lead from `before` to `after`."""
     if not after.teams:
         return
     growths: dict[str, Counter[str]] = {}

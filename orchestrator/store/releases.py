@@ -17,7 +17,7 @@ class ReleaseTable(Table[Release]):
     __slots__ = ()
 
     def of_stack(self, name: str) -> list[Release]:
-        """Oldest first."""
+        """The releases of a stack, oldest first."""
         return sorted(self.named(name), key=lambda release: release.number)
 
     def numbered(self, name: str, number: int) -> Release | None:
@@ -40,7 +40,7 @@ class ReleaseTable(Table[Release]):
         return next((each for each in releases if first < each.meta.created_index <= last), None)
 
     def rehearsals_of(self, name: str) -> list[Release]:
-        """Oldest first. The other methods leave rehearsals out."""
+        """The rehearsals of a stack, oldest first. The other methods leave rehearsals out."""
         return sorted(self._find("rehearsal", name), key=lambda release: release.number)
 
     def running_rehearsals(self) -> tuple[Release, ...]:
@@ -59,7 +59,7 @@ class ReleaseTable(Table[Release]):
 
 
 class ReleaseFileTable(Table[ReleaseFile]):
-    """By the name of their stack."""
+    """The files of releases, by the name of their stack."""
 
     __slots__ = ()
 

@@ -23,17 +23,19 @@ from orchestrator.store.task_table import TaskEditor
 
 
 def allow_all(editor: Editor[Any], old: object, new: object) -> None:
-    """No rule, for kinds that only the managers write."""
+    """Accepts every change. This is the rule for kinds that only the managers write."""
 
 
 def check_name(editor: Editor[Any], old: object, new: Any) -> None:
-    """The name of an object is unique within its kind."""
+    """Raises AlreadyExists if another object of the same kind has this name."""
     if _others(editor.find("name", new.spec.name), new.id):
         raise AlreadyExists(f'{type(new).__name__.lower()} "{new.spec.name}" exists already; choose another name')
 
 
 def check_version(editor: Editor[Any], old: object, new: Any) -> None:
-    """The number of a new version is one higher than that of the newest version."""
+    """Raises Conflict unless the number of a new version is one higher than that of the newest version.
+
+    A first version needs a free name instead."""
     if old is not None:
         return
     versions = map(editor.get, editor.find("name", new.spec.name))

@@ -67,7 +67,9 @@ def has_run(task: Task) -> bool:
 
 
 def running_since(task: Task) -> float:
-    """0 if it never ran. If its node's clock is ahead, the time at which the leader recorded its state counts."""
+    """The wall-clock time at which the task began to run, or 0 if it never ran.
+
+    If its node's clock is ahead, the time at which the leader recorded its state counts."""
     reported, written = seconds_of(task.status.running_since), seconds_of(task.meta.updated_at)
     return seconds_of(task.status.recorded_at) if written and is_ahead(reported, written) else reported
 

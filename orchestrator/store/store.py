@@ -38,7 +38,9 @@ MAX_RECORDED = 500  # states in a recording; each keeps the objects that later e
 
 
 class Store:
-    """A `consensus.StateMachine`. All methods except `apply`, `capture` and `restore` are safe on any thread."""
+    """This member's copy of the replicated state.
+
+    It is a `consensus.StateMachine`. All methods except `apply`, `capture` and `restore` are safe on any thread."""
 
     def __init__(self, *, request_window: int = REQUEST_WINDOW, max_requests: int = MAX_REQUESTS) -> None:
         self._request_window, self._max_requests = request_window, max_requests

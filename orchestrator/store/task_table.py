@@ -197,7 +197,9 @@ class TaskTable(Table[Task]):
         return self._by_network.get(network_id, EMPTY)
 
     def only(self, keep: Callable[[Task], object]) -> TaskTable:
-        """`keep` must decide the same for all tasks of a service."""
+        """A table for reading, with only the tasks that `keep` accepts.
+
+        `keep` must decide the same for all tasks of a service."""
         by_service = Filtered(self._by_service, lambda slots: keep(self._objects[next(iter(slots.values()))[0]]))
         return TaskTable(Filtered(self._objects, keep), by_service, self._by_network, self._tallies)
 
