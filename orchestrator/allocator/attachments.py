@@ -87,7 +87,9 @@ def _allocate(
 
 
 def _lacks_key(snapshot: Snapshot, node: Node, request: AttachmentRequest, network: Network) -> bool:
-    """A container that is attached already needs none: a restarted agent may repeat its request before it reports its key."""
+    """Whether the node lacks the key that it needs to attach the container to the network.
+
+    A container that is attached already needs none: a restarted agent may repeat its request before it reports its key."""
     key = key_for_network(snapshot, network)
     attached = {(result.request.container_id, result.attachment.network_id) for result in node.attachments}
     return key is not None and not key.is_met_by(node) and (request.container_id, network.id) not in attached

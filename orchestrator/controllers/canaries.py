@@ -56,7 +56,9 @@ def canary_state(state: StateT) -> StateT | None:
 
 
 def reconcile_canary(own: ServiceView, slots: Sequence[Slot], opened: Collection[SlotKey]) -> Decision:
-    """`slots` are all that the round looks at. In those with the keys `opened`, it creates new replicas."""
+    """Creates, replaces and stops the tasks of a service's canary.
+
+    `slots` are all that the round looks at. The round creates new replicas in those with the keys `opened`."""
     current = [slot for slot in slots if slot.is_canary]
     view = canary_state(own)
     if view is None:

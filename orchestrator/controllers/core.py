@@ -406,14 +406,18 @@ class ControlCore:
         return decision.changes
 
     def _is_large(self, snapshot: Snapshot, service_id: str) -> bool:
-        """Large services come last in a round, so that small ones do not wait for them."""
+        """Whether the service has more than MAX_ADDED replicas.
+
+        Large services come last in a round, so that small ones do not wait for them."""
         with self.faults.guard(STEP, kinds.SERVICE, service_id):
             service = snapshot.services.get(service_id)
             return service is not None and current_replicas(service) > MAX_ADDED
         return False
 
     def _skips_idle_slots(self, service: Service) -> bool:
-        """The slots of pods, quorums and ordered services depend on other slots."""
+        """Whether a round may skip the service's idle slots.
+
+        The slots of pods, quorums and ordered services depend on other slots."""
         is_alone = service.id not in self._pods and not service.spec.ordered and not quorum_of(service.spec)
         return mode_of(service).skips_idle_slots and is_alone
 
@@ -457,8 +461,10 @@ def _applied(snapshot: Snapshot, parts: _Parts) -> tuple[Snapshot, list[Change]]
 
 
 def _commit_order(change: Change) -> int:
-    """Removals go first, because a later step may have given a freed name or address away. Tasks go last, because a large
-    round takes several entries, and they rely on the other objects."""
+    """The sort key of a change within a round.
+
+    Removals go first, because a later step may have given a freed name or address away. Tasks go last, because a large round
+    takes several entries, and they rely on the other objects."""
     return 1 + isinstance(change.object, Task) if isinstance(change, Create | Update) else 0
 
 

@@ -72,7 +72,9 @@ def follows_workloads(service: Service) -> bool:
 
 
 def _lets_hook_run(snapshot: Snapshot, workload: Service, now: float) -> bool:
-    """It is healthy, or makes no progress. It may need the hook to become ready, and Helm would not wait."""
+    """Whether a hook may stop waiting for the workload, because that is healthy or makes no progress.
+
+    The workload may need the hook to become ready, and Helm would not wait."""
     if workload.waiting or is_paused(workload) or is_automatic_rollback(workload):
         return False
     starts = map(running_since, snapshot.tasks.of_service(workload.id))

@@ -98,7 +98,7 @@ class Holder(NamedTuple):
 
 @dataclass
 class Disruptions:
-    """For one round of one service. `keys` and `idle` are those of `ServiceView`."""
+    """Decides which serving tasks of one service may stop in one round. `keys` and `idle` are those of `ServiceView`."""
 
     state: ServiceState
     keys: Collection[SlotKey] | None = None

@@ -44,7 +44,7 @@ def route_check(route: Route, port: int) -> RouteCheck:
 
 @dataclass
 class Expectations:
-    """For the new tasks of one service in one snapshot."""
+    """Decides what the new tasks of one service must show before they replace others, in one snapshot."""
 
     snapshot: Snapshot
     service: Service
@@ -109,7 +109,9 @@ class Expectations:
 
     @cached_property
     def _ports_of_original(self) -> list[int]:
-        """In a rehearsal, a first task follows one of production. So no migration meets a database that still recovers."""
+        """The open ports of production's task, which a first task in a rehearsal must open too.
+
+        So no migration meets a database that still recovers. Empty outside a rehearsal, and if the service has a check."""
         name, stack = self.service.spec.name, self.service.spec.labels.get(STACK_LABEL, "")
         clone = stack_named(self.snapshot, stack).copy
         if not clone.rehearsal_id or self._has_check:
@@ -123,7 +125,9 @@ class Expectations:
 
     @cached_property
     def _awaits_routes(self) -> bool:
-        """Docker has no routes, so it has no default to keep for its clients."""
+        """Whether a new task must open the ports of its routes.
+
+        Docker has no routes, so it has no default to keep for its clients."""
         spec = self.service.spec
         asks = self._has_check or spec.task.container.HasField("start_timeout")
         return bool(spec.routes) and (asks or is_safe_swarm(self.snapshot))

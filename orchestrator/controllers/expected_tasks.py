@@ -22,7 +22,9 @@ from orchestrator.store.states import has_run
 
 
 def expected_tasks(snapshot: Snapshot, service: Service) -> int:
-    """For a job, the tasks of its last run that have not completed."""
+    """How many tasks the service should have running.
+
+    For a job, these are the tasks of its last run that have not completed."""
     if service.removing or UNFINISHED_DEPLOY in service.spec.task.placement.constraints:
         return 0  # an unfinished deployment has a finding of its own
     mode = mode_of(with_stopped(service, False) if service.HasField("restore_stop") else service)
@@ -39,7 +41,9 @@ def _finished(snapshot: Snapshot, service: Service) -> int:
 
 
 def _is_missed(snapshot: Snapshot, service: Service) -> bool:
-    """For a global service that fits no node. One that has never run may be waiting for its first node on purpose."""
+    """Whether a global service that fits no node counts as lacking a task.
+
+    One that has never run may be waiting for its first node on purpose."""
     tasks = list(snapshot.tasks.of_service(service.id))
     last = max(filter(has_run, tasks), key=lambda task: task.meta.created_index, default=None)
     return is_server(service, tasks) or (last is not None and last.status.state != TASK_STATE_COMPLETE)

@@ -134,7 +134,9 @@ def _is_updating(service: Service) -> bool:
 
 
 def trial_of(snapshot: Snapshot, service: Service, now: float) -> Trial | None:
-    """None if no task is due. The tasks of an update are judged in their monitor period, those of a canary until it ends."""
+    """The trial of the service's new tasks, or None if no task is due.
+
+    The tasks of an update are judged in their monitor period, those of a canary until it ends."""
     own = ServiceState(snapshot, service, snapshot.revisions[service.revision_id], now)
     state = canary_state(own) or own
     serving = [task for task in snapshot.heard_tasks(service.id) if is_serving(task)]
@@ -215,7 +217,9 @@ def failures(trial: Trial, traffic: Windows[ServiceTraffic]) -> dict[str, str]:
 
 
 def _failures_behind_front(trial: Trial, traffic: Windows[ServiceTraffic]) -> dict[str, str]:
-    """The errors must last until now, because a stop-first update causes some before its new task serves."""
+    """Why the new tasks fail, by id, judged by the responses of the service in front of them.
+
+    The errors must last until now, because a stop-first update causes some before its new task serves."""
     recent, during, lately = (_of_new(trial, window) for window in (traffic.recent, traffic.during, traffic.lately))
     usual = _usual(trial, traffic)
     is_new = not trial.old_serve or during.exceeds(lately.without(during))
@@ -253,7 +257,7 @@ def _usual(trial: Trial, traffic: Windows[ServiceTraffic]) -> Rate:
 
 
 def _of_new(trial: Trial, window: ServiceTraffic) -> Rate:
-    """Behind a front, all responses count."""
+    """The error rate of the new tasks in one window. Behind a front, all responses count."""
     if trial.new_pods and not trial.front_id:
         return Rate.of(*map(window.tasks.get, trial.new_pods))
     return Rate.of(*(part for id_, part in window.revisions.items() if trial.front_id or id_ == trial.revision_id))

@@ -39,7 +39,9 @@ class Stopwatch:
     _seen: dict[str, tuple[Hashable, float]] = field(default_factory=dict)  # by id: the state, and since when
 
     def elapsed(self, id_: str, state: Hashable, steady: float) -> float:
-        """`steady` is the monotonic time. The state None is not timed."""
+        """The seconds for which the object has been in this state.
+
+        `steady` is the monotonic time. The state None is not timed."""
         if state is None:
             self._seen.pop(id_, None)
             return 0.0
@@ -56,7 +58,7 @@ class TaskLeases:
     _due: dict[str, float] = field(default_factory=dict)  # when to look at each node, as wall-clock time
 
     def touch(self, node_ids: Iterable[str]) -> None:
-        """Call this when the nodes, or their tasks with leases, have changed."""
+        """Marks nodes for the next step. Call this when the nodes, or their tasks with leases, have changed."""
         self._due.update(dict.fromkeys(filter(None, node_ids), 0.0))
 
     def wake_at(self) -> float | None:

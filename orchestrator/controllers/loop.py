@@ -63,7 +63,7 @@ class ControlLoop:
         self._snapshot = self.store.snapshot()  # the newest one that the core was notified of
 
     async def run(self) -> None:
-        """Runs until this manager no longer leads. Start it after leadership is `ready`."""
+        """Decides and commits rounds until this manager no longer leads. Start it after leadership is `ready`."""
         core = ControlCore(self.new_id, faults=self.faults)
         self._snapshot, watch = self.store.watch()
         with watch:

@@ -100,7 +100,9 @@ def _homes(state: ServiceState, member: Member) -> list[types.VolumeHome]:
 
 
 def _settles_at(state: ServiceState, member: Member) -> float:
-    """A new version must also outlive its monitor period, so that a bad one stops at the first member."""
+    """The wall-clock time at which the member has settled after its last change.
+
+    A new version must also outlive its monitor period, so that a bad one stops at the first member."""
     service, config, task = state.service, config_of(state.service), member.serving
     stopped = (each for each in member.tasks if each.status.state == types.TASK_STATE_SHUTDOWN and has_run(each))
     steps = [*(each.status.recorded_at for each in stopped), *(home.since for home in _homes(state, member))]

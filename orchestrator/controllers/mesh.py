@@ -28,7 +28,7 @@ from orchestrator.store import Decision, Snapshot, Update, copy_of
 
 
 def keep_mesh(snapshot: Snapshot, now: float) -> Decision:
-    """`now` is the wall-clock time."""
+    """Creates, updates or removes the encrypted mesh, and rotates its keys. `now` is the wall-clock time."""
     cluster = snapshot.cluster
     if cluster is None:
         return Decision()
@@ -73,14 +73,18 @@ def mesh_traits(node: object) -> tuple[object, ...] | None:
 
 
 def _takes_part(node: Node) -> bool:
-    """A node with an error takes part as long as it has a key, because the rotation would end its connections."""
+    """Whether the node takes part in the rotation of keys.
+
+    A node with an error takes part as long as it has a key, because the rotation would end its connections."""
     status = node.description.mesh
     can_encrypt = node.description.HasField("mesh") and (bool(status.peer.keys) or not status.error)
     return can_encrypt and node.status.state != NODE_STATE_DOWN
 
 
 def _new_mesh(spec: EncryptionSpec, index: int, now: float) -> Mesh:
-    """Each step takes a log entry. So the index gives a step after all of an earlier mesh, which nodes may still report."""
+    """A mesh whose step is higher than all steps of an earlier mesh, which nodes may still report.
+
+    Each step takes a log entry, so the index gives that step."""
     at = timestamp(now)
     return Mesh(step=(index + 1) * len(Phase), rotated_at=at, stepped_at=at, rotations=spec.rotations)
 
@@ -104,14 +108,18 @@ def _due_at(mesh: Mesh, spec: EncryptionSpec) -> float:
 
 
 def _path_mtu(spec: EncryptionSpec, nodes: Iterable[Node]) -> int:
-    """0 if it is not known. Nodes that are down count too, so that a reboot does not change the MTU of all containers."""
+    """The configured path MTU, or else the smallest that a node reports.
+
+    0 if it is not known. Nodes that are down count too, so that a reboot does not change the MTU of all containers."""
     reported = filter(None, (node.description.mesh.path_mtu for node in nodes))
     smallest = spec.path_mtu or min(reported, default=0)
     return smallest and min(max(smallest, SMALLEST_PATH_MTU), MAX_MTU)
 
 
 def _relay(current: str, nodes: Iterable[Node]) -> str:
-    """A change interrupts relayed traffic, so the relay stays until it fails and another node can replace it."""
+    """The id of the node that relays for nodes behind NAT, or empty.
+
+    A change interrupts relayed traffic, so the relay stays until it fails and another node can replace it."""
     by_id = {node.id: node for node in nodes}
     if not any(node.behind_nat for node in by_id.values()):
         return ""

@@ -143,5 +143,7 @@ def _keeps_volumes(state: ServiceState, task: Task) -> bool:
 
 
 def _stops_tasks(primary: VolumeHome, node: Node) -> bool:
-    """A volume that leaves a silent node only loses its lease. The node stops the tasks itself when that has expired."""
+    """Whether the volume's tasks must be stopped, because it is leaving this node.
+
+    A volume that leaves a silent node only loses its lease. The node stops the tasks itself when that has expired."""
     return primary.HasField("leaving_since") and not is_silent(node)

@@ -30,7 +30,7 @@ def ran_until(service: Service, planned: float) -> float:
 
 
 def note_run(service: Service, planned: float) -> None:
-    """Changes the service."""
+    """Records in `service` that the job has run for the planned time."""
     periods = sorted([*_periods(service), (planned, planned)])
 
     def join(place: int) -> None:

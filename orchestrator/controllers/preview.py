@@ -20,7 +20,9 @@ class Preview(NamedTuple):
 
 
 def preview(snapshot: Snapshot, service_id: str, now: float) -> Preview:
-    """`snapshot` already contains the change. `now` is the wall-clock time."""
+    """Which tasks a change of the service would replace, remove and add.
+
+    `snapshot` already contains the change. `now` is the wall-clock time."""
     service = snapshot.services[service_id]
     revision = snapshot.revisions[service.revision_id]
     view = ServiceView(snapshot, service, revision, now, str, ReplacementBudget())

@@ -50,7 +50,9 @@ class Wish(NamedTuple):
 
 
 def may_scale(snapshot: Snapshot, service: Service) -> bool:
-    """An update has its own pace, and its extra tasks would distort the figures."""
+    """Whether autoscaling may change the service now.
+
+    It waits for an update, which has its own pace, and whose extra tasks would distort the figures."""
     if not is_autoscaled(service.spec) or service.removing or service.stopped:
         return False
     if service.id in possible_pods(snapshot) and not pods_of(snapshot):
@@ -110,7 +112,9 @@ def measured_tasks(snapshot: Snapshot, service: Service) -> list[Task]:
 
 
 def wish_of(snapshot: Snapshot, service: Service, load: Load, now: float, at: float) -> Wish:
-    """`now` is the wall-clock time, and `at` the monotonic one."""
+    """The number of replicas that the load calls for, with the reason.
+
+    `now` is the wall-clock time, and `at` the monotonic one."""
     current, wishes = current_replicas(service), []
     for needed, is_complete, reason in _needs(snapshot, service, load, now):
         replicas = current if abs(needed - current) <= TOLERANCE * current else math.ceil(round(needed, 6))
@@ -119,7 +123,7 @@ def wish_of(snapshot: Snapshot, service: Service, load: Load, now: float, at: fl
 
 
 def _needs(snapshot: Snapshot, service: Service, load: Load, now: float) -> Iterator[tuple[float, bool, str]]:
-    """For each target: how many tasks the load needs, whether all figures are there, and the reason in words."""
+    """Yields for each target how many tasks the load needs, whether all figures are there, and the reason in words."""
     settings, tasks = service.spec.autoscale, measured_tasks(snapshot, service)
     if target := settings.nano_cpus / 1e9:
         known = [task for task in tasks if task.id in load.cpus]
@@ -141,7 +145,7 @@ def remembered(service: Service, earlier: Sequence[Wish], wish: Wish) -> list[Wi
 
 
 def rescale(service: Service, wishes: Sequence[Wish]) -> list[Change]:
-    """Empty if the count stays."""
+    """The change that sets the number of replicas from the wishes. Empty if the count stays."""
     current = current_replicas(service)
     chosen = min(reversed(wishes[-2:]), key=lambda wish: wish.replicas)
     if chosen.replicas <= current:

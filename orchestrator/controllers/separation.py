@@ -64,7 +64,9 @@ def _volumes(snapshot: Snapshot, member: Member) -> list[str]:
 
 
 def _can_move(snapshot: Snapshot, member: Member, peers: set[str]) -> bool:
-    """It cannot if its data is only in directories of the host, or if it would take other members along."""
+    """Whether the member can move to another node.
+
+    It cannot if its data is only in directories of the host, or if it would take other members along."""
     service, volumes = member.service, _volumes(snapshot, member)
     if not member.is_healthy or not mode_of(service).may_move or partner_of(service.spec.task):
         return False

@@ -109,7 +109,7 @@ class ServiceState:
 
     @cached_property
     def first_lease(self) -> TaskLease.ValueType:
-        """Unspecified unless the service is a singleton."""
+        """The state of a new task's lease. It is unspecified unless the service is a singleton."""
         return first_lease(self.snapshot, self.service.spec)
 
     @cached_property
@@ -118,7 +118,7 @@ class ServiceState:
 
     @cached_property
     def sidecars(self) -> Sequence[Service]:
-        """Empty unless this is the main service of a pod."""
+        """The sidecar services. Empty unless this is the main service of a pod."""
         return sidecars_of(self.snapshot, self.service.id)
 
     @cached_property
@@ -128,7 +128,7 @@ class ServiceState:
 
     @cached_property
     def whole_spec(self) -> TaskSpec:
-        """With the volumes and constraints of the sidecars."""
+        """The task spec, with the volumes and constraints of the sidecars."""
         return whole_pod(self.revision, (self.snapshot.revisions[each.revision_id] for each in self.sidecars)).spec.task
 
     @cached_property
@@ -241,7 +241,9 @@ class ServiceState:
 
     @cached_property
     def writes_to_shared_storage(self) -> bool:
-        """A directory of the host counts too, because it may be on a file server."""
+        """Whether the tasks write to storage other than a local volume.
+
+        A directory of the host counts too, because it may be on a file server."""
         local, mounts = set(local_volumes(self.snapshot, self.whole_spec)), self.whole_spec.container.mounts
         return any(mount.source and not mount.read_only and mount.source not in local for mount in mounts)
 

@@ -194,7 +194,7 @@ def _restart(view: ServiceView, slot: Slot, older: list[Task], plan: _Plan, limi
 
 
 def _continued_pod(view: ServiceView, exited: Task) -> str:
-    """`Task.pod_id` of its successor. Each attempt of a job starts empty."""
+    """The `Task.pod_id` for the successor of an exited task. Each attempt of a job starts empty."""
     mounts = (view.snapshot.revisions.get(exited.revision_id) or view.revision).spec.task.container.mounts
     shares = bool(exited.sidecars) or any(mount.volume.shared_as for mount in mounts)
     if not shares or is_job(view.service.spec) or features.level_of(view.snapshot.cluster) < PODS:
@@ -227,7 +227,9 @@ def _replace_draining(view: ServiceView, slot: Slot, newest: Task, older: list[T
 
 
 def _drain_order(view: ServiceView, task: Task) -> UpdateOrder.ValueType:
-    """The service's order. If it names none and the host shuts down, the successor starts first, so that a single replica
+    """The order in which a task on a drained node is replaced.
+
+    This is the service's order. If it names none and the host shuts down, the successor starts first, so that a single replica
     keeps serving. But two tasks of a slot must not write to the same files, or do the work of a job twice."""
     order = config_of(view.service).order or view.default_order
     if order or not view.is_shutting_down(task) or is_job(view.service.spec):

@@ -159,7 +159,9 @@ def _advance(view: ServiceView, service: Service, slots: Sequence[Slot], changes
 
 
 def _chosen(view: ServiceView, candidates: list[Slot], progress: _UpdateState, most: int) -> list[Slot]:
-    """Prepared slots may wait for those that do not serve, so they must leave room for them."""
+    """The candidates whose update begins now.
+
+    Prepared slots may wait for those that do not serve, so they must leave room for them."""
     room = most - progress.in_flight
     if progress.unplaced >= MAX_UNPLACED:
         return []
@@ -178,8 +180,10 @@ def _for_majority(view: ServiceView, slots: Sequence[Slot], dirty: Sequence[Slot
 
 
 def _next_slots(view: ServiceView, slots: Sequence[Slot], dirty: Sequence[Slot]) -> list[Slot]:
-    """Slots that do not work come first. An ordered service gives up a working one only while all others work, or in a
-    rollback are vacant."""
+    """The outdated slots, in the order in which to update them.
+
+    Slots that do not work come first. An ordered service gives up a working one only while all others work, or in a rollback
+    are vacant."""
     if not view.service.spec.ordered:
         return sorted(dirty, key=lambda slot: (is_healthy(slot.newest), slot.key))
     highest_first = sorted(dirty, key=lambda slot: -slot.newest.slot)

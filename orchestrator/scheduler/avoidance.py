@@ -37,7 +37,9 @@ class _Update:
 def break_deadlock(
     snapshot: Snapshot, pending: Iterable[Task], decided: Iterable[Change], cache: NodeCache
 ) -> list[Change]:
-    """Stops as few tasks as possible. `decided` is what the scheduler has just made of the `pending` tasks."""
+    """Stops old tasks if two updates keep each other from their nodes.
+
+    It stops as few tasks as possible. `decided` is what the scheduler has just made of the `pending` tasks."""
     ways: list[list[Task]] = []
     for one, other in permutations(_blocked_updates(snapshot, pending, decided, cache), 2):
         if any(_in_the_way(snapshot, other, of=one)):
@@ -47,7 +49,9 @@ def break_deadlock(
 
 
 def _endangers_quorum(snapshot: Snapshot, tasks: Sequence[Task]) -> bool:
-    """A member leaves its node only alone, and while all others are healthy."""
+    """Whether stopping these tasks would endanger their quorum.
+
+    A member leaves its node only alone, and while all others are healthy."""
     service = snapshot.services.get(tasks[0].service_id)
     if service is None or (quorum := quorum_of(service.spec)) is None or not any(map(is_serving, tasks)):
         return False
@@ -57,7 +61,7 @@ def _endangers_quorum(snapshot: Snapshot, tasks: Sequence[Task]) -> bool:
 def _blocked_updates(
     snapshot: Snapshot, pending: Iterable[Task], decided: Iterable[Change], cache: NodeCache
 ) -> list[_Update]:
-    """Only those of services that avoid others or are avoided."""
+    """The updates whose new tasks found no node. Only services that avoid others or are avoided count."""
     waiting = [task for task in pending if is_unplaceable(task)]
     changed = {id_ for _, id_ in map(key_of_change, decided)} if waiting else set()
     updates: dict[str, _Update] = {}
@@ -73,7 +77,7 @@ def _blocked_updates(
 
 
 def _in_the_way(snapshot: Snapshot, update: _Update, *, of: _Update) -> Iterator[list[Task]]:
-    """For each node that the new task of `of` could get but for the old tasks of `update`: these tasks."""
+    """Yields the old tasks of `update` that alone keep the new task of `of` from a node, one list for each node."""
     for old in update.old:
         node = snapshot.nodes[old.node_id]
         is_avoided = old.service_name in tally(snapshot, node).conflicts(of.new.service_name, of.spec.placement.avoid)

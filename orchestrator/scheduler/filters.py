@@ -172,7 +172,7 @@ def demand_of(spec: TaskSpec, key: KeyNeed | None = None) -> Demand:
 
 
 def whole_demand(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> Demand:
-    """Also has what the tasks' networks, volumes and team require."""
+    """The demand of a task spec, including what the tasks' networks, volumes and team require."""
     demand = replace(demand_of(spec, key_for_tasks(snapshot, service_id, spec)), plugins=plugins_of(snapshot, spec))
     service = snapshot.services.get(service_id)
     if service and has_low_priority(snapshot, service.spec.name):  # see `yielding`
@@ -201,7 +201,9 @@ def explain_one(reason: Reason, refusals: Refusals, demand: Demand) -> str:
 
 
 def explain(refusals: Refusals, demand: Demand) -> str:
-    """For example `no suitable node: 2 nodes are drained, 1 node has too little memory (512 MiB free of 1 GiB wanted)`."""
+    """Says why no node is suitable.
+
+    For example `no suitable node: 2 nodes are drained, 1 node has too little memory (512 MiB free of 1 GiB wanted)`."""
     if not refusals.counts:
         return "no suitable node: the swarm has no nodes"
     parts = []
@@ -246,7 +248,7 @@ def _detail(reason: Reason, count: int, refusals: Refusals, demand: Demand) -> s
 
 
 def format_bytes(count: int) -> str:
-    """For example `512 MiB` or `1.5 GiB`."""
+    """Formats a size, for example `512 MiB` or `1.5 GiB`."""
     for unit, size in (("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)):
         if count >= size:
             return f"{round(count / size, 1):g} {unit}"

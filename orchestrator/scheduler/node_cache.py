@@ -34,7 +34,7 @@ class NodeCache:
         self._trees: dict[Hashable, tuple[SpreadTree, set[str]]] = {}
 
     def touch(self, node_id: str) -> None:
-        """The node or one of its tasks has changed."""
+        """Marks a node to be counted again, because it or one of its tasks has changed."""
         self._touched.add(node_id)
 
     def count(self, snapshot: Snapshot, faults: Faults = STRICT) -> None:
@@ -58,7 +58,9 @@ class NodeCache:
 
     @contextmanager
     def undone_on_error(self) -> Iterator[None]:
-        """After an exception, the next step counts all nodes again. Until then they may count tasks that they did not get."""
+        """Makes the next step count all nodes again if the block raises an exception.
+
+        Until then the nodes may count tasks that they did not get."""
         try:
             yield
         except Exception:
@@ -67,7 +69,7 @@ class NodeCache:
             raise
 
     def changed(self, node_id: str, *service_ids: str) -> None:
-        """The tally of the node has changed, and now has tasks of these services."""
+        """Records that the tally of the node has changed, and now has tasks of these services."""
         self.explanations.clear()
         if node_id in self.tallies:
             self.avoided.update(self.tallies[node_id].avoided)

@@ -80,7 +80,7 @@ class NodeTally:
         return chosen
 
     def _least_used(self, kind: str, ids: Iterable[str]) -> list[str]:
-        """Sorts by the number of tasks that use each."""
+        """Sorts the ids of a generic resource by the number of tasks that use each."""
         users = Counter(id_ for each in self.held if each.kind == kind for id_ in each.ids)
         return sorted(ids, key=users.__getitem__)
 

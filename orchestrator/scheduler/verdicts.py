@@ -16,7 +16,9 @@ from orchestrator.store import Snapshot
 
 @dataclass(frozen=True)
 class Verdict:
-    """`refusal` completes a sentence that begins with the node. It is empty if the node can take another task."""
+    """Whether one node can take another task of a service.
+
+    `refusal` completes a sentence that begins with the node. It is empty if the node can take another task."""
 
     node: Node
     tasks: int  # live tasks of the service

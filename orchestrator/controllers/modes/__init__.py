@@ -1,6 +1,7 @@
 """Service modes decide how many tasks a service has, and which slots.
 
-To add a mode, write a subclass of `Mode`, list it here, and add a field to `ServiceMode` in types.proto.
+Begin with `mode`. To add a mode, write a subclass of `Mode`, list it here, and add a field to `ServiceMode` in
+types.proto.
 """
 
 from __future__ import annotations

@@ -69,7 +69,9 @@ class Global(Mode):
         return Arrangement(changes, [slot for slot in slots if slot.current and slot.key in running])
 
     def hold(self, view: ServiceView, slots: Sequence[Slot]) -> Arrangement:
-        """A task on a node that is gone, drained or down gets no successor, which would be on the same node."""
+        """Keeps the slots on ready nodes, and stops the tasks on removed or drained ones.
+
+        A task on a node that is gone, drained or down gets no successor, which would be on the same node."""
         go, stay = [], []
         for slot in slots:
             node = view.snapshot.nodes.get(str(slot.key))
@@ -81,7 +83,7 @@ class Global(Mode):
 
 
 def _stop(view: ServiceView, slots: Sequence[Slot]) -> list[Change]:
-    """A drain waits while the tasks of other nodes do not serve."""
+    """Stops the tasks of these slots. A drain waits while the tasks of other nodes do not serve."""
     disruptions = Disruptions(view, view.keys, view.idle)
     has_quorum = is_member(view.snapshot, view.service)
     return [
@@ -118,7 +120,9 @@ def keeps_old_tasks(snapshot: Snapshot, service: Service) -> bool:
 
 
 def _has_found_node(task: Task) -> bool:
-    """Also if it waits for data or an address, because an old task may hold that."""
+    """Whether the task has found a node.
+
+    That includes a task that waits for data or an address, because an old task may hold that."""
     is_refused = cause_of(task.status) == TASK_CAUSE_NO_SUITABLE_NODE
     return task.status.state >= TASK_STATE_ASSIGNED or (is_unplaceable(task) and not is_refused)
 
@@ -144,7 +148,7 @@ def nodes_to_run_on(snapshot: Snapshot, service: Service, used: Collection[SlotK
 
 
 def _suitable(snapshot: Snapshot, service: Service) -> tuple[int, list[str]]:
-    """Of the suitable nodes that are up: how many are active, and the ids of the paused ones.
+    """The number of active nodes and the ids of the paused ones, among the suitable nodes that are up.
 
     Every service listing needs this, and nodes seldom change. So the result is cached for the life of the table."""
     known = _SUITABLE.setdefault(snapshot.nodes, {})

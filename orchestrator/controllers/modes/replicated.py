@@ -35,7 +35,9 @@ class Replicated(Mode):
         return current_replicas(main_of(snapshot, service.id) or service)
 
     def hold(self, view: ServiceView, slots: Sequence[Slot]) -> Arrangement:
-        """Autoscaling may still drop replicas, because a dependency may wait for their reservations."""
+        """Keeps the slots while the service waits for another one.
+
+        Autoscaling may still drop replicas, because a dependency may wait for their reservations."""
         if is_autoscaled(view.service.spec) and len(slots) + len(view.idle) > current_replicas(view.service):
             return self.arrange(view, slots)
         return super().hold(view, slots)

@@ -29,7 +29,9 @@ class Stopped(Mode):
 
 
 def shorten_grace(view: ServiceView, slots: Sequence[Slot]) -> list[Change]:
-    """The restore of a stack discards what its stopping tasks still do, so the site does not stay down for that."""
+    """Shortens the grace period of the tasks that stop for the restore of a stack.
+
+    The restore discards what they still do, so the site need not stay down for that."""
     if not view.service.restore_stop.stack or features.level_of(view.snapshot.cluster) < features.SHORT_GRACE:
         return []
     tasks = [copy_of(task) for slot in slots for task in slot.leaving if not task.has_short_grace]

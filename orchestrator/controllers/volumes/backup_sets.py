@@ -43,7 +43,9 @@ class DueSet(NamedTuple):
 
 
 def owner_of(snapshot: Snapshot, volume: Volume) -> Owner:
-    """A label counts only with the stack's prefix, because teams own names and anybody can write labels."""
+    """The owner of the volume's backup set.
+
+    A label counts only with the stack's prefix, because teams own names and anybody can write labels."""
     name, stack = volume.spec.name, volume.spec.labels.get(STACK_LABEL)
     if stack and name.startswith(f"{stack}_"):
         return Owner(stack, is_stack=True)
@@ -58,7 +60,7 @@ def volumes_with_backups(snapshot: Snapshot, stack: str) -> list[Volume]:
 
 
 def groups(snapshot: Snapshot) -> Iterator[tuple[Owner, list[Volume]]]:
-    """Without the volumes that have no data yet."""
+    """The volumes that are backed up together, with their owner. Leaves out the volumes that have no data yet."""
     found: dict[tuple[Owner, str], list[Volume]] = defaultdict(list)
     schedules = {each.spec.name: each.spec.backups.schedule or SCHEDULE for each in _backed_up(snapshot)}
     for names in volumes_by_quorum(snapshot).values():
@@ -85,7 +87,7 @@ def has_sets(snapshot: Snapshot) -> bool:
 
 
 def due_sets(snapshot: Snapshot, now: float) -> Iterator[DueSet]:
-    """`now` is the wall-clock time."""
+    """The sets of volumes whose backup is due. `now` is the wall-clock time."""
     due = [each for each in _backed_up(snapshot) if due_at(snapshot, each) <= now]
     if not has_sets(snapshot):
         yield from (DueSet("", [each]) for each in due if not obstacle(snapshot, each))

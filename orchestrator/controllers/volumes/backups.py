@@ -76,7 +76,7 @@ def _unplanned_at(snapshot: Snapshot, subject: Subject) -> float:
 
 
 def _served_at(snapshot: Snapshot) -> Iterator[float]:
-    """Without the releases of clones."""
+    """Yields, for each release that has served, the time of its last change. Leaves out the releases of clones."""
     for stack in snapshot.table(kinds.STACK):
         if not stack.HasField("copy"):
             releases = snapshot.releases.named(stack.spec.name)
@@ -145,7 +145,9 @@ def repository(snapshot: Snapshot, plan: BackupPlan, volume: str = "") -> Backup
 
 
 def repository_of(snapshot: Snapshot, subject: Subject) -> BackupRepository:
-    """For its next backup. Raises NotFound.
+    """The repository for the subject's next backup.
+
+    Raises NotFound.
 
     While backups are read, all of them stay. restic's lock alone would not cover the time between two fetches."""
     found = repository(snapshot, subject.spec.backups, subject.spec.name if isinstance(subject, Volume) else "")

@@ -305,7 +305,7 @@ def _joined_again(volume: Volume, found: Sequence[Candidate]) -> Candidate | Non
 
 
 def _start_empty(volume: Volume) -> None:
-    """Nothing is left of the contents, so the next task may start on any node."""
+    """Clears the volume's primary node. Nothing is left of the contents, so the next task may start on any node."""
     generation, lost = volume.home.generation, volume.home.removed.contents.version.term
     terms = versions.latest((*volume.home.supersedes, lost))
     volume.ClearField("home")

@@ -32,7 +32,7 @@ def interval_of(cluster: Cluster | None) -> float:
 
 
 def progress_of(subject: Subject) -> ReadBack:
-    """Of the repository that has the newest backup."""
+    """How far the repository with the newest backup has been read back."""
     return read_back_of(subject.backup, subject.backup.stored_in)
 
 
@@ -50,7 +50,9 @@ def can_read(snapshot: Snapshot, subject: Subject) -> bool:
 
 
 def is_due(progress: ReadBack, interval: float, now: float) -> bool:
-    """`now` is the wall-clock time. If the last attempt lies in the future, the clock was corrected."""
+    """Whether the next part should be read back.
+
+    `now` is the wall-clock time. If the last attempt lies in the future, the clock was corrected."""
     rested = now - seconds_of(progress.attempted_at)
     is_planned = now >= seconds_of(progress.planned_at) or rested >= interval  # the period may have become shorter
     return rested < 0 or (is_planned and rested >= interval / 2)

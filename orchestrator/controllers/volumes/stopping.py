@@ -51,7 +51,9 @@ def _users(snapshot: Snapshot, volumes: Sequence[Volume]) -> Iterator[Task]:
 
 
 def _is_needed(snapshot: Snapshot, task: Task) -> bool:
-    """A worker that writes to a volume may count as a database too, but it accepts no connections."""
+    """Whether the task is a database that accepts connections.
+
+    A worker that writes to a volume may count as a database too, but it accepts no connections."""
     service = snapshot.services.get(task.service_id)
     return service is not None and bool(task.status.open_ports) and is_database(snapshot, service)
 

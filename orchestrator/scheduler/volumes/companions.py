@@ -46,7 +46,7 @@ class Companions(NamedTuple):
     constraints: frozenset[Constraint] = frozenset()  # of `linked`
 
     def distance(self, found: NodeTally) -> int:
-        """0 for the best nodes."""
+        """Ranks a node by how well it suits the companions. The best nodes get 0."""
         if not (self.direct.ids or self.linked.ids):
             return 0
         suits_all = all(constraint.allows(found.node) for constraint in self.constraints)
@@ -54,7 +54,7 @@ class Companions(NamedTuple):
 
 
 def companions(snapshot: Snapshot, revisions: Iterable[ServiceRevision]) -> Mapping[str, Companions]:
-    """By the ids of the revisions."""
+    """The companions of each revision, by its id."""
     wanted = [(revision, _shared_names(snapshot, revision.spec)) for revision in revisions]
     users: dict[str, list[Service]] = {}
     if any(names for _, names in wanted):  # most services have no volumes
@@ -68,7 +68,7 @@ def companions(snapshot: Snapshot, revisions: Iterable[ServiceRevision]) -> Mapp
 
 
 def linked_services(snapshot: Snapshot, service: Service) -> list[Service]:
-    """Those that must share a node, including `service`. Empty if it is alone."""
+    """The services that must share a node, including `service`. Empty if it is alone."""
     (found,) = companions(snapshot, [ServiceRevision(service_id=service.id, spec=service.spec)]).values()
     return [snapshot.services[id_] for id_ in sorted(found.linked.ids) if id_ in snapshot.services]
 

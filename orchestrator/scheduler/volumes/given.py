@@ -77,12 +77,14 @@ def _is_ready(node: Node) -> bool:
 
 
 def _held(node: Node) -> set[str]:
-    """Also the volumes whose files are missing, because their disk may be mounted late."""
+    """The names of the volumes that the node holds.
+
+    This includes those whose files are missing, because their disk may be mounted late."""
     return reported_volumes(node).union(node.description.missing_volumes)
 
 
 def _with_role(snapshot: Snapshot, node: Node, names: set[str]) -> set[str]:
-    """Those of the volumes for which the node has a role now."""
+    """The volumes among `names` that a task of the node mounts, or for which the node was chosen."""
     if not names:
         return names
     mounted = {name for task in snapshot.tasks.on_node(node.id) for name in _mounted(snapshot, task)}

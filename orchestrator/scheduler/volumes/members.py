@@ -62,7 +62,7 @@ def volumes_by_quorum(snapshot: Snapshot) -> dict[Quorum, set[str]]:
 
 
 def seat_of(snapshot: Snapshot, volume: Volume) -> Seat | None:
-    """None unless a declared or guessed member uses the volume."""
+    """The member that writes to the volume. None unless a declared or guessed member does."""
     for spec, slot in _writers(snapshot, volume):
         if peers := peers_of(snapshot, spec):
             return Seat(peers[0].name, spec.name, slot)

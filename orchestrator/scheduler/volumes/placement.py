@@ -144,7 +144,7 @@ def copies_of(snapshot: Snapshot, volume: Volume) -> Sequence[Copy]:
 
 
 def others_in_set(snapshot: Snapshot, volume: Volume) -> Sequence[Volume]:
-    """During a failover, some of them may have their new primary node already."""
+    """The other volumes in the volume's copy set. During a failover, some of them may have their new primary node already."""
     volumes = snapshot.table(kinds.VOLUME) if volume.copy_set else ()
     return [each for each in volumes if each.copy_set == volume.copy_set and each.id != volume.id]
 
@@ -160,7 +160,7 @@ def has_difference(snapshot: Snapshot, volume: Volume, node: Node) -> bool:
 
 
 def avoided_for(snapshot: Snapshot, volume: Volume, copy: Copy, copies: Sequence[Copy]) -> list[Copy]:
-    """Those of `copies` with a known difference that give way to this one, although they may be a few rounds newer."""
+    """The copies with a known difference that rank below `copy`, although they may be a few rounds newer."""
     if has_difference(snapshot, volume, copy.node):
         return []
     until = seconds_of(copy.held.contents_at) + recent_for(volume)
@@ -212,12 +212,12 @@ def to_allow(service: Service, node: Node) -> str:
 
 
 def to_allow_users(snapshot: Snapshot, volume: Volume, node: Node) -> str:
-    """The same for all services that use the volume."""
+    """Like `to_allow`, for all services that use the volume."""
     return " && ".join(sorted(filter(None, (to_allow(each, node) for each in users_of(snapshot, volume)))))
 
 
 def origin_of_constraints(snapshot: Snapshot, volume: Volume, node: Node) -> Origin:
-    """Of the constraints that `to_allow_users` removes. If some are those of a stack, it is that one."""
+    """The origin of the constraints that `to_allow_users` removes. If some are those of a stack, it is that stack."""
     users = (each for each in users_of(snapshot, volume) if to_allow(each, node))
     return max((origin_of(snapshot, each.spec.labels) for each in users), default=Origin())
 
@@ -264,7 +264,9 @@ def set_primary(
 
 
 def _last_comparison(node: Node, volume: Volume) -> CopyComparison:
-    """The node stops reporting it when its copy becomes the volume. The result has a bounded size."""
+    """The comparison that the node reports for its copy, cut to a bounded size.
+
+    The node stops reporting it when its copy becomes the volume."""
     comparison = deepcopy(report_of(node, volume).comparison)
     comparison.example, comparison.unreadable = comparison.example[: MAX_PATH + 1], ""
     return comparison

@@ -45,7 +45,7 @@ def _related(snapshot: Snapshot) -> Mapping[str, frozenset[str]]:
 
 
 def copy_sets(snapshot: Snapshot) -> Mapping[str, str]:
-    """`Volume.copy_set` by volume id, for those that are not alone. It is the lowest id in the set."""
+    """The value of `Volume.copy_set` by volume id, for the volumes that are not alone. It is the lowest id in the set."""
     copied = [each for each in snapshot.table(kinds.VOLUME) if each.spec.copies.count and each.home.node_id]
     if len(copied) <= 1 or features.level_of(snapshot.cluster) < COPY_SETS:
         return {}

@@ -47,7 +47,7 @@ def awaits_data(problem: str, way: Way, commands: str, *, lacks_files: bool = Fa
 
 
 def remedy_of(task: Task) -> Remedy | None:
-    """None unless the task waits for its data."""
+    """The problem and the advice for a task that waits for its data. None for other tasks."""
     if cause_of(task.status) == TASK_CAUSE_AWAITS_PATH:
         return Remedy(problem=task.status.message, advice=_FOR_PATH)
     if cause_of(task.status) != TASK_CAUSE_AWAITS_DATA:

@@ -21,7 +21,7 @@ def volume_names(task: TaskSpec, service: str, slot: int) -> set[str]:
 
 
 def _data_of(spec: TaskSpec, task: Task) -> set[str]:
-    """Also the paths that it writes to on its host."""
+    """The task's named volumes, and the paths that it writes to on its host."""
     return volume_names(spec, task.service_name, task.slot) | written_paths(ServiceSpec(task=spec))
 
 
@@ -32,7 +32,9 @@ class OldWriters:
         self._snapshot = snapshot
 
     def why_wait(self, task: Task, spec: TaskSpec) -> str:
-        """Empty if the task need not wait. A prepared task does not start before its own slot is free."""
+        """Why the task must wait for an old task that uses the same data.
+
+        Empty if it need not wait. A prepared task does not start before its own slot is free."""
         names = _data_of(spec, task)
         in_its_slot = self._snapshot.tasks.in_slot(task.service_id, slot_key(task))
         own = self._stopping(in_its_slot) if names and task.desired_state == TASK_STATE_RUNNING else ()
