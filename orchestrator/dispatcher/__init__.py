@@ -4,5 +4,5 @@ Begin with `dispatcher`, which connects the store, the sessions and the leader. 
 its gRPC side.
 `assignments/` computes what each node holds, `sessions/` has the state and queues of sessions, `leader/` runs only on the
 leader, and `relay/` connects a follower to it. `reads/` lets the API ask agents through their sessions.
-It may import `api`, `identity`, `store` and `consensus`.
+The map in `orchestrator` shows what it may import. It never imports `delivery`, `https` or `findings`.
 """

@@ -48,11 +48,12 @@ MakeUplink = Callable[["Dispatcher", Leadership, str], Uplink | None]
 
 
 class Dispatcher:
-    """Create it before the server starts, and keep `run` running for as long as the manager lives.
+    """Serves the agents' sessions on one manager, and reports to the leader.
+
+    Create it before the server starts, and keep `run` running for as long as the manager lives.
 
     `make_uplink(dispatcher, leadership, previous_leader)` creates the uplink for a leadership, or returns None if there
-    is no leader.
-    """
+    is no leader."""
 
     def __init__(
         self, store: Store, *, node_id: str, leadership: Callable[[], Leadership], make_uplink: MakeUplink,
@@ -198,7 +199,7 @@ class Dispatcher:
             self._uplink.lease_requested(session, request)
 
     def leaving(self, session: Session) -> None:
-        """The session's node leaves the swarm."""
+        """Tells the leader that the session's node leaves the swarm."""
         session.leaving = True
         if self._uplink is not None and session.session_id in self._sessions:
             self._uplink.leaving(session)
@@ -226,13 +227,13 @@ class Dispatcher:
             self._uplink.statuses_queued()
 
     def programmed(self, session: Session, index: int) -> None:
-        """An agent has applied every change up to `index` to its tables."""
+        """Records that an agent has applied every change up to `index` to its tables."""
         session.acknowledged = max(session.acknowledged, index)
         if self._uplink is not None:
             self._uplink.programmed(session.node_id, session.programmed(self.mirrors.index))
 
     def interested(self, session: Session, interest: dispatcher.Interest) -> None:
-        """An agent wants all endpoints of these large services."""
+        """Sends an agent all endpoints of the large services that it wants."""
         index = self.catch_up()
         changes = self.mirrors.samples.want(session.reader, wanted_of(interest))
         if changes:
@@ -309,7 +310,9 @@ class Dispatcher:
     # ---------------------------------------------------------------------------------------------------------- the loops
 
     def leadership_changed(self, _: Leadership | None = None) -> None:
-        """Call this when the leadership changes, and when a leader's address may have changed."""
+        """Wakes the loop that follows the leadership.
+
+        Call this when the leadership changes, and when a leader's address may have changed."""
         self._leadership_changed.set()
 
     def loops(self) -> dict[str, Loop]:

@@ -100,15 +100,14 @@ class Liveness:
         self._broken.pop(node_id, None)
 
     def disconnected(self, node_id: str, now: float) -> None:
-        """The connection with the node has ended."""
+        """Records that the connection with the node has ended."""
         if node_id in self._deadlines:
             self._broken.setdefault(node_id, now)
 
     def manager_lost(self, manager_id: str, now: float) -> None:
-        """The connection to a follower broke, so its nodes get time to find another manager.
+        """Gives the nodes of a follower whose connection broke time to find another manager.
 
-        The follower's own node gets no grace period, because its silence is expected.
-        """
+        The follower's own node gets no grace period, because its silence is expected."""
         self.disconnected(manager_id, now)
         for node_id, via in self._via.items():
             if (

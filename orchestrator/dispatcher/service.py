@@ -29,7 +29,9 @@ from orchestrator.store.faults import STRICT, Faults
 
 
 class DispatcherService:
-    """Call `register` before the server of the cluster port starts, then run `hub.loops` while the manager lives."""
+    """The dispatcher as a part of the manager process.
+
+    Call `register` before the server of the cluster port starts, then run `hub.loops` while the manager lives."""
 
     def __init__(
         self,
@@ -46,7 +48,7 @@ class DispatcherService:
         rates: NodeRates | None = None,
         faults: Faults = STRICT,
     ) -> None:
-        """`probe` returns the probe of a node's agent."""
+        """Creates the hub and its gRPC services. `probe` returns the probe of a node's agent."""
         self._consensus = consensus
         self._transactions = transactions
         self._node_id = node_id

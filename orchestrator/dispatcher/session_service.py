@@ -219,7 +219,7 @@ class SessionServicer:
             await asyncio.sleep(wait)
 
     def _handle(self, session: Session, source: str, message: dispatcher.AgentMessage) -> None:
-        """`source` is the IP address from which the node calls."""
+        """Handles one message of an agent. `source` is the IP address from which the node calls."""
         match message.WhichOneof("message"):
             case "statuses":
                 if len(message.statuses.updates) > STATUS_BATCH_LIMIT:

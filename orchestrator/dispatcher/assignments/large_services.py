@@ -18,7 +18,7 @@ SHORTEST_PREFIX = 16  # a host that holds samples has kernel entries for every a
 
 
 class Threshold(NamedTuple):
-    """A service is large if the swarm has more nodes and the service has more tasks than this."""
+    """The limits above which a service is large. The swarm must have more nodes, and the service more tasks, than this."""
 
     nodes: int = 100
     tasks: int = 64

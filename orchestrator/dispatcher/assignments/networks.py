@@ -43,7 +43,7 @@ class GroupChange:
 
 
 class Contents:
-    """`take` ends a batch of changes."""
+    """The serialized services and endpoints of each network. `take` ends a batch of changes."""
 
     def __init__(self) -> None:
         self._shared: dict[str, Section] = {}  # by network
@@ -60,12 +60,12 @@ class Contents:
         return self._large.get(network_id, {}).values()
 
     def put_service(self, network_id: str, service_id: str, service: dispatcher.ServiceEndpoint | None) -> None:
-        """None removes the service."""
+        """Adds or replaces a service on a network. None removes the service."""
         fragment = wire.changed(dispatcher.AssignedObject(service=service)) if service is not None else None
         self._share(network_id, wire.service_key(network_id, service_id), fragment)
 
     def put_endpoint(self, endpoint: dispatcher.Endpoint, node_id: str, *, named: bool) -> None:
-        """`named`: the endpoint has another hostname than its task's name."""
+        """Adds or replaces an endpoint. `named` says that it has another hostname than its task's name."""
         network_id = endpoint.network_id
         key = wire.endpoint_key(network_id, endpoint.task_id)
         group, change = self._put(network_id, endpoint.service_id, key, node_id, wire.changed_endpoint(endpoint))

@@ -131,7 +131,7 @@ class Proxies:
                 (self._needs.add if is_used else self._needs.remove)(node_id, [key])
 
     def _put(self, type_: Any, id_: str, message: Any) -> None:
-        """None removes the object."""
+        """Adds or replaces an object that proxy nodes hold. None removes the object."""
         key = wire.other_key(type_, id_)
         change = self._held.put(key, wire.changed_other(message, memory_only=True) if message is not None else None)
         if change is not None:

@@ -104,7 +104,7 @@ class _Audience:
         return {key: wire.removed(key) for key in (held if reader.wanted is None else (*held, self._key))}
 
     def follow(self, change: GroupChange, readers: Mapping[str, list[Reader]], sent: Sent) -> None:
-        """`readers`: those of each node."""
+        """Adds to `sent` what each reader must get for a change of the group. `readers` has the readers of each node."""
         self._candidates = None
         for key, fragment in change.fragments.items():
             for reader in readers.get(change.nodes[key], ()):
@@ -153,7 +153,7 @@ class _Audience:
 
 
 class Samples:
-    """A reader takes part from its complete set until `forget`."""
+    """Decides what each reader gets of the large groups. A reader takes part from its complete set until `forget`."""
 
     def __init__(self, contents: Contents, rng: random.Random) -> None:
         self._contents = contents
@@ -225,7 +225,9 @@ class Samples:
         return {reader: fragments for reader, fragments in sent.items() if fragments}
 
     def _begin(self, audience: _Audience, node_ids: Iterable[str], sent: Sent) -> None:
-        """A group has grown large. These nodes may be using it, so they keep all of it until their agents have checked."""
+        """Adds the readers on these nodes to a group that has grown large.
+
+        The nodes may be using it, so they keep all of it until their agents have checked."""
         for reader in self._on(node_ids):
             if reader.wanted is not None:
                 reader.wanted.add(audience.group.name)

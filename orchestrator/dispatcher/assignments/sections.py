@@ -15,7 +15,7 @@ PACK_FROM = 16  # objects; compression saves little for fewer
 
 
 class Section:
-    """Change `fragments` only through `put`."""
+    """A set of serialized objects that many nodes hold. Change `fragments` only through `put`."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -47,7 +47,7 @@ class Section:
         return self._packed
 
     def complete_without(self, key: wire.Key, held: Digests | None) -> Iterable[bytes]:
-        """The same without one object. Only one node gets this, so it is not compressed."""
+        """Like `complete`, but without one object. Only one node gets this, so it is not compressed."""
         others = self.fragments.copy()
         others.pop(key, None)
         if held is not None and self.name in held and held[self.name] == digest(others.values()):

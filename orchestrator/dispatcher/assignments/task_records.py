@@ -204,7 +204,7 @@ class TaskRecords:
                 self._contents.put_endpoint(endpoint, record.node_id, named=named)
 
     def _uses_of(self, snapshot: Snapshot, task: types.Task, phase: Phase) -> _Uses:
-        """After the task has ended, only its revision stays on the node."""
+        """The objects that the task needs on its node. After the task has ended, only its revision stays on the node."""
         service_id, revision_id, attachments = task.service_id, task.revision_id, task.attachments
         networks = tuple([one.network_id for one in attachments[:]]) if attachments and phase.placed else ()
         key = service_id, revision_id, networks, phase.placed

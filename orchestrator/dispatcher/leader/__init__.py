@@ -1,4 +1,5 @@
 """The part of the dispatcher that runs only on the leader: node states, task statuses, the watermark and leases.
 
-`hub` does the I/O; the other modules decide. It may import the rest of the dispatcher except `relay`.
+Begin with `hub`, which runs the loops and writes to the store. `leases` has a loop of its own, and `slow_nodes` probes agents.
+The other modules only decide. It may import the rest of the dispatcher except `relay`.
 """

@@ -43,7 +43,7 @@ class _Suspicion:
 
 
 class Fitness:
-    """The leader's counts. `steady` is the monotonic time, and `now` the wall-clock time."""
+    """Decides on the leader which nodes are unfit. `steady` is the monotonic time, and `now` the wall-clock time."""
 
     def __init__(self) -> None:
         self._table: object = None  # of nodes, from which `_concerned` is derived
@@ -128,7 +128,9 @@ class Fitness:
         return Unfitness.SPARED_TOO_MANY if self._is_one_too_many(snapshot, node, now) else Unfitness.SPARED_UNSPECIFIED
 
     def _is_one_too_many(self, snapshot: Snapshot, node: Node, now: float) -> bool:
-        """If more than a third of the live nodes report a fault, it has a common cause, and no further node is taken out."""
+        """Whether the node must stay in service despite its fault.
+
+        If more than a third of the live nodes report a fault, it has a common cause, and no further node is taken out."""
         taken_out = self.out_of_service()
         if node.id in taken_out:
             return taken_out.index(node.id) >= len(snapshot.nodes) // 3

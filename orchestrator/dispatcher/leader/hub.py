@@ -160,7 +160,7 @@ class LeaderSide:
     def register_session(
         self, node_id: str, session_id: str, hello: dispatcher.SessionHello, *, via: str, resumed: bool
     ) -> None:
-        """A session of a node began at the manager `via`. An empty `via` means this manager."""
+        """Accepts or ends a node's session that began at the manager `via`. An empty `via` means this manager."""
         claim = Claim(node_id, session_id, hello.boot_id, hello.boot_counter, via, resumed)
         verdict = self._registry.claim(claim)
         if verdict.loser is not None:
@@ -179,18 +179,17 @@ class LeaderSide:
         self._intend(node_id, Ready(hello.boot_id, hello.description))
 
     def unregister_session(self, node_id: str, session_id: str) -> None:
-        """A session ended. The node still counts as alive until it has been silent for too long."""
+        """Records that a session has ended. The node still counts as alive until it has been silent for too long."""
         if self._registry.end(node_id, session_id):
             self._liveness.disconnected(node_id, self._hub.clock.monotonic())
             self._acknowledgements.drop(node_id)
             self._watermark_stale.set()
 
     def node_left(self, node_id: str, session_id: str) -> None:
-        """The node of this session leaves the swarm.
+        """Records that the node of this session leaves the swarm.
 
         The node is down from now on, even if the session still sends heartbeats. Its tasks are replaced at once, and
-        the watermark no longer waits for it.
-        """
+        the watermark no longer waits for it."""
         holder = self._registry.holder(node_id)
         if holder is None or holder.session_id != session_id:
             return
@@ -202,7 +201,7 @@ class LeaderSide:
         self._intend(node_id, Down(NODE_LEFT, types.NODE_CAUSE_LEFT))
 
     def update_description(self, node_id: str, session_id: str, description: types.NodeDescription) -> None:
-        """The node of this session changed its description."""
+        """Queues the changed description of this session's node for the store."""
         holder = self._registry.holder(node_id)
         if holder is not None and holder.session_id == session_id and node_id not in self._leaving:
             self.heard(node_id, holder.via)
@@ -210,7 +209,7 @@ class LeaderSide:
             self._descriptions_written[node_id] = self._intents_written
 
     def request_lease(self, node_id: str, session_id: str, request: int, reply: Reply) -> None:
-        """The node requested leases in this session. A host that only has a copy of its state directory gets none."""
+        """Queues the lease request of this session's node. A host that only has a copy of its state directory gets none."""
         holder = self._registry.holder(node_id)
         if holder is not None and holder.session_id == session_id:
             self._leases.ask(node_id, request, reply)
@@ -230,17 +229,19 @@ class LeaderSide:
                 self._intend(node_id, Ready(holder.boot_id, node.description))
 
     def relay_opened(self, relay: RelayedManager) -> None:
-        """A follower connected. This replaces an older connection of the same follower."""
+        """Registers the connection of a follower. This replaces an older connection of the same follower."""
         self._relays[relay.manager_id] = relay
         relay.alive(self.period, self._hub.clock.wall())
         relay.watermark(self._acknowledgements.watermark(self._hub.catch_up()))
 
     def relay_silent(self, manager_id: str) -> None:
-        """A follower has been silent for a while. Its nodes get time to find another manager."""
+        """Gives the nodes of a follower that has been silent for a while time to find another manager."""
         self._liveness.manager_lost(manager_id, self._hub.clock.monotonic())
 
     def relay_closed(self, relay: RelayedManager) -> None:
-        """A follower's connection ended. The follower announces its sessions again when it reconnects."""
+        """Deactivates the sessions of a follower whose connection has ended.
+
+        The follower announces them again when it reconnects."""
         if self._relays.get(relay.manager_id) is not relay:
             return
         del self._relays[relay.manager_id]
@@ -262,7 +263,7 @@ class LeaderSide:
     # ---------------------------------------------------------------------------------------------------------- the loops
 
     async def run(self) -> None:
-        """Runs until the leadership ends."""
+        """Runs the leader's loops until the leadership ends."""
         try:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._check_liveness())
@@ -370,7 +371,9 @@ class LeaderSide:
                     self._acknowledge(batch)
 
     async def _wait_for_descriptions(self, batch: StatusBatch) -> None:
-        """A description may say why a task failed, such as a dead plugin. The scheduler needs it to place the successor."""
+        """Waits until the descriptions are written of the nodes whose tasks have ended in this batch.
+
+        A description may say why a task failed, such as a dead plugin. The scheduler needs it to place the successor."""
         nodes = {node_id for (_, node_id), status in batch.statuses.items() if status.state > types.TASK_STATE_RUNNING}
         for written in set(filter(None, map(self._descriptions_written.get, nodes))):
             await written.wait()

@@ -56,7 +56,7 @@ class LeaseGranter:
         self._waiting.set()
 
     async def run(self) -> None:
-        """Runs until cancelled."""
+        """Answers the lease requests until it is cancelled."""
         while True:
             await self._waiting.wait()
             self._waiting.clear()

@@ -143,7 +143,9 @@ def _key_holders(snapshot: Snapshot) -> dict[bytes, str]:
 
 
 def _drop_keys_of_others(node: types.Node, holders: dict[bytes, str]) -> None:
-    """WireGuard has one peer for each key, so a second holder would cut the first one off. Adds the new keys to `holders`."""
+    """Removes the node's mesh keys that another node holds, and adds its new keys to `holders`.
+
+    WireGuard has one peer for each key, so a second holder would cut the first one off."""
     keys = node.description.mesh.peer.keys
     for index in reversed(range(len(keys))):
         if holders.setdefault(keys[index].public_key, node.id) != node.id:
@@ -151,7 +153,9 @@ def _drop_keys_of_others(node: types.Node, holders: dict[bytes, str]) -> None:
 
 
 def _follow_verdict(node: types.Node) -> None:
-    """An unfit node counts as down unless it is spared. A silent one keeps its verdict for its return."""
+    """Sets the node's state from the verdict on its fitness.
+
+    An unfit node counts as down unless it is spared. A silent one keeps its verdict for its return."""
     status = node.status
     if is_out_of_service(node):
         status.state, status.cause, status.message = types.NODE_STATE_READY, types.NODE_CAUSE_UNSPECIFIED, ""

@@ -93,7 +93,7 @@ class SessionRegistry:
         return _superseded(True, holder, same_boot)
 
     def end(self, node_id: str, session_id: str) -> bool:
-        """A session ended. Returns whether it was the active one."""
+        """Records that a session has ended. Returns whether it was the active one."""
         history = self._nodes.get(node_id)
         if history is None or history.holder is None or history.holder.session_id != session_id:
             return False
@@ -101,7 +101,7 @@ class SessionRegistry:
         return True
 
     def end_via(self, manager_id: str) -> list[Claim]:
-        """The connection to a manager broke. Deactivates its sessions and returns them."""
+        """Deactivates the sessions of a manager whose connection broke, and returns them."""
         ended = [h.holder for h in self._nodes.values() if h.holder is not None and h.holder.via == manager_id]
         for claim in ended:
             self._nodes[claim.node_id].holder = None

@@ -14,7 +14,7 @@ MAX_PROBES = 100  # probes; if thousands of nodes are silent, the leader is busy
 
 
 class SlowNodes:
-    """`probe` returns the probe of a node's agent."""
+    """Probes the agents of silent nodes, to find those that are only slow. `probe` returns the probe of a node's agent."""
 
     def __init__(self, probe: Callable[[types.Node], Probe]) -> None:
         self._probe = probe

@@ -30,18 +30,18 @@ class AcknowledgementTable:
     _announced: int = 0
 
     def expect(self, node_id: str, index: int) -> None:
-        """The node is live and must acknowledge everything up to `index`."""
+        """Adds a live node, which must acknowledge everything up to `index`."""
         if node_id not in self._nodes:
             self._nodes[node_id] = _NodeAcks(0, index)
             self._hold(node_id)
 
     def drop(self, node_id: str) -> None:
-        """The node is down, removed or has no session. The watermark no longer waits for it."""
+        """Stops waiting for a node that is down, removed or has no session. It no longer holds the watermark back."""
         self._release(node_id)
         self._nodes.pop(node_id, None)
 
     def changed(self, node_ids: Iterable[str], index: int, entries: int = 1) -> None:
-        """These nodes must program a change made in one of the last `entries` up to `index`."""
+        """Records that these nodes must program a change made in one of the last `entries` up to `index`."""
         for node_id in node_ids:
             progress = self._nodes.get(node_id)
             if progress is None or progress.acknowledged >= index:  # a follower may be ahead of these mirrors
@@ -52,7 +52,7 @@ class AcknowledgementTable:
             progress.concerned = index
 
     def acknowledged(self, node_id: str, index: int) -> None:
-        """The node has programmed everything up to `index`."""
+        """Records that the node has programmed everything up to `index`."""
         progress = self._nodes.get(node_id)
         if progress is None:
             return

@@ -51,7 +51,9 @@ class _Round:
 
 
 class LocalReads:
-    """`session_of` returns the session of a node, if this manager has it."""
+    """Sends reads to the sessions of this manager, and collects the results.
+
+    `session_of` returns the session of a node, if this manager has it."""
 
     def __init__(self, session_of: Callable[[str], Session | None], clock: Clock) -> None:
         self._session_of = session_of

@@ -46,7 +46,9 @@ def configured_few() -> int:
 
 @dataclass(eq=False)
 class SessionReads(SessionReadsServicer):
-    """`others` returns the connections to the other managers. A node that `is_barred` is not asked."""
+    """Asks agents through their sessions, whichever manager has them.
+
+    `others` returns the connections to the other managers. A node that `is_barred` is not asked."""
 
     hub: Dispatcher
     others: Callable[[], Iterable[grpc.aio.Channel]]

@@ -50,7 +50,9 @@ _BACKOFF = Backoff(first=0.05, maximum=1.0)
 
 
 class RelayClient:
-    """`open_channel` opens a channel to the leader."""
+    """A follower's `Uplink`, which relays the reports of its sessions to the leader.
+
+    `open_channel` opens a channel to the leader."""
 
     def __init__(self, hub: Dispatcher, open_channel: Callable[[], grpc.aio.Channel], *, rng: random.Random) -> None:
         self._hub = hub

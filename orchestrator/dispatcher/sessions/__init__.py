@@ -1,3 +1,5 @@
 """The state of this manager's sessions: outgoing messages (`outbox`, `send_queue`, `settings`) and incoming reports
-(`reports`, `statuses`, `uplink`). It may import `assignments` and `liveness`, but not `leader` or `relay`.
+(`reports`, `statuses`, `uplink`). Begin with `session`.
+
+It may import `assignments` and `liveness`, but not `leader` or `relay`.
 """

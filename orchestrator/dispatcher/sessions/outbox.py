@@ -31,8 +31,10 @@ CompleteMirror = Callable[[], tuple[int, int, Sequence[bytes]]]  # → (epoch, i
 
 
 class Outbox:
-    """`complete` builds the agent's complete mirror from the current state. `enqueue(outbox, urgent)` asks for
-    a call of `release`. `terse`: the agent knows `Assignments.status_ack` and `same_endpoints`."""
+    """Collects and merges the messages for one agent.
+
+    `complete` builds the agent's complete mirror from the current state. `enqueue(outbox, urgent)` asks for a call of
+    `release`. `terse`: the agent knows `Assignments.status_ack` and `same_endpoints`."""
 
     def __init__(
         self,
@@ -92,7 +94,9 @@ class Outbox:
         self._enqueue(self, urgent)
 
     def watermark(self, index: int, *, urgent: bool = True) -> None:
-        """The agent waits for the index of a change that it got. So after a watermark for all of them it needs no other."""
+        """Queues a watermark, unless the agent needs no further one.
+
+        The agent waits for the index of a change that it got. So after a watermark for all of them it needs no other."""
         if self._complete or self._sent_watermark < self._position[1]:
             self._watermark = max(self._watermark, index)
             self._enqueue(self, urgent)
@@ -122,7 +126,7 @@ class Outbox:
         self.release()
 
     def close(self) -> None:
-        """Call this when the stream has ended. Drops `complete`, whose reference cycle would keep the session in memory."""
+        """Drops `complete`, whose reference cycle would keep the session in memory. Call this when the stream has ended."""
         del self._make_complete
 
     async def next(self) -> list[bytes]:

@@ -39,7 +39,9 @@ BATCH = 50  # sessions; writing to them takes about 20 ms
 
 
 class SendQueue(Generic[K]):
-    """`put` the sessions that have messages, and `take` them from `ready_at` on. `now` is a monotonic clock."""
+    """Decides when each session may send.
+
+    `put` the sessions that have messages, and `take` them from `ready_at` on. `now` is a monotonic clock."""
 
     def __init__(self) -> None:
         self._released: OrderedDict[K, None] = OrderedDict()  # their round has started
@@ -58,7 +60,9 @@ class SendQueue(Generic[K]):
             self._bulk.setdefault(session, now)
 
     def throttle(self, now: float) -> None:
-        """Call this for each part of a large deployment. More will follow, so later messages carry more tasks."""
+        """Throttles the queue for THROTTLE_TIMEOUT seconds.
+
+        Call this for each part of a large deployment. More will follow, so later messages carry more tasks."""
         self._throttled_until = now + THROTTLE_TIMEOUT
 
     def is_throttled(self, now: float) -> bool:

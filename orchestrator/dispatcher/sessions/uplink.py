@@ -19,7 +19,7 @@ class Uplink(Protocol):
     """Receives what this manager's sessions report."""
 
     async def run(self) -> None:
-        """Runs until cancelled."""
+        """Passes on the reports until it is cancelled."""
 
     def session_started(self, session: Session, *, resumed: bool) -> None:
         """A session began. `resumed` is set if it began before this uplink existed."""
