@@ -105,7 +105,9 @@ def mesh_port(ports: Iterable[PortConfig]) -> int | None:
 
 
 def avoidance_warnings(snapshot: Snapshot, spec: ServiceSpec, *, known: ServiceSpec) -> Iterator[str]:
-    """An unknown name is no error, because two services may avoid each other. A stack may be about to create it."""
+    """Warns if the service newly avoids a service that does not exist.
+
+    An unknown name is no error, because two services may avoid each other. A stack may be about to create it."""
     for each in spec.task.placement.avoid:
         is_of_stack = STACK_LABEL in spec.labels and each.service.startswith(f"{spec.labels[STACK_LABEL]}_")
         if not (is_of_stack or each in known.task.placement.avoid or snapshot.services.by_name(each.service)):

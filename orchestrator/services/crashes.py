@@ -32,7 +32,7 @@ Slot = Sequence[types.Task]  # the oldest first
 
 
 class Loop(NamedTuple):
-    """`task` is the newest one that failed, if the slot still has it."""
+    """A crash loop of one slot. `task` is the newest task that failed, if the slot still has it."""
 
     reason: str
     task: types.Task
@@ -50,7 +50,7 @@ def crash_loop(service: types.Service, tasks: Sequence[types.Task], now: float) 
 
 
 def last_crash(snapshot: Snapshot, service: types.Service, now: float) -> types.Task | None:
-    """If the current revision is in a loop by a fault of its own: the task that crashed last."""
+    """The task that crashed last, if the current revision is in a loop by a fault of its own. Otherwise None."""
     if is_job(service.spec) or not snapshot.tasks.failures(service.revision_id, now - CRASH_WINDOW, now):
         return None
     tasks = [task for task in snapshot.tasks.of_service(service.id) if task.revision_id == service.revision_id]
@@ -101,7 +101,9 @@ def _troubled_slots(tasks: Sequence[types.Task]) -> list[Slot]:
 
 
 def _fails_in_a_row(service: types.Service, task: types.Task, slot: Slot, now: float) -> bool:
-    """By the count that delays restarts. It needs no history, and includes tasks that never start."""
+    """Whether the slot is in a loop, by the count of failures that delays restarts.
+
+    That count needs no history, and includes tasks that never start."""
     last = next(filter(exited_by_itself, reversed(slot)), None)
     if last is not None and last.status.state == types.TASK_STATE_COMPLETE and _may_exit(service, last, slot):
         return False
@@ -118,7 +120,9 @@ def _may_exit(service: types.Service, task: types.Task, slot: Slot) -> bool:
 
 
 def _crashes_again_and_again(task: types.Task, slot: Slot, now: float) -> bool:
-    """By the history, which also shows loops whose tasks run long enough to reset that count."""
+    """Whether the slot is in a loop, by its history.
+
+    That also shows loops whose tasks run long enough to reset the count of `_fails_in_a_row`."""
     opened = max((place for place, each in enumerate(slot) if each.opens_slot), default=0)
     history = [each for each in slot[opened:] if each.revision_id == task.revision_id]
     crashed = list(filter(has_crashed, history))

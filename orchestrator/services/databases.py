@@ -46,7 +46,9 @@ def is_database(snapshot: Snapshot, service: types.Service) -> bool:
 
 
 def role_of(snapshot: Snapshot, service: types.Service) -> Role:
-    """A service that writes data is a database, unless something shows that it is an application."""
+    """Whether the service is a database, and why.
+
+    A service that writes data is a database, unless something shows that it is an application."""
     spec = service.spec
     if not may_be_database(spec):
         return Role(False)
@@ -64,7 +66,9 @@ def role_of(snapshot: Snapshot, service: types.Service) -> Role:
 
 
 def expected_role(snapshot: Snapshot, service: types.Service) -> Role:
-    """For users. A worker that has not run yet is protected like a database, but only until it shows that it opens no port."""
+    """The service's role as it is shown to users.
+
+    A worker that has not run yet is protected like a database, but only until it shows that it opens no port."""
     role, spec = role_of(snapshot, service), service.spec
     is_unknown = not _has_been_seen(snapshot, service) and label_of(spec, DATABASE_LABEL) is None
     if role.is_database and is_unknown and not spec.ports and _is_like_worker(snapshot, spec):
@@ -103,7 +107,9 @@ def _is_like_worker(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
 
 
 def _may_be_worker(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
-    """Nodes know the ports of a task only if it has a network of its own."""
+    """Whether no service depends on this one, and its ports can be seen.
+
+    Nodes know the ports of a task only if it has a network of its own."""
     return not _is_needed(snapshot, spec) and not any(
         each.network in PREDEFINED_NETWORKS for each in spec.task.networks
     )
@@ -133,7 +139,7 @@ def _original_of(snapshot: Snapshot, spec: types.ServiceSpec) -> types.ServiceSp
 
 
 def removed_databases(snapshot: Snapshot, stack: str) -> list[types.ServiceSpec]:
-    """Those that releases have removed, the last one first."""
+    """The specs of the databases that releases have removed from the stack, the last one first."""
     return [spec for release in reversed(snapshot.releases.of_stack(stack)) for spec in release.opened]
 
 
@@ -153,7 +159,9 @@ def opened_revision(snapshot: Snapshot, service: types.Service) -> types.Service
 
 
 def _opened_by(snapshot: Snapshot, slot: Sequence[types.Task]) -> types.ServiceRevision | None:
-    """Among the revisions of one version, it prefers one that became ready."""
+    """The revision that may have written last in this slot, or None.
+
+    Among the revisions of one version, it prefers one that became ready."""
     last = None
     for task in reversed(slot):
         revision = snapshot.revisions.get(task.revision_id)
@@ -189,7 +197,9 @@ def has_been_ready(snapshot: Snapshot, service: types.Service) -> bool:
 
 
 def was_ready(task: types.Task, spec: types.ServiceSpec) -> bool:
-    """A task without checks and ports counts as running at once, so one that exits early shows nothing."""
+    """Whether the task became ready on its data.
+
+    A task without checks and ports counts as running at once, so one that exits early shows nothing."""
     if task.status.data in (types.DATA_OUTCOME_UNCHANGED, types.DATA_OUTCOME_RESTORED):
         return False  # it left no trace
     container = spec.task.container

@@ -28,7 +28,10 @@ _FLAGS = "--update-order start-first --update-failure-action rollback"
 
 
 def downtime_warnings(snapshot: Snapshot, spec: types.ServiceSpec) -> list[str]:
-    """For a stack's service, or one with a domain. `snapshot` is from before the update, and `spec` as it will be stored."""
+    """Warns if an update will take the service down for a moment.
+
+    This applies to a stack's service, or one with a domain. `snapshot` is from before the update, and `spec` as it will be
+    stored."""
     stored = snapshot.services.by_name(spec.name)
     if stored is None or not _replaces_serving_task(snapshot, stored, spec):
         return []
@@ -68,7 +71,9 @@ def _replaces_serving_task(snapshot: Snapshot, service: types.Service, spec: typ
 
 
 def _stops_all_tasks(snapshot: Snapshot, service: types.Service) -> bool:
-    """False if the user has chosen stop-first, and so knows it. The other members of a quorum keep serving."""
+    """Whether an update stops all tasks of the service at once.
+
+    False if the user has chosen stop-first, and so knows it. The other members of a quorum keep serving."""
     spec, config = service.spec, effective_update(snapshot, service)
     if is_member(snapshot, service) or spec.update.order or config.order == types.UPDATE_ORDER_START_FIRST:
         return False

@@ -88,7 +88,7 @@ def rollback_target(snapshot: Snapshot, service: types.Service) -> types.Service
 def _rolled_back(
     snapshot: Snapshot, service: types.Service, previous: types.ServiceRevision | None, reason: str, now: float
 ) -> types.Service:
-    """Raises a SwarmError that says why the service cannot go back."""
+    """A copy of the service that rolls back to `previous`. Raises a SwarmError that says why the service cannot go back."""
     if previous is None:
         raise FailedPrecondition("no earlier revision has served")
     if gone := snapshot.missing(previous.spec.task):

@@ -44,7 +44,9 @@ class Admitted(NamedTuple):
 
 @dataclass(frozen=True)
 class Proposal:
-    """`old` is empty for a new service. The spec of `new` names its objects by id."""
+    """A change of one service, for the gate to check.
+
+    `old` is empty for a new service. The spec of `new` names its objects by id."""
 
     old: Service
     new: Service
@@ -70,7 +72,7 @@ _CHECKS: Sequence[Callable[[Snapshot, Proposal], None]] = (
 
 
 def admit(snapshot: Snapshot, proposal: Proposal) -> Admitted:
-    """Raises the error of the first check that refuses the change."""
+    """Checks a proposal, and returns its changes and warnings. Raises the error of the first check that refuses the change."""
     old, new = proposal.old, proposal.new
     if yielded := yielded_domains(snapshot, new.spec):
         snapshot = snapshot.with_changes(yielded)

@@ -40,7 +40,7 @@ def yielded_domains(snapshot: Snapshot, spec: ServiceSpec) -> list[Change]:
 
 
 def check_clones(before: Snapshot, changes: Collection[Change]) -> None:
-    """Raises FailedPrecondition."""
+    """Raises FailedPrecondition if the changes give an object of a clone something that its isolation forbids."""
     if not any(stack.HasField("copy") for stack in before.table(kinds.STACK)):
         return
     after = before.with_changes(changes)

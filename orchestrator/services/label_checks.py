@@ -24,7 +24,9 @@ def check_declarations(snapshot: Snapshot, spec: ServiceSpec, known: ServiceSpec
 
 
 def label_warnings(spec: ServiceSpec, known: ServiceSpec) -> Iterator[str]:
-    """`known` is the stored spec, or empty."""
+    """Warns of singleton and quorum labels without effect, and of changes that endanger a quorum.
+
+    `known` is the stored spec, or empty."""
     said = text_of(spec, SINGLETON_LABEL)
     if said != text_of(known, SINGLETON_LABEL) and said.lower() not in OFF and not is_singleton(spec):
         yield f'service "{spec.name}": the label {SINGLETON_LABEL} is neither true nor false, so it has no effect'

@@ -15,7 +15,7 @@ from orchestrator.store import Snapshot
 
 
 def placement_warnings(snapshot: Snapshot, old: Service, new: Service) -> Iterator[str]:
-    """`old` is empty for a new service."""
+    """Warns if no node meets the constraints of a global service. `old` is empty for a new service."""
     texts = constraints_of(snapshot, new.spec)
     if not mode_name(new.spec).startswith("global") or not texts or UNFINISHED_DEPLOY in texts:
         return

@@ -39,7 +39,7 @@ def _refusals(snapshot: Snapshot) -> Iterator[str]:
 
 
 def health_warnings(old: ServiceSpec, new: ServiceSpec) -> Iterator[str]:
-    """For a member that is new, or that gets new tasks."""
+    """Warns if a member of a quorum has no health check, when it is new or gets new tasks."""
     if _is_unchecked(new) and (not _is_unchecked(old) or old.task != new.task):
         yield (
             f'service "{new.name}" has the label {QUORUM_LABEL}, but no health check. Unless its image has one, the next '

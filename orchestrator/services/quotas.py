@@ -52,7 +52,7 @@ def _use_of(snapshot: Snapshot, name: str) -> _Use:
 
 
 def check_quotas(before: Snapshot, changes: Collection[Change]) -> None:
-    """Raises FailedPrecondition."""
+    """Raises FailedPrecondition if the changes break a team's quotas or limits."""
     written = [(kind, id_) for kind, id_ in map(key_of_change, changes) if kind is kinds.SERVICE or kind in _FILES]
     if not (written and before.teams):
         return
@@ -130,7 +130,9 @@ def _usage(snapshot: Snapshot, service: Service) -> Counter[str]:
 
 
 def _used_by(snapshot: Snapshot, team: TeamSpec, use: _Use) -> Counter[str]:
-    """Earlier versions of secrets and configs do not count, because members cannot remove them."""
+    """How much of its quotas the team uses.
+
+    Earlier versions of secrets and configs do not count, because members cannot remove them."""
     owns, counted = name_matcher(prefixes_of(team)), {use, _Use.PRODUCTION} if use is _Use.PREVIEW else {use}
 
     def counts(name: str) -> bool:
@@ -169,14 +171,16 @@ def _exceeded_limits(snapshot: Snapshot, team: TeamSpec, old: Service, new: Serv
 
 
 def _asked(spec: ServiceSpec) -> dict[str, int]:
-    """By the fields of `TeamLimits`."""
+    """The limits that the spec asks for, by the fields of `TeamLimits`."""
     return {"pids": spec.task.limits.pids, "log_bytes": file_limit(spec.task.log)}
 
 
 def _exceeded_quotas(
     snapshot: Snapshot, team: TeamSpec, use: _Use, growth: Counter[str], unstored: Counter[str]
 ) -> Iterator[Obstacle]:
-    """`unstored` is the part of `growth` that the snapshot lacks."""
+    """Yields an obstacle for each quota that `growth` would exceed.
+
+    `unstored` is the part of `growth` that the snapshot lacks."""
     quota = quota_of(snapshot.cluster, team)
     grown = [field for field in MEASURES if getattr(quota, field) and growth[field] > 0]
     used = _used_by(snapshot, team, use) if grown else Counter[str]()

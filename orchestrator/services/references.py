@@ -25,7 +25,9 @@ def name_declared(snapshot: Snapshot, container: types.ContainerSpec) -> None:
 
 
 def check_driver(mount: types.Mount, declared: types.VolumeSpec) -> None:
-    """A declaration overrides a mount's options, but must not replace its plugin."""
+    """Raises InvalidArgument if the mount names another plugin than the volume's declaration.
+
+    A declaration overrides a mount's options, but must not replace its plugin."""
     if mount.source == declared.name and plugin_of(mount.volume.spec) not in ("", plugin_of(declared)):
         raise InvalidArgument(
             f'volume "{declared.name}" is declared with the driver {declared.driver or DRIVER}, but mounted with '

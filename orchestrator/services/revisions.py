@@ -58,7 +58,7 @@ def meets(node: Node | None, spec: TaskSpec) -> bool:
 
 
 def _without_new_declarations(after: TaskSpec, before: TaskSpec) -> TaskSpec:
-    """`after` without new declarations of volumes that the tasks use already."""
+    """Returns `after` without new declarations of volumes that the tasks use already."""
     mounts = list(zip(after.container.mounts, before.container.mounts, strict=False))
     if not any(mount.HasField("declared") and not old.HasField("declared") for mount, old in mounts):
         return after

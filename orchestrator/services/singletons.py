@@ -13,7 +13,7 @@ from orchestrator.validation.services import starts_first
 
 
 def check_no_canary(service: Service) -> None:
-    """Raises FailedPrecondition, because a canary has a slot of its own."""
+    """Raises FailedPrecondition if a singleton has a canary, because a canary has a slot of its own."""
     if service.canary.tasks and is_singleton(service.spec):
         raise FailedPrecondition(
             f'service "{service.spec.name}" cannot become a singleton while it has a canary; promote that, or roll it back'
@@ -21,7 +21,7 @@ def check_no_canary(service: Service) -> None:
 
 
 def singleton_warnings(spec: ServiceSpec, known: ServiceSpec) -> list[str]:
-    """Those that the service's `known` spec has not caused already."""
+    """The warnings about a singleton, except those that the service's `known` spec has caused already."""
     given = set(_warnings(known))
     return [warning for warning in _warnings(spec) if warning not in given]
 

@@ -13,7 +13,9 @@ from orchestrator.store.states import is_live
 
 
 def split_warnings(snapshot: Snapshot, service: types.Service) -> list[str]:
-    """The same text for all services that are linked to each other."""
+    """Warns if services that share volumes have their data on different nodes.
+
+    All services that are linked to each other get the same text."""
     linked = linked_services(snapshot, service)
     places = {(each.spec.name, node_id) for each in linked for node_id in _nodes_with_data(snapshot, each)}
     if len({node_id for _, node_id in places}) < 2:

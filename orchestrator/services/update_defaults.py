@@ -49,7 +49,9 @@ def has_safe_updates(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
 
 
 def has_safe_defaults(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
-    """Two update settings do not end them: users raise the monitor period to be safer, and the parallelism in an outage."""
+    """Whether the service gets the swarm's safe defaults for updates.
+
+    Two update settings do not end them: users raise the monitor period to be safer, and the parallelism in an outage."""
     harmless = ("monitor", "parallelism") if has_defaults(snapshot.cluster, SAFE_PARALLELISM) else ("monitor",)
     is_tuned = any(field.name not in harmless for field, _ in spec.update.ListFields())
     return bool(spec.routes or STACK_LABEL in spec.labels) and not is_tuned and has_safe_updates(snapshot, spec)
@@ -61,7 +63,7 @@ def failure_action(snapshot: Snapshot, spec: types.ServiceSpec) -> types.Failure
 
 
 def default_order(snapshot: Snapshot, service: types.Service) -> types.UpdateOrder.ValueType:
-    """Of updates, rollbacks and moves. Unspecified if the service has Docker's defaults."""
+    """The default order of the service's updates, rollbacks and moves. Unspecified if the service has Docker's defaults."""
     if is_member(snapshot, service):
         return types.UPDATE_ORDER_STOP_FIRST  # two tasks of a slot would claim to be the same member
     if not has_safe_defaults(snapshot, service.spec):
@@ -81,7 +83,7 @@ def effective_update(snapshot: Snapshot, service: types.Service) -> types.Update
 
 
 def serving_task(snapshot: Snapshot, service: types.Service) -> types.Task | None:
-    """Any one that is no canary."""
+    """Any serving task of the service that is no canary, or None."""
     return next((task for task in snapshot.tasks.of_service(service.id) if is_serving(task) and not task.canary), None)
 
 
@@ -92,7 +94,9 @@ def open_ports(snapshot: Snapshot, service: types.Service) -> set[int]:
 
 
 def has_loose_sidecar(snapshot: Snapshot, service: types.Service) -> bool:
-    """Outside a pod, a sidecar joins a new task only after the old one has exited. The open ports may be its own."""
+    """Whether the service has a sidecar outside a pod.
+
+    That sidecar joins a new task only after the old one has exited. The open ports may be its own."""
     users = (other for other in snapshot.services.sidecars() if partner_of(other.spec.task) == service.spec.name)
     return any(main_of(snapshot, other.id) is None for other in users)
 
@@ -139,13 +143,17 @@ def _conflicts(snapshot: Snapshot, service: types.Service) -> Iterator[str]:
 
 
 def serves_requests(snapshot: Snapshot, service: types.Service) -> bool:
-    """An open port alone does not show this: a worker may have one for its health check."""
+    """Whether the service has routes, published ports other than for metrics, or clients in its stack.
+
+    An open port alone does not show this: a worker may have one for its health check."""
     is_published = any(port.target_port not in METRICS_PORTS for port in service.spec.ports)
     return bool(service.spec.routes) or is_published or any(clients_of(snapshot, service))
 
 
 def clients_of(snapshot: Snapshot, service: types.Service) -> Iterator[types.Service]:
-    """If the service accepts connections: the others of its stack that depend on it, or that name its address."""
+    """The other services of its stack that depend on it, or that name its address.
+
+    Empty unless the service accepts connections."""
     name, stack = service.spec.name, service.spec.labels.get(STACK_LABEL)
     if not stack or not (ports := open_ports(snapshot, service)):
         return

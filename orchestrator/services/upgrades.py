@@ -51,7 +51,9 @@ def with_data_settings(snapshot: Snapshot, service: types.Service, new: types.Ta
 
 
 def _awaits_conversion(snapshot: Snapshot, node_id: str) -> bool:
-    """An older agent would stop the conversion at the start timeout."""
+    """Whether a new version on this node must open the old task's ports before it gets clients.
+
+    An older agent would stop the conversion at the start timeout."""
     node = snapshot.nodes.get(node_id)
     is_older = node is not None and level_of_node(node.description) < DATA_UPGRADES
     return has_defaults(snapshot.cluster, DATA_UPGRADES) and not is_older
@@ -64,7 +66,9 @@ def _spec_of(snapshot: Snapshot, task: types.Task) -> types.ServiceSpec:
 def _upgrade(
     snapshot: Snapshot, service: types.Service, new: types.Task, attempts: Sequence[types.Task]
 ) -> types.DataUpgrade:
-    """`attempts`: the slot's tasks since the last ready one. Retries take no snapshots, which would displace the good one."""
+    """Decides whether a new task snapshots its data, and whether it restores it after a failure.
+
+    `attempts` are the slot's tasks since the last ready one. Retries take no snapshots, which would displace the good one."""
     for task in reversed(attempts):
         is_repeated = task.revision_id == new.revision_id and task.status.data == types.DATA_OUTCOME_UNCHANGED
         if is_repeated or databases.may_have_written(task):

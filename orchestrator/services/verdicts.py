@@ -183,7 +183,9 @@ def last_served(snapshot: Snapshot, service: types.Service) -> str:
 
 
 def with_served(snapshot: Snapshot, service: types.Service, revision_id: str) -> Sequence[int]:
-    """`Service.served_revisions` with one more. The list begins when no older leader can leave gaps in it."""
+    """Returns `Service.served_revisions` with this revision added.
+
+    The list begins when no older leader can leave gaps in it."""
     revision = snapshot.revisions.get(revision_id)
     if revision is None or features.level_of(snapshot.cluster) < features.RELEASES:
         return service.served_revisions

@@ -12,7 +12,9 @@ from orchestrator.validation.services import address_subject, check_fixed_addres
 
 
 def check_virtual_ips(snapshot: Snapshot, spec: types.ServiceSpec) -> None:
-    """`spec` names its networks by id. Raises InvalidArgument, AlreadyExists."""
+    """Checks that the virtual IPs that the spec asks for are valid and free.
+
+    `spec` names its networks by id. Raises InvalidArgument, AlreadyExists."""
     for wanted in spec.task.networks:
         if not wanted.virtual_ip:
             continue

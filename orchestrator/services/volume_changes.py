@@ -12,7 +12,9 @@ from orchestrator.store import Snapshot, kinds
 
 
 def check_declared_options(snapshot: Snapshot, new: ServiceSpec, old: ServiceSpec) -> None:
-    """A declaration overrides the options of a mount, so it refuses new ones that differ. Raises InvalidArgument."""
+    """Raises InvalidArgument if a mount gets new options that differ from its volume's declaration.
+
+    The declaration would override them."""
     known = [(mount.source, mount.volume.spec.options) for mount in volume_mounts(old.task)]
     for mount in volume_mounts(new.task):
         options, declared = mount.volume.spec.options, snapshot.table(kinds.VOLUME).by_name(mount.source)
@@ -24,7 +26,9 @@ def check_declared_options(snapshot: Snapshot, new: ServiceSpec, old: ServiceSpe
 
 
 def mount_warnings(old: ServiceSpec, new: ServiceSpec) -> Iterator[str]:
-    """For an update or rollback of one service. `stacks.checks` does the same for a deployment."""
+    """Warns if an update or rollback of one service drops a volume or changes its options.
+
+    `stacks.checks` does the same for a deployment."""
     kept = {mount.source: mount.volume.spec for mount in volume_mounts(new.task)}
     for mount in volume_mounts(old.task):
         name, before = mount.source, mount.volume.spec

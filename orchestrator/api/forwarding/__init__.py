@@ -1,1 +1,3 @@
-"""Forwards calls to the leader, and keeps the connections to peers. It imports nothing else of `api`."""
+"""Forwards calls to the leader, and keeps the connections to peers.
+
+Begin with `forwarder`. It imports nothing else of `api`."""

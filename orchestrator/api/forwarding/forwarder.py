@@ -132,7 +132,9 @@ class Forwarder:
             server.server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler(service, wrapped),))
 
     async def leader_channel(self) -> grpc.aio.Channel | None:
-        """For a call that this manager makes in its own name. None if it leads. Raises SwarmError if there is no leader."""
+        """The channel to the leader, for a call that this manager makes in its own name.
+
+        None if it leads. Raises SwarmError if there is no leader."""
         leader = await self._search().leader()
         return None if leader is None else self.channel_to(leader)
 

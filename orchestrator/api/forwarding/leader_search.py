@@ -44,7 +44,7 @@ class LeaderSearch:
     """
 
     def __init__(self, consensus: Consensus, changed: Pulse, rng: random.Random, timeout: float) -> None:
-        """`changed` beats at each change of leadership."""
+        """Starts the search and its deadline. `changed` beats at each change of leadership."""
         self._consensus = consensus
         self._changed = changed
         self._rng = rng
@@ -59,7 +59,7 @@ class LeaderSearch:
 
     @contextmanager
     def paused(self) -> Iterator[None]:
-        """The time in this block does not count."""
+        """Stops the search's clock, so the time in this block does not count."""
         clock = asyncio.get_running_loop().time
         self._left -= clock() - self._since
         try:

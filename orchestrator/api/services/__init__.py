@@ -1,4 +1,5 @@
-"""Calls about services and stacks. `calls` does the I/O, and `changes` decides what to write.
+"""Calls about services and stacks. Begin with `calls`, which does the I/O.
 
+`requests` and `orchestrator.services.changes` decide what to write.
 It may import the rest of `api` except `control` and `overview`.
 """

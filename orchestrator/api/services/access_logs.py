@@ -40,7 +40,7 @@ class AccessLogStream(LogStream):
 
 
 def _filter(snapshot: Snapshot, reference: str) -> AccessFilter:
-    """Raises NotFound, InvalidArgument."""
+    """The filter for the domain or service that `reference` names. Raises NotFound, InvalidArgument."""
     if not reference:
         return AccessFilter()
     domain = reference.lower().removeprefix("https://").removesuffix("/")

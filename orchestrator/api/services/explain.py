@@ -18,7 +18,9 @@ MAX_WAITING = 20  # tasks that are listed
 
 
 def explain_service(snapshot: Snapshot, reference: str, now: float) -> ExplainServiceResponse:
-    """Raises NotFound, InvalidArgument (ambiguous)."""
+    """Says for each node whether it can take a task of the service, and why tasks wait.
+
+    Raises NotFound, InvalidArgument (ambiguous)."""
     service = find_service(snapshot, reference)
     response = ExplainServiceResponse(summary=summarize(TaskCounts(snapshot), service))
     revision = snapshot.revisions.get(service.revision_id)

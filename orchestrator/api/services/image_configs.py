@@ -26,7 +26,9 @@ async def read_config(
     node_id: str,
     auth: str,
 ) -> str:
-    """As JSON; empty if nobody answered. The agent of `node_id` asks the registry, with `auth`."""
+    """The image's configuration as JSON, from the registry or else from a node.
+
+    Empty if none answered. The agent of `node_id` asks the registry, with `auth`."""
     found = await _from_registry(snapshot, container, channel, node_id, auth)
     return found or await _from_nodes(snapshot, container, service_id, channel)
 
@@ -38,7 +40,9 @@ def _pinned(container: types.ContainerSpec) -> str:
 async def _from_registry(
     snapshot: Snapshot, container: types.ContainerSpec, channel: AgentChannel, node_id: str, auth: str
 ) -> str:
-    """Without a digest, the registry did not respond or must not be asked."""
+    """The image's configuration from its registry, or empty.
+
+    An image without a digest is skipped: the registry did not respond or must not be asked."""
     if container.image_in_swarm or not container.image_digest or node_id not in snapshot.nodes:
         return ""
     request = ImageRequest(reference=_pinned(container), registry_auth=auth, with_config=True)

@@ -14,7 +14,9 @@ from swarm.v1 import types_pb2 as types
 
 
 def needs_volume_check(spec: types.ServiceSpec, before: types.ServiceSpec) -> bool:
-    """Registries limit their requests, so only a new image or a removed mount causes a check."""
+    """Whether the image's volumes must be checked against the mounts.
+
+    Registries limit their requests, so only a new image or a removed mount causes a check."""
     new, old = spec.task.container, before.task.container
     if is_job(spec) or not new.image_digest:
         return False
@@ -22,7 +24,7 @@ def needs_volume_check(spec: types.ServiceSpec, before: types.ServiceSpec) -> bo
 
 
 def volume_warnings(spec: types.ServiceSpec, config: str) -> list[str]:
-    """`config`: the image's configuration as JSON."""
+    """Warns if the image has a VOLUME whose data the service would lose. `config` is the image's configuration as JSON."""
     try:
         paths = {PurePosixPath("/", path) for path in json.loads(config)["Volumes"]}
     except (ValueError, LookupError, TypeError, RecursionError):  # an image may have any configuration

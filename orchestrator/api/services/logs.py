@@ -162,7 +162,9 @@ class LogStream:
                 yield new
 
     def _search_notices(self, snapshot: Snapshot, readers: Sequence[NodeLogs]) -> list[str]:
-        """An older agent applies `tail` before this manager filters its lines."""
+        """A notice about the nodes on which only the last lines were searched.
+
+        An older agent applies `tail` before this manager filters its lines."""
         if not self.request.grep or self.request.tail <= 0:
             return []
         nodes = filter(None, (snapshot.nodes.get(reader.node_id) for reader in readers))
@@ -407,7 +409,9 @@ class NodeLogs:
             await asyncio.sleep(next(delays))
 
     def _skip_to_beginning(self) -> None:
-        """When the node is back, `tail` would cut off lines that it has written since the command began."""
+        """Makes the next call ask for all lines since the command began.
+
+        Otherwise `tail` would cut off some of them when the node is back."""
         if self.request.tail >= 0:
             self.request.tail = -1
             self.request.since.FromNanoseconds(max(self.request.since.ToNanoseconds(), int(self._began * 1e9)))
@@ -471,7 +475,9 @@ async def _merged(logs: Iterable[Iterator[Line]]) -> AsyncIterator[list[Line]]:
 
 
 def _exited_before(task: types_pb2.Task, since: Timestamp) -> bool:
-    """If so, it does not matter whether the task's node is reachable. An orphaned task may still run."""
+    """Whether the task exited before `since`.
+
+    If so, it does not matter whether the task's node is reachable. An orphaned task may still run."""
     has_exited = types_pb2.TASK_STATE_COMPLETE <= task.status.state <= types_pb2.TASK_STATE_REJECTED
     return has_exited and task.status.at.seconds < since.seconds
 

@@ -27,7 +27,9 @@ from orchestrator.store.tables import node_name
 
 
 def create_one_off(snapshot: Snapshot, request: CreateOneOffRequest, *, ids: IdSource) -> list[Change]:
-    """Raises NotFound, InvalidArgument, FailedPrecondition."""
+    """The changes that create the job for a one-off command of a service.
+
+    Raises NotFound, InvalidArgument, FailedPrecondition."""
     service = find_service(snapshot, request.reference)
     check_updatable(service, service.meta.version)
     suffix = f"-run-{ids()[-6:]}"

@@ -91,7 +91,7 @@ def _key(conflict: types_pb2.PortConflict) -> tuple[str, int]:
 
 
 async def check_proxy_ports(snapshot: Snapshot, agent_channel: AgentChannel) -> list[str]:
-    """For the first route of the swarm: a warning if processes use the proxy's ports on some proxy nodes.
+    """Warns, for the first route of the swarm, if processes use the proxy's ports on some proxy nodes.
 
     Raises InUse if they do on all. Once routes exist, the proxies report this themselves."""
     if all_routed(snapshot) or snapshot.cluster is None:

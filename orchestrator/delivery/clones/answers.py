@@ -52,7 +52,7 @@ class Verdict(NamedTuple):
 
 
 def routes_of(specs: Iterable[types.ServiceSpec]) -> dict[str, tuple[types.ServiceSpec, types.RouteCheck]]:
-    """By host and path. A later spec wins."""
+    """The routes that are no redirects, by host and path, each with its spec and its check. A later spec wins."""
     found = {}
     for spec in specs:
         for route in spec.routes:
@@ -89,7 +89,7 @@ def questions(snapshot: Snapshot, rehearsal: Release) -> Iterator[Question]:
 
 
 def verdicts(snapshot: Snapshot, rehearsal: Release, answers: Mapping[str, int]) -> Iterator[Verdict]:
-    """`answers`: the HTTP status for each of the `questions`, or 0."""
+    """Judges the answer of each route that is due. `answers` has the HTTP status for each of the `questions`, or 0."""
     state, served_at = rehearsal.rehearsal, seconds_of(stages.awaited(snapshot, rehearsal).meta.updated_at)
     for route, service, _ in _due(snapshot, rehearsal):
         status, production = answers.get(route, 0), answers.get(route + _IN_PRODUCTION, 0)
@@ -107,7 +107,9 @@ def verdicts(snapshot: Snapshot, rehearsal: Release, answers: Mapping[str, int])
 
 
 def unready(snapshot: Snapshot, rehearsal: Release, now: float) -> Iterator[Verdict]:
-    """A release judges only the services that it changes, but its migration may break the others."""
+    """Yields a verdict for each service of the clone that has not converged.
+
+    A release judges only the services that it changes, but its migration may break the others."""
     release = stages.awaited(snapshot, rehearsal)
     if rehearsal.rehearsal.stage not in stages.STARTS or not has_served(release):
         return
@@ -131,7 +133,7 @@ def works(status: int) -> bool:
 
 
 def _rank(status: int) -> int:
-    """A redirect is as good as a page."""
+    """Ranks an HTTP status, where lower is better. A redirect is as good as a page."""
     return max(_GOOD, status // 100) if status else _SILENT
 
 

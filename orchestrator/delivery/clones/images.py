@@ -37,7 +37,9 @@ def remember(snapshot: Snapshot, stack: stacks.Stack, specs: Iterable[ServiceSpe
 
 
 def unpublished(snapshot: Snapshot, stack: stacks.Stack) -> list[Change]:
-    """The next transaction. The swarm must forget an image before the nodes do, or its holders would fetch it again."""
+    """The next transaction that removes the stack's images from the swarm.
+
+    The swarm must forget an image before the nodes do, or its holders would fetch it again."""
     for name in filter(swarm_name, stack.images):
         with suppress(InUse, NotFound):
             return unpublish(snapshot, name, force=False)

@@ -52,7 +52,7 @@ ChooseImages = Callable[[Iterable[node_pb2.ImageInfo]], Iterable[str]]  # return
 
 
 class Nodes(Protocol):
-    """See `orchestrator.backups.clone_agents`."""
+    """The calls to agents that clones need. See `orchestrator.backups.clone_agents`."""
 
     async def clone(
         self, node: Node, request: node_pb2.CloneVolumesRequest, on_progress: OnProgress
@@ -69,14 +69,16 @@ class Nodes(Protocol):
 
 @dataclass(eq=False)
 class CloneKeeper:
-    """It writes through `carrier`, so its transactions queue with those of releases and calls."""
+    """Fills clones, advances rehearsals, and removes the stacks that are over.
+
+    It writes through `carrier`, so its transactions queue with those of releases and calls."""
 
     carrier: Carrier
     nodes: Nodes
     conclude: rehearsals.Conclude
 
     async def run(self, supervisor: Supervisor) -> None:
-        """Runs until cancelled."""
+        """Runs the jobs of clones and rehearsals until it is cancelled."""
         await run_jobs(
             self.carrier.store, (kinds.STACK, kinds.RELEASE, kinds.CLUSTER, kinds.NODE), self._jobs, supervisor
         )
@@ -174,7 +176,7 @@ class CloneKeeper:
             await self._change(stack.id, partial(_filled, lines=lines))
 
     async def _choose_backups(self, stack: stacks.Stack) -> dict[str, Backup]:
-        """By the volumes of the original. The report says if they are no single set."""
+        """Chooses a backup for each volume of the original. The report says if they are no single set."""
         snapshot, listed = self._snapshot(), {}
         for each in stack.copy.volumes:
             listed[each.source] = await self.nodes.list_backups(
@@ -194,7 +196,7 @@ class CloneKeeper:
         backups: Mapping[str, Backup],
         is_alone: bool,
     ) -> str:
-        """Returns a line for the report."""
+        """Has one node copy or restore its volumes of the clone. Returns a line for the report."""
         volumes = [each for each in stack.copy.volumes if each.node_id == node.id]
         start, has_waited = "  " if is_alone else f"  {node_name(node)}: ", False
 

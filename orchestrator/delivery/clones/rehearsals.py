@@ -126,7 +126,7 @@ def planned_at(stack: stacks.Stack) -> float | None:
 
 
 def begin_scheduled(snapshot: Snapshot, stack: stacks.Stack, now: float, ids: IdSource) -> Commits:
-    """One that cannot begin has failed."""
+    """Begins the stack's scheduled rehearsal. One that cannot begin is recorded as failed."""
     name, changed = stack.spec.name, copy_of(stack)
     changed.scheduled.since.CopyFrom(timestamp(now))
     state = Rehearsal(spec=stack.scheduled.spec)
@@ -144,7 +144,9 @@ def begin_scheduled(snapshot: Snapshot, stack: stacks.Stack, now: float, ids: Id
 def advance(
     snapshot: Snapshot, stored: Release, answers: Mapping[str, int], now: float, ids: IdSource, *, conclude: Conclude
 ) -> Commits:
-    """`answers`: the HTTP status for each of the `questions`, or 0. Returns nothing while the rehearsal has to wait."""
+    """Takes the next step of a rehearsal.
+
+    `answers` has the HTTP status for each of the `questions`, or 0. Returns nothing while the rehearsal has to wait."""
     rehearsal = copy_of(stored)
     try:
         _check_can_continue(snapshot, rehearsal, now)

@@ -65,7 +65,9 @@ def why_abandoned(snapshot: Snapshot, stack: stacks.Stack, now: float) -> SwarmE
 
 
 def _lacks_disk(node: Node, stack: stacks.Stack) -> bool:
-    """A disk that had little room before the clone was made counts only once it is full."""
+    """Whether the node is short of disk space.
+
+    A disk that had little room before the clone was made counts only once it is full."""
     made_at = seconds_of(stack.meta.created_at)
     return node.status.state == NODE_STATE_READY and any(
         each.kind == DISK_FULL or (each.kind == DISK_FILLING and seconds_of(each.since) > made_at)
@@ -74,7 +76,9 @@ def _lacks_disk(node: Node, stack: stacks.Stack) -> bool:
 
 
 def next_changes(snapshot: Snapshot, stack: stacks.Stack, now: float, ids: IdSource) -> list[Change]:
-    """One transaction. Empty while tasks stop, and once only the volumes and images on the nodes are left. Raises InUse."""
+    """The next transaction of a stack's removal.
+
+    Empty while tasks stop, and once only the volumes and images on the nodes are left. Raises InUse."""
     name = stack.spec.name
     if not stack.removing:
         marked = copy_of(stack)
@@ -92,7 +96,9 @@ def has_only_volumes(snapshot: Snapshot, stack: stacks.Stack) -> bool:
 
 
 def owns_volume(stack: stacks.Stack, spec: VolumeSpec) -> bool:
-    """Only a clone keeps other stacks from taking names that begin with its own.
+    """Whether the volume belongs to the stack.
+
+    Only a clone keeps other stacks from taking names that begin with its own.
 
     Copies, moved volumes and superseded contents have no labels on their nodes."""
     name = stack.spec.name
@@ -128,5 +134,5 @@ def absent_holders(snapshot: Snapshot, stack: stacks.Stack) -> list[Node]:
 
 
 def declarations(snapshot: Snapshot, stack: stacks.Stack) -> list[Change]:
-    """Removes them, so that nodes stop making copies."""
+    """The changes that remove the declarations of the stack's volumes, so that nodes stop making copies."""
     return [Remove(kinds.VOLUME, each.id) for each in snapshot.table(kinds.VOLUME) if owns_volume(stack, each.spec)]

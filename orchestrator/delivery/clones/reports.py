@@ -24,7 +24,7 @@ def failure(snapshot: Snapshot, rehearsal: Release) -> str:
 
 
 def tried(snapshot: Snapshot, rehearsal: Release) -> Iterator[str]:
-    """For a stage that has served."""
+    """The report's lines for a stage that has served."""
     state = rehearsal.rehearsal
     if state.stage not in stages.STARTS:
         names = stages.commands(snapshot, rehearsal, state.stage)
@@ -45,7 +45,7 @@ def tried(snapshot: Snapshot, rehearsal: Release) -> Iterator[str]:
 
 
 def gaps(snapshot: Snapshot, rehearsal: Release) -> list[str]:
-    """For a rehearsal after its last stage."""
+    """The report's lines about what a rehearsal has not tried, after its last stage."""
     lines = [f"  {line}" for line in _not_tried(snapshot, rehearsal)]
     return lines and ["Not tried:", *lines]
 

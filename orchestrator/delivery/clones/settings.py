@@ -78,7 +78,9 @@ def with_policy(snapshot: Snapshot, request: DeployStackRequest) -> DeployStackR
 
 
 def is_in_use(snapshot: Snapshot, name: str, now: float, ids: IdSource) -> bool:
-    """A stack whose first releases failed is still new, unless clients reach a part of it."""
+    """Whether the stack is in use, and so no longer new.
+
+    A stack whose first releases failed is still new, unless clients reach a part of it."""
     history, services = History(snapshot, name, ids), services_of(snapshot, name)
     history.adopt(now)
     if services and history.ever_served_stack().services:
@@ -181,7 +183,9 @@ def _check_egress(snapshot: Snapshot, name: str, destinations: Sequence[str]) ->
 
 
 def _with_full_names(stack: Stack) -> Stack:
-    """The volume of a `./path` has only the start of a long stack name. It gets the whole name, as in a clone."""
+    """A copy of the stack in which the volume of each `./path` has the whole stack name, as in a clone.
+
+    Otherwise that volume has only the start of a long stack name."""
     stack = deepcopy(stack)
     containers = [each for spec in stack.services for each in containers_of(spec.task)]
     for container in containers:
@@ -193,7 +197,9 @@ def _with_full_names(stack: Stack) -> Stack:
 
 
 def _check_own_volumes(stack: Stack) -> None:
-    """A preview must not write to the data of others, and takes its own with it."""
+    """Raises FailedPrecondition if the stack writes to a volume that is not its own.
+
+    A preview must not write to the data of others, and takes its own with it."""
     for spec in stack.services:
         for mount in volume_mounts(spec.task):
             if mount.read_only:
@@ -206,7 +212,9 @@ def _check_own_volumes(stack: Stack) -> None:
 
 
 def _check_own_storage(snapshot: Snapshot, stack: Stack) -> None:
-    """The files of production name its host paths and network shares for a preview too."""
+    """Raises FailedPrecondition if the stack writes to a host path or network share of another stack.
+
+    The files of production name its host paths and network shares for a preview too."""
     others = (each.spec for each in snapshot.services if not each.spec.name.startswith(f"{stack.name}_"))
     taken = {place for spec in others for place, _ in _written_places(spec)}
     for spec in stack.services:

@@ -156,7 +156,10 @@ def submit(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) ->
 
 
 def for_clone(snapshot: Snapshot, stack: Stack, name: str, clone: stacks.StackCopy) -> tuple[Stack, list[str]]:
-    """A failed update stays as it is. No visitor reaches a rehearsal, so only a cluster's members take turns in one."""
+    """The stack as the rehearsal's clone runs it, with notes and warnings.
+
+    A failed update stays as it is. No visitor reaches a rehearsal, so only a cluster's members are updated one after another.
+    """
     stack, notes = deepcopy(stack), []
     for spec in stack.services:
         wanted = spec.clone.replicas if spec.clone.HasField("replicas") else replicas_of(spec) or 0
@@ -178,7 +181,9 @@ def for_clone(snapshot: Snapshot, stack: Stack, name: str, clone: stacks.StackCo
 
 
 def _room_for(snapshot: Snapshot, spec: types.ServiceSpec) -> int:
-    """If some replicas fit no node in production: how many run. Otherwise 0. A dead host must not fail each rehearsal."""
+    """How many replicas run in production, if some others fit no node.
+
+    Otherwise 0. A dead host must not fail each rehearsal."""
     service = service_named(snapshot, spec.name) or types.Service()
     wanted = list(filter(is_wanted, snapshot.heard_tasks(service.id)))
     return (
@@ -229,12 +234,12 @@ def previous_specs(snapshot: Snapshot, rehearsal: Release) -> Sequence[types.Ser
 
 
 def new_specs(snapshot: Snapshot, rehearsal: Release) -> Sequence[types.ServiceSpec]:
-    """With those that the new files leave as they are."""
+    """The specs after the release, including those that the new files leave as they are."""
     named = {spec.name for spec in rehearsal.contents.services}
     staying = [spec for spec in previous_specs(snapshot, rehearsal) if not rehearsal.pruning and spec.name not in named]
     return [*staying, *rehearsal.contents.services]
 
 
 def _release(snapshot: Snapshot, stack: str, number: int) -> Release:
-    """Empty if it is gone."""
+    """The stack's release with this number. Empty if it is gone."""
     return snapshot.releases.numbered(stack, number) or Release()

@@ -32,7 +32,9 @@ from orchestrator.store.tables import node_name, reported_volumes
 
 
 def check_unused_name(snapshot: Snapshot, name: str) -> None:
-    """Removing a clone or an expired stack removes all objects named `NAME_…`. Raises AlreadyExists."""
+    """Raises AlreadyExists if the stack's name is in use.
+
+    Removing a clone or an expired stack removes all objects named `NAME_…`."""
     current = current_objects(snapshot)
     taken = [
         f"{kind} {each.spec.name}"
@@ -93,7 +95,9 @@ def is_one_instant(snapshot: Snapshot, clone: StackCopy) -> bool:
 
 
 def _check_data(snapshot: Snapshot, service: types.Service) -> None:
-    """A rehearsal would prove nothing with an empty database."""
+    """Raises FailedPrecondition if the swarm can copy none of a database's data.
+
+    A rehearsal would prove nothing with an empty database."""
     spec, declared = service.spec, snapshot.table(kinds.VOLUME)
     elsewhere = sorted(written_paths(spec))
     for mount in volume_mounts(spec.task):
@@ -131,7 +135,9 @@ def _sources(
 def _stand_ins(
     snapshot: Snapshot, service: types.Service, forms: Sequence[types.ServiceSpec]
 ) -> Iterator[tuple[str, str]]:
-    """A clone with fewer replicas takes the volumes of a spare replica instead of those of one that is not ready."""
+    """Yields pairs of a volume's name and the name of the volume that replaces it.
+
+    A clone with fewer replicas takes the volumes of a spare replica instead of those of one that is not ready."""
     slots, ready = set(range(1, max(map(most_replicas, forms)) + 1)), set()
     for task in filter(is_serving, snapshot.tasks.of_service(service.id)):
         node = snapshot.nodes.get(task.node_id)
@@ -169,7 +175,9 @@ def _named_after_stack(name: str, clone: StackCopy, own: str, volumes: Sequence[
 
 
 def _needed_holders(snapshot: Snapshot, volume: str, mounting: Sequence[types.ServiceSpec]) -> list[types.Node]:
-    """If several nodes have a volume of this name, the clone needs no more of them than it has tasks."""
+    """The nodes whose volume of this name the clone copies.
+
+    If several nodes have a volume of this name, the clone needs no more of them than it has tasks."""
     nodes = sorted(holders_of(snapshot, volume), key=lambda node: (any(_obstacles(snapshot, node, mounting)), node.id))
     tasks = Counter[str]()
     for spec in mounting:

@@ -42,7 +42,9 @@ class Workspaces:
 
     @contextmanager
     def queued(self, workspace: Workspace) -> Iterator[None]:
-        """No process uses the lent workspace in this block. It is empty afterwards if there was no room for it."""
+        """Marks a lent workspace as waiting, so that its space may be freed.
+
+        No process uses it in this block. It is empty afterwards if there was no room for it."""
         self._queued.append(workspace)
         try:
             self._trim()
@@ -62,7 +64,9 @@ class Workspaces:
             self._trim()
 
     def _trim(self) -> None:
-        """The workspaces with the newest commits stay. One that is in memory never does."""
+        """Frees the queued and idle workspaces that exceed the disk budget.
+
+        The workspaces with the newest commits stay. One that is in memory never does."""
         sources = self._store.snapshot().table(kinds.SOURCE)
         sizes = {each: each.bytes_on_disk for each in (*self._lent, *self._idle.values())}
         room = min(MAX_BYTES, (shutil.disk_usage(self._directory).free + sum(sizes.values())) * MAX_SHARE)

@@ -47,7 +47,9 @@ ONLY_FILES = View((Mount(f"{WORKSPACE_ON_HOST}/files", "/checkout", "ro"),), "/c
 
 
 def launch_settings(container: Mapping[str, Any], host: str, ports: Iterable[int]) -> dict[str, Any]:
-    """`container` is from `oci_spec`. It can connect to these ports of `host`."""
+    """The settings with which `confined.launching` runs a sandbox.
+
+    `container` is from `oci_spec`. It can connect to these ports of `host`."""
     address = _address_inside(host)
     return {
         "container": container,
@@ -67,7 +69,7 @@ def launch_settings(container: Mapping[str, Any], host: str, ports: Iterable[int
 def oci_spec(
     id_: str, command: Sequence[str], variables: Sequence[str], shown: Iterable[str], view: View
 ) -> dict[str, Any]:
-    """`shown`: the paths of the host that the container sees, if they exist."""
+    """The OCI configuration of a sandbox. `shown` has the paths of the host that the container sees, if they exist."""
     rlimits = {"CORE": 0, "DATA": limits.MAX_DATA_BYTES, "FSIZE": limits.MAX_FILE_BYTES, "NPROC": limits.MAX_PROCESSES}
     mounts = [*(Mount(path, path, "ro") for path in shown if Path(path).exists()), *view.mounts]
     binds = [
@@ -109,7 +111,9 @@ def _allowing(call: str, rules: Iterable[dict[str, Any]]) -> list[dict[str, Any]
 
 
 def _resources() -> dict[str, Any]:
-    """A runtime fails on a limit that the kernel cannot set. Then the limits of each process and of the files remain."""
+    """The memory limits of the sandbox, as far as this kernel can set them.
+
+    A runtime fails on a limit that the kernel cannot set. Without them, the limits of each process and of the files remain."""
     files = {
         "limit": ("*/memory.max", "memory/memory.limit_in_bytes"),
         "swap": ("*/memory.swap.max", "memory/memory.memsw.limit_in_bytes"),

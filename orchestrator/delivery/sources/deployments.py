@@ -43,7 +43,7 @@ def is_due(source: Source, now: float) -> bool:
 
 
 def next_poll(source: Source, last: float) -> float:
-    """Both are wall-clock times."""
+    """The time of the source's next poll, if the last one was at `last`. Both are wall-clock times."""
     regular = last + (seconds_of(source.spec.interval) or DEFAULT_INTERVAL)
     retry = seconds_of(next(iter(source.status.deployments), Deployment()).retry_at)
     return min(regular, retry) if retry and not source.status.error else regular
@@ -89,7 +89,7 @@ def _inputs(spec: SourceSpec, tree: str) -> str:
 
 
 def note_exit(ledger: Ledger, code: int, error: str, now: float) -> None:
-    """The process of the newest deployment has exited. If it has submitted its request, this changes nothing."""
+    """Records that the process of the newest deployment has exited. If it has submitted its request, this changes nothing."""
     request = ledger.push
     if request.stage == StackRequest.STAGE_BUILDING:
         if not code:

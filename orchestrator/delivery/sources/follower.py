@@ -79,7 +79,9 @@ class SourceFollower:
                 yield Job(f"source {source.spec.name}", keep, (source.id, _settings(source), polls))
 
     async def _keep(self, source_id: str, name: str, *, polls: bool) -> None:
-        """A source that does not poll still takes over the outcomes of its releases."""
+        """Follows one source, and returns if its settings change so that the job must begin again.
+
+        A source that does not poll still takes over the outcomes of its releases."""
         with self.store.changes(kinds.SOURCE, kinds.RELEASE, kinds.STACK) as watch:
             source = await self._settle(source_id)
             async with first_failure() as group:
@@ -148,7 +150,9 @@ class SourceFollower:
             del self._triggers[source_id]
 
     async def _until_next_poll(self, source_id: str, trigger: asyncio.Event) -> None:
-        """It looks again now and then, because a rehearsal or a lost node may call for a retry meanwhile."""
+        """Waits until the next poll is due or triggered.
+
+        It looks again now and then, because a rehearsal or a lost node may call for a retry meanwhile."""
         last, began = self.clock.wall(), self.clock.monotonic()
         while not trigger.is_set() and (source := await self._settle(source_id)):
             left = deployments.next_poll(source, last) - last - (self.clock.monotonic() - began)
@@ -184,7 +188,9 @@ class SourceFollower:
                 await self._deploy(source, deployment_id, workspace)
 
     async def _fetched_again(self, source: Source, first: Polled, workspace: Workspace) -> bool:
-        """For a workspace that had no room. Interrupts the deployment unless the repository still has the same files."""
+        """Fetches the files again into a workspace that had no room, and returns whether they are the same.
+
+        If they are not, it interrupts the deployment."""
         again = await self._poll(source, "", workspace)
         if again.tree == first.tree:
             return True

@@ -53,7 +53,7 @@ async def poll(snapshot: Snapshot, source: Source, known_commit: str, workspace:
 
 
 async def _poll(snapshot: Snapshot, source: Source, known_commit: str, workspace: Workspace | None) -> Polled:
-    """Raises SwarmError."""
+    """Polls the repository from a sandbox. Raises SwarmError."""
     spec, server = source.spec, server_of(source.spec.url)
     job = {name: getattr(spec, name) for name in ("url", "branch", "path", "username", "password", "ssh_key", "ca_pem")}
     job |= {"known_hosts": spec.known_hosts or source.status.known_hosts, "known_commit": known_commit}
@@ -81,7 +81,9 @@ async def _poll(snapshot: Snapshot, source: Source, known_commit: str, workspace
 
 
 async def _resolved(team: TeamSpec | None, host: str) -> list[str]:
-    """Raises FailedPrecondition. Tasks have no IPv6, so teams have no rules for it, and do not use it."""
+    """The addresses of a host.
+
+    Raises FailedPrecondition. Tasks have no IPv6, so teams have no rules for it, and do not use it."""
     family = socket.AF_UNSPEC if team is None else socket.AF_INET
     try:
         found = await asyncio.get_running_loop().getaddrinfo(host, None, family=family, type=socket.SOCK_STREAM)
@@ -93,7 +95,9 @@ async def _resolved(team: TeamSpec | None, host: str) -> list[str]:
 async def lfs_addresses(
     snapshot: Snapshot, team: TeamSpec | None, server: list[str], host: str, port: int
 ) -> list[str]:
-    """Of a host with Git LFS files. `server`: the addresses of the followed server. Raises SwarmError.
+    """The addresses at which a host with Git LFS files may be reached.
+
+    `server` has the addresses of the followed server. Raises SwarmError.
 
     Without a team, the server may name no address of a narrower scope than its own, or it could probe our network."""
     addresses = await _resolved(team, host)
@@ -147,7 +151,9 @@ def may_connect(snapshot: Snapshot, team: TeamSpec, address: str, port: int, *, 
 
 
 def _is_own(address: str) -> bool:
-    """The kernel sends from an address to itself only if it has that address. This sends no packet."""
+    """Whether this host has the address.
+
+    The kernel sends from an address to itself only if it has that address. This sends no packet."""
     with suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as probe:
         probe.bind((address, 0))
         probe.connect((address, 1))

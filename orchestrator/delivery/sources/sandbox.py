@@ -54,7 +54,9 @@ class Mounted(NamedTuple):
 
 @dataclass(eq=False)
 class Sandbox:
-    """Connections to `host` and `port` reach the first of `addresses` that accepts them."""
+    """Runs one of our modules in a container, on input that nobody trusts.
+
+    Connections to `host` and `port` reach the first of `addresses` that accepts them."""
 
     host: str
     port: int
@@ -66,7 +68,9 @@ class Sandbox:
     connection_error: str = ""
 
     async def run(self, module: str, job: Mapping[str, object], files: Mapping[str, int], timeout: float) -> int:
-        """The module gets `job` as JSON on its input, with its own numbers for the descriptors `files`. Returns its exit code.
+        """Runs a module in the sandbox, and returns its exit code.
+
+        The module gets `job` as JSON on its input, with its own numbers for the descriptors `files`.
 
         Raises DeadlineExceeded, ResourceExhausted."""
         numbers = {name: number for number, name in enumerate(files, _FIRST_FILE)}
@@ -177,7 +181,7 @@ class Sandbox:
 
 
 async def _connect(addresses: Sequence[str], port: int) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    """To the first address that accepts. Raises Unavailable."""
+    """Connects to the first address that accepts. Raises Unavailable."""
     problem = "no address"
     for address in addresses:
         try:
@@ -189,7 +193,7 @@ async def _connect(addresses: Sequence[str], port: int) -> tuple[asyncio.StreamR
 
 
 async def _received_descriptors(channel: socket.socket, count: int) -> list[int]:
-    """Empty if the process has failed before it listened."""
+    """Waits for the descriptors that the process sends. Empty if the process has failed before it listened."""
     loop, readable = asyncio.get_running_loop(), asyncio.Event()
     loop.add_reader(channel, readable.set)
     try:

@@ -34,15 +34,15 @@ OnLog = Callable[[str, int], Awaitable[object]]  # gets the end of the output, a
 
 class Workers(Protocol):
     async def poll(self, source: Source, known_commit: str, workspace: Workspace | None) -> Polled:
-        """Without a workspace, it only names the newest commit."""
+        """Polls the repository. Without a workspace, it only names the newest commit."""
 
     async def deploy(self, source: Source, deployment_id: str, workspace: Workspace, on_log: OnLog) -> tuple[int, str]:
-        """Returns the exit code and the error."""
+        """Deploys the files in the workspace. Returns the exit code and the error."""
 
 
 @dataclass
 class ConfinedWorkers:
-    """`cluster_port` returns this manager's own address."""
+    """Polls and deploys in sandboxes. `cluster_port` returns this manager's own address."""
 
     store: Store
     clock: Clock

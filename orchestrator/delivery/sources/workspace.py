@@ -25,7 +25,9 @@ _MOUNTING = Path(__file__).with_name("confined") / "mounting.py"
 
 
 class Workspace:
-    """It is empty until `provide` is called. `image` is the descriptor of the sparse file."""
+    """The file system for the repository and the checkout of one source.
+
+    It is empty until `provide` is called. `image` is the descriptor of the sparse file."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -35,7 +37,7 @@ class Workspace:
 
     @property
     def bytes_on_disk(self) -> int:
-        """0 if it is empty or in memory."""
+        """The disk space that the workspace uses. 0 if it is empty or in memory."""
         return os.fstat(self.image).st_blocks * _BLOCK
 
     @property

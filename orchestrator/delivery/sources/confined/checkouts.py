@@ -25,7 +25,7 @@ _SKIP = "set `update = none` for it in .gitmodules if the stack does not need it
 
 
 class FetchFailed(Failed):
-    """The server has just listed the branch, so it may object to a commit that an earlier poll fetched."""
+    """A fetch has failed. The server has just listed the branch, so it may object to a commit that an earlier poll fetched."""
 
 
 class Submodule(NamedTuple):
@@ -35,7 +35,9 @@ class Submodule(NamedTuple):
 
 
 class Checkout:
-    """Of one repository, into `directory`. The methods raise Failed, Refused and OSError.
+    """Checks out one repository into `directory`.
+
+    The methods raise Failed, Refused and OSError.
 
     If `is_partial`, Git fetches only the files that it needs, if the server allows that."""
 
@@ -71,7 +73,7 @@ class Checkout:
         self._git("fetch", "--quiet", "--no-tags", "--no-recurse-submodules", "--refmap=", *arguments)
 
     def fetch(self, ref: str) -> str:
-        """Returns the subject."""
+        """Fetches the newest commit of `ref`, and returns its subject."""
         try:
             self._fetch("--depth=1", *(["--filter=blob:none"] if self._is_partial else []), "origin", ref)
         except Failed as error:
@@ -139,14 +141,14 @@ class Checkout:
         return entry[2]
 
     def _settings(self, file: str) -> dict[str, str]:
-        """Of a file at the top of the commit."""
+        """The settings in a Git configuration file at the top of the commit."""
         if not self._git("ls-tree", self.commit, "--", file):
             return {}
         listed = self._git("config", "--null", "--list", "--no-includes", f"--blob={self.commit}:{file}")
         return dict(entry.partition("\n")[::2] for entry in listed.split("\0"))
 
     def _submodules(self, entries: Sequence[str], path: str) -> Iterator[Submodule]:
-        """`entries` are the lines of `ls-tree`."""
+        """Yields the submodules to check out. `entries` are the lines of `ls-tree`."""
         links = [each.split("\t", 1) for each in entries if each.startswith("160000 ")]
         settings = self._settings(".gitmodules") if links else {}
         sections = {Path(value): key.removesuffix(".path") for key, value in settings.items() if key.endswith(".path")}
@@ -167,7 +169,7 @@ class Checkout:
 
 
 def empty(directory: Path) -> None:
-    """It follows no links."""
+    """Removes everything in the directory. It follows no links."""
     for entry in directory.iterdir():
         if entry.is_dir() and not entry.is_symlink():
             shutil.rmtree(entry)

@@ -54,7 +54,9 @@ class Pointer(NamedTuple):
 
     @property
     def kept(self) -> Path:
-        """All names of a file have the same mode."""
+        """The path at which the cache keeps the downloaded file.
+
+        It includes the mode, because all names of a file have the same mode."""
         return _KEPT / f"{self.oid}-{self.file.stat().st_mode:o}"
 
 
@@ -65,7 +67,7 @@ def remove_unused() -> None:
 
 
 def pointers(directory: Path, submodules: Sequence[Path]) -> Iterator[Pointer]:
-    """It follows no links."""
+    """Yields the LFS pointers in the directory, outside its submodules. It follows no links."""
     skipped = set(submodules)
     for parent, below, names in os.walk(directory):
         if skipped:
@@ -78,7 +80,9 @@ def pointers(directory: Path, submodules: Sequence[Path]) -> Iterator[Pointer]:
 
 
 def is_excluded(path: PurePosixPath, patterns: str) -> bool:
-    """`patterns` is the value of `lfs.fetchexclude`. As in .gitignore, one without a slash matches at any depth."""
+    """Whether one of the patterns matches the path.
+
+    `patterns` is the value of `lfs.fetchexclude`. As in .gitignore, one without a slash matches at any depth."""
     for written in patterns.split(","):
         pattern = written.strip().rstrip("/")
         candidates = map(str, (path, *path.parents)) if "/" in pattern else path.parts
@@ -88,7 +92,7 @@ def is_excluded(path: PurePosixPath, patterns: str) -> bool:
 
 
 class Downloads:
-    """`url` is the setting `lfs.url`, or empty."""
+    """Downloads the LFS files of one repository. `url` is the setting `lfs.url`, or empty."""
 
     def __init__(self, remote: Remote, credentials: Credentials, url: str) -> None:
         self._remote, self._credentials, self._url = remote, credentials, url
@@ -96,7 +100,7 @@ class Downloads:
         self._tls, self._tls_elsewhere = _trusting(credentials.ca_file), _trusting(credentials.ca_file, SYSTEM_CAS)
 
     def replace(self, wanted: Sequence[Pointer]) -> None:
-        """Raises Failed, Refused, OSError."""
+        """Replaces the pointers with their files, from the cache or the server. Raises Failed, Refused, OSError."""
         _KEPT.mkdir(exist_ok=True)
         missing = [each for each in wanted if not _restored(each)]
         if sum(each.size for each in missing) > free_bytes():

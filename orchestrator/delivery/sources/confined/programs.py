@@ -27,11 +27,11 @@ _REASONS = {
 
 
 class Failed(Exception):
-    """The sentence says why the repository cannot be read now."""
+    """The repository cannot be read now. The message says why."""
 
 
 class Refused(Exception):
-    """The sentence says why a commit can never be checked out."""
+    """A commit can never be checked out. The message says why."""
 
 
 class TooLarge(Refused):
@@ -49,7 +49,7 @@ class Credentials(NamedTuple):
 
 
 def configure(job: dict[str, Any]) -> Credentials:
-    """Git gets its settings through the environment."""
+    """Sets up Git and ssh with the job's credentials, and returns these. Git gets its settings through the environment."""
     for path, text in ((_KEY, job["ssh_key"]), (KNOWN_HOSTS, job["known_hosts"]), (_CA, job["ca_pem"])):
         path.touch(0o600)
         path.write_text(text and f"{text}\n")
@@ -80,7 +80,7 @@ def configure(job: dict[str, Any]) -> Credentials:
 
 
 def run(*command: str) -> str:
-    """Raises Failed, TooLarge."""
+    """Runs a command, and returns its output. Raises Failed, TooLarge."""
     try:
         done = subprocess.run(command, capture_output=True, check=False)
     except FileNotFoundError:

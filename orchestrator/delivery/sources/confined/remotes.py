@@ -40,7 +40,7 @@ class Remote(NamedTuple):
 
 
 def parsed(url: str) -> Remote | None:
-    """None if the URL names no server."""
+    """Parses the URL of a repository. None if it names no server."""
     if not (found := _URL.fullmatch(url) or _LIKE_SCP.fullmatch(url)):
         return None
     scheme = found.groupdict().get("scheme", "ssh")
@@ -49,7 +49,7 @@ def parsed(url: str) -> Remote | None:
 
 
 def shown_server(url: str) -> str:
-    """For messages. The rest of a URL may have a token."""
+    """The server of a URL, for messages. The rest of a URL may have a token."""
     remote = parsed(url)
     if remote is None:
         return "an unsupported URL"

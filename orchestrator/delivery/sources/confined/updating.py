@@ -17,7 +17,9 @@ from orchestrator.delivery.sources.confined.remotes import parsed
 
 
 def update(job: dict[str, Any], credentials: Credentials, ref: str, head: str) -> dict[str, str]:
-    """Returns fields of `Polled`. Raises Failed. Exits with an error if the workspace cannot be trusted any more."""
+    """Brings the workspace to the newest commit.
+
+    Returns fields of `Polled`. Raises Failed. Exits with an error if the workspace cannot be trusted any more."""
     result = {"commit": head}
     try:
         is_reused = any(Path(CACHE).iterdir())
@@ -42,7 +44,7 @@ def update(job: dict[str, Any], credentials: Credentials, ref: str, head: str) -
 
 
 def _check_out(job: dict[str, Any], credentials: Credentials, ref: str, result: dict[str, str]) -> None:
-    """Fills `result` step by step, because a refusal also names its commit."""
+    """Fetches and writes the commit. It fills `result` step by step, because a refusal also names its commit."""
     if (remote := parsed(job["url"])) is None:
         raise Failed("its URL names no server")
     try:

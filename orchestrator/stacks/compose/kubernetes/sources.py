@@ -23,7 +23,9 @@ class Entry:
 
     @property
     def section(self) -> str:
-        """The swarm has no empty secrets."""
+        """The Compose section for this key: `secrets` or `configs`.
+
+        An empty secret becomes a config, because the swarm has no empty secrets."""
         return "secrets" if self.is_secret and self.data != b"" else "configs"
 
     def add_to(self, document: Document) -> str:
@@ -114,7 +116,9 @@ def _made_secret(maker: Object) -> str:
 
 
 def _made_keys(maker: Object) -> list[str]:
-    """Empty if only the operator knows them."""
+    """The keys of the Secret that a Certificate, SealedSecret or ExternalSecret makes.
+
+    Empty if only the operator knows them."""
     spec, template = maker.spec, maker.spec["target"]["template"]
     if maker.kind == "Certificate":
         return list(TLS_KEYS)
