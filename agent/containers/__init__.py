@@ -1,5 +1,7 @@
 """The container engine of a node. Every container starts and stops here, whether it belongs to a task or is standalone.
 
+Begin with `container` and `launch`.
+
 * `engine`: the table of all containers. `container`: one of them. `states`: its state table.
 * `launch`: the ordered steps that create a container. `settings` and `host_files` serve them.
 * `health`: health and readiness checks. `url_checks`: those by HTTP or TCP.

@@ -58,7 +58,7 @@ class Controller(Protocol):
     """The part of an owner that handles users' requests for one container. The methods raise SwarmError."""
 
     async def stop(self, timeout: float | None, signal_number: int | None) -> None:
-        """None means the container's own setting."""
+        """Stops the container. For both arguments, None means the container's own setting."""
         ...
 
     async def restart(self, timeout: float | None, signal_number: int | None) -> None: ...
@@ -73,8 +73,10 @@ class Controller(Protocol):
 
 
 class Container:
-    """`view` is what clients see; it is replaced, never modified. `forget` takes the container out of the table.
-    `placeholders` returns the owner's values for the `tag` option of the log driver."""
+    """One container of this node.
+
+    `view` is what clients see; it is replaced, never modified. `forget` takes the container out of the table. `placeholders`
+    returns the owner's values for the `tag` option of the log driver."""
 
     def __init__(
         self,
@@ -109,12 +111,12 @@ class Container:
 
     @property
     def is_listed(self) -> bool:
-        """A task's container is not listed before its start."""
+        """Whether clients see the container. A task's container is not listed before its start."""
         return bool(self.view.state)
 
     @property
     def is_running(self) -> bool:
-        """Also while it is paused."""
+        """Whether the container runs. A paused one counts as running."""
         return self.view.state in UP
 
     @property
@@ -127,7 +129,7 @@ class Container:
 
     @property
     def short_name(self) -> str:
-        """Without the id that a task's container has in its name."""
+        """The container's name, without the id that a task's container has in it."""
         return self.view.name.removesuffix(f".{self.id}")
 
     def belongs_to_service(self) -> FailedPrecondition:
@@ -320,7 +322,7 @@ class Container:
         self.emit("destroy")
 
     async def close(self) -> None:
-        """The agent process exits. The container keeps running."""
+        """Stops shipping the log, because the agent process exits. The container keeps running."""
         if self._shipping is not None:
             await cancelled(self._shipping)
 

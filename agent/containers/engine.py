@@ -90,7 +90,7 @@ class Engine:
 
 
 def _matches(reference: str, among: list[Container]) -> Iterator[list[Container]]:
-    """The best kind of match comes first."""
+    """Yields the containers that match by id, then by name, then by id prefix. So the best kind of match comes first."""
     yield [container for container in among if container.id == reference]
     yield [container for container in among if container.view.name == reference.removeprefix("/")]
     yield [one for one in among if reference and (one.id.startswith(reference) or one.docker_id.startswith(reference))]

@@ -65,7 +65,9 @@ def uses(before: LocalContainer, after: LocalContainer, container_id: str) -> It
 
 
 def network_attributes(network_id: str, name: str) -> dict[str, str]:
-    """Only the managers make ids of our own form."""
+    """The name and the type of a network, for its events.
+
+    An id of our own form means an overlay, because only the managers make these."""
     return {"name": name, "type": "overlay" if is_id(network_id) else _DRIVERS.get(name, "bridge")}
 
 

@@ -107,7 +107,9 @@ class HealthMonitor:
                 return result
 
     async def _probe(self) -> ProbeResult:
-        """Exit code 0 means healthy. A check that takes too long or cannot run is a failure with that reason."""
+        """Runs the check once.
+
+        Exit code 0 means healthy. A check that takes too long or cannot run is a failure with that reason."""
         check, probe = self._check, HealthProbe(started_at=timestamp(self._clock.wall()), exit_code=-1)
         try:
             async with asyncio.timeout(check.timeout + 1.0):

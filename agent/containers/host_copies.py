@@ -47,7 +47,9 @@ def copy_host_path(source: Path, target: Path) -> str:
 
 @dataclass
 class _Copier:
-    """Other containers may change the source meanwhile. So it opens each name once, and follows no link."""
+    """Copies a tree of the host's files.
+
+    Other containers may change the source meanwhile. So it opens each name once, and follows no link."""
 
     device: int  # it enters no other file system
     files: int = 0
@@ -88,7 +90,9 @@ class _Copier:
 
 
 def _copy_bytes(source: Path, target: Path, size: int) -> None:
-    """It reads no more than `size`, because the file may grow, and those of /proc may never end."""
+    """Copies the contents of a file.
+
+    It reads no more than `size`, because the file may grow, and those of /proc may never end."""
     target.touch()
     if size:
         with source.open("rb") as old, target.open("wb") as new:

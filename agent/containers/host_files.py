@@ -33,7 +33,9 @@ def reserve_etc(directory: Path) -> None:
 
 
 def write_etc(directory: Path, hostname: str, network: ContainerNetwork) -> None:
-    """Writes in place, because the container may already have mounted the files."""
+    """Writes the container's hostname, hosts and resolv.conf files.
+
+    It writes in place, because the container may already have mounted them."""
     contents = (f"{hostname}\n", network.hosts, network.resolv_conf)
     for name, text in zip(ETC_FILES, contents, strict=True):
         (directory / name).write_text(text)

@@ -43,7 +43,7 @@ class Loss:
 
 @dataclass(frozen=True)
 class ExpectedPaths:
-    """The markers in one directory."""
+    """The host directories that containers have used, as marker files in `directory`."""
 
     directory: Path
     boot_id: Callable[[], str] = kernel_boot_id
@@ -66,7 +66,9 @@ class ExpectedPaths:
                 old.unlink()
 
     def loss(self, path: Path) -> Loss | None:
-        """Also of a missing parent, because creating `path` would create that too. Raises OSError."""
+        """How the data that containers had at `path` was lost, or None if it was not.
+
+        The loss of a missing parent counts too, because creating `path` would create that too. Raises OSError."""
         missing = (parent for parent in path.parents if not exists(parent))
         return next(filter(None, map(self._loss, (path, *missing))), None)
 

@@ -68,7 +68,7 @@ class Launch(ABC):
         self.notices: tuple[str, ...] = ()  # what the host cannot give the container
 
     async def run(self) -> None:
-        """Raises SwarmError with a message for the user."""
+        """Runs all steps that create the container. Raises SwarmError with a message for the user."""
         self.will_start = True
         try:
             async with asyncio.TaskGroup() as self.background:
@@ -84,7 +84,9 @@ class Launch(ABC):
         return FileView(self.paths.rootfs, self.settings.mounts, self.paths.volumes, self.settings.read_only)
 
     async def settings_for(self, image: Image) -> ContainerSettings:
-        """Changes nothing on the host. Raises InvalidArgument if the spec and the image are not valid together."""
+        """The container's settings with this image.
+
+        Changes nothing on the host. Raises InvalidArgument if the spec and the image are not valid together."""
         wanted = self.spec.container.devices
         devices = await asyncio.to_thread(find_devices, wanted, self.missing_device) if wanted else ()
         made = settings.container_settings(self.id, self.spec, image.config, self.paths, devices)
@@ -114,18 +116,20 @@ class Launch(ABC):
         """Adds the settings that only this owner's containers have."""
 
     def cdi_devices(self) -> list[tuple[str, str]]:
-        """The kind and the name of each."""
+        """The kind and the name of each CDI device that the container gets."""
         return [(each.kind, each.wanted_id) for each in self.spec.reservations.shared]
 
     async def provide_volume(self, volume: VolumeMount, spec: types.VolumeSpec, content: Path | None) -> None:
-        """`content` fills the volume if it is new."""
+        """Provides a volume for the container. `content` fills the volume if it is new."""
         if path := self.backends.volumes.bound_path(spec):
             await self.provide_host_path(f"the device {path} of the volume {spec.name}", Path(path))
         writes = self.will_start and not volume.read_only
         await self.backends.volumes.provide(self.id, spec, content, writes=writes, mode=volume.options.mode)
 
     async def provide_host_path(self, subject: str, path: Path, *, create: bool = False) -> None:
-        """Raises SwarmError if the path is missing, or has lost the data that containers had there."""
+        """Checks a host path that the container mounts, and marks it as used if the container starts by itself.
+
+        Raises SwarmError if the path is missing, or has lost the data that containers had there."""
         expected, timeout = (
             ExpectedPaths(self.backends.directories.state / "paths-expected"),
             self.backends.mount_timeout,
@@ -148,7 +152,7 @@ class Launch(ABC):
         return True
 
     async def wait_for_path(self, loss: Loss) -> None:
-        """Returns when the path is worth another look."""
+        """Waits until a lost path is worth another check. By default it does not wait, and raises FailedPrecondition."""
         raise FailedPrecondition(f"{loss.problem('this node')}; {loss.advice}")
 
     async def write_secrets(self) -> None:  # noqa: B027 – only tasks have any
@@ -159,7 +163,7 @@ class Launch(ABC):
 
 
 async def delete_previous_run(launch: Launch) -> None:
-    """An earlier agent process may have left one."""
+    """Deletes the container from the runtime, if an earlier agent process has left it there."""
     if await launch.backends.runtime.state(launch.id) is not None:
         await launch.backends.runtime.delete(launch.id)
 

@@ -16,7 +16,9 @@ from agent.network.kernel.conntrack import LISTEN, list_tcp
 
 
 def read_listeners(pid: int) -> list[Listener] | None:
-    """Those in the network namespace of the process, by port. None if it has exited. Blocks, and raises OSError."""
+    """The listening TCP sockets in the network namespace of the process, sorted by port.
+
+    None if it has exited. Blocks, and raises OSError."""
     namespace = Path(f"/proc/{pid}/ns/net")
     try:
         with namespaces.visiting(namespace):

@@ -137,7 +137,9 @@ class HostPaths:
 
 
 def arguments_of(container: types.ContainerSpec, image: ImageConfig) -> tuple[str, ...]:
-    """The spec's command replaces the image's entrypoint and command; its args replace the image's command."""
+    """The container's command line.
+
+    The spec's command replaces the image's entrypoint and command; its args replace the image's command."""
     if container.command:
         words = (*container.command, *container.args)
     else:

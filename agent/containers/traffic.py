@@ -24,11 +24,13 @@ table inet swarm_upgrade {
 
 
 async def count_traffic(namespace: Path) -> None:
-    """Raises SwarmError."""
+    """Starts to count the data that leaves the network namespace. Raises SwarmError."""
     await run(["nsenter", f"--net={namespace}", "nft", "--file", "-"], stdin=_COUNTER)
 
 
 async def has_sent_data(namespace: Path) -> bool:
-    """Since `count_traffic`. The counter outlives the container's processes. Raises SwarmError."""
+    """Whether data has left the namespace since `count_traffic`.
+
+    The counter outlives the container's processes. Raises SwarmError."""
     listed = await run(["nsenter", f"--net={namespace}", "nft", "list counter inet swarm_upgrade sent"])
     return "packets 0 " not in listed.text

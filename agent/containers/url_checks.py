@@ -23,7 +23,9 @@ USER_AGENT = "swarm-check"
 
 
 async def check_url(pid: int, text: str) -> ExecResult:
-    """The result is that of a command with the same job. The caller sets the timeout. Raises OSError."""
+    """Runs an HTTP or TCP check in the network of the process.
+
+    The result is that of a command with the same job. The caller sets the timeout. Raises OSError."""
     url = parse_check_url(text, "the check")
     with await socket_beside(pid) as connection:
         try:

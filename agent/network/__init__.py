@@ -1,6 +1,6 @@
 """The data plane: connects containers to overlay and bridge networks.
 
-`interface` is its contract, and `plane` implements it. `view`, `layout`, `wiring` and `overlay_plan` are pure.
+Begin with `interface`, its contract, which `plane` implements. `view`, `layout`, `wiring` and `overlay_plan` are pure.
 `drift` has it repaired after other programs changed the kernel. The directories are:
 
 * `overlay`, `bridge`: the swarm's networks, and those of this host's standalone containers

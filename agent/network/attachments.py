@@ -33,7 +33,9 @@ Key = tuple[str, str]  # container id, and the network as it was asked for
 
 
 class SwarmAttachments:
-    """`wirings` returns the attached standalone containers, by id."""
+    """Asks the managers for the addresses of standalone containers on the swarm's networks.
+
+    `wirings` returns the attached standalone containers, by id."""
 
     def __init__(self, wirings: Callable[[], Mapping[str, Wiring]], *, timeout: float = RESPONSE_TIMEOUT) -> None:
         self._wirings = wirings
@@ -53,8 +55,9 @@ class SwarmAttachments:
     def begin(
         self, notify: Callable[[], None], wait_for_networks: Callable[[frozenset[str], float], Awaitable[None]]
     ) -> None:
-        """A membership begins. `notify` sends the node's description again, `wait_for_networks` waits for networks on
-        this node.
+        """Starts to ask the managers, because a membership begins.
+
+        `notify` sends the node's description again, and `wait_for_networks` waits for networks on this node.
 
         Repeats the requests of the containers that an earlier process of the agent attached."""
         self._notify, self._wait_for_networks = notify, wait_for_networks
@@ -72,7 +75,7 @@ class SwarmAttachments:
                     )
 
     def end(self) -> None:
-        """The membership ends. Its networks are gone."""
+        """Drops all requests, because the membership ends and its networks are gone."""
         self._notify = self._wait_for_networks = None
         self._requests.clear()
         for waiting in self._waiting.values():
@@ -140,7 +143,9 @@ class SwarmAttachments:
 
 
 def _error_of(response: types.ContainerAttachment) -> SwarmError:
-    """Before feature level 9 the managers write no kind, and this one sentence is the stored format of NotFound."""
+    """The error that a response describes.
+
+    Before feature level 9 the managers write no kind, and this one sentence is the stored format of NotFound."""
     if response.error_kind:
         return kind_named(response.error_kind)(response.error)
     is_missing = response.error == f"network {response.request.network} not found"

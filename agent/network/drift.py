@@ -87,7 +87,9 @@ async def watch(
     clock: Clock,
     sleep: Callable[[float], Awaitable[None]] = sleep_about,
 ) -> None:
-    """`take` returns the changes since its last call, and `keepers` those that such changes concern."""
+    """Repairs what other programs change in the network, until it is cancelled.
+
+    `take` returns the changes since its last call, and `keepers` those that such changes concern."""
     repairs: deque[float] = deque(maxlen=BURST)
     checked_at, failed = clock.monotonic(), False
     while True:

@@ -93,7 +93,7 @@ class Incremental(Generic[SourceT, K, V, *Arguments]):
         self._table = ShardedDict[K, V]()
 
     def __call__(self, sources: Mapping[str, SourceT], *arguments: *Arguments) -> ShardedDict[K, V]:
-        """`sources`: by id. The caller may modify the result."""
+        """The merged table of `sources`, which are given by id. The caller may modify the result."""
         if arguments != self._arguments:
             self._forget()
         before, after, self._arguments = self._sources, ShardedDict(sources), None

@@ -151,7 +151,9 @@ class LinuxDataPlane:
                     await self._threads.run(self._forwarding.release)
 
     async def _leave_overlays(self) -> None:
-        """Only standalone containers stay, and only in bridge networks."""
+        """Forgets the tasks, and disconnects standalone containers from the overlays.
+
+        Only standalone containers stay, and only in bridge networks."""
         for task_id in sorted(await self.attached()):
             del self._containers.attached[task_id]
             await self._resolver.set_container(task_id, None)
@@ -165,7 +167,9 @@ class LinuxDataPlane:
                 await self._rewire(container_id, lambda one: one.without(lambda each: bool(each.vni)))
 
     def _remove_swarm(self) -> None:
-        """Tries every step even if one fails, because nothing cleans up later."""
+        """Removes the swarm's tables, devices and task namespaces.
+
+        It tries every step even if one fails, because nothing cleans up later."""
         with contextlib.ExitStack() as steps:
             steps.callback(self._containers.tasks.remove)
             steps.callback(_remove_links)

@@ -52,5 +52,5 @@ class HostTables:
         return found
 
     def forget(self) -> None:
-        """The next `program` writes everything again."""
+        """Forgets what was programmed, so the next `program` writes everything again."""
         self.known, self._overwritten = False, []

@@ -52,7 +52,7 @@ class BridgeNetwork:
 
     @property
     def gateway(self) -> str:
-        """Empty if the network has no way out."""
+        """The address of the gateway. Empty if the network has no way out."""
         return "" if self.internal else self.host
 
     @property
@@ -143,7 +143,7 @@ class Wiring:
         return max(leading, key=lambda interface: (not interface.ingress, interface.gateway_priority), default=None)
 
     def with_mtus(self, mtus: Mapping[str, int]) -> Wiring:
-        """`mtus`: by network id. Returns this wiring itself if it has them."""
+        """The wiring with these MTUs, which are given by network id. Returns this wiring itself if it has them."""
         if all(mtus.get(one.network_id, one.mtu) == one.mtu for one in self.interfaces):
             return self
         return replace(
@@ -173,7 +173,7 @@ class Wiring:
         return next(number for number in itertools.count() if f"eth{number}" not in taken)
 
     def renamed(self, old: str, new: str) -> Wiring:
-        """The container has another name in its networks."""
+        """A copy in which the container has another name in its networks."""
         interfaces = (
             replace(one, names=tuple(new if name == old else name for name in one.names)) for one in self.interfaces
         )
@@ -206,7 +206,9 @@ class Wiring:
         return replace(self, interfaces=tuple(one for one in self.interfaces if not removed(one)))
 
     def to_json(self) -> str:
-        """Leaves out what only standalone containers have: earlier releases read the wirings of tasks."""
+        """The wiring as JSON.
+
+        It leaves out what only standalone containers have, because earlier releases read the wirings of tasks."""
         fields = asdict(self)
         del fields["owner"]
         # Earlier releases would write an IPv6 address into their IPv4 rules, so these ports get a key that they skip.
@@ -222,7 +224,7 @@ class Wiring:
 
     @staticmethod
     def from_json(text: str, owner: Owner = Owner.TASK) -> Wiring:
-        """Raises ValueError, KeyError or TypeError if the text is not a wiring."""
+        """Reads what `to_json` wrote. Raises ValueError, KeyError or TypeError if the text is not a wiring."""
         fields = json.loads(text)
         for interface in fields["interfaces"]:
             interface.update(fields.get("options", {}).get(interface["name"], {}))

@@ -1,4 +1,5 @@
 """The node's session with a manager (`client`), and the assignments that it receives (`assigned`, `mirror`).
 
-Begin with `client`. Of the agent, it imports only `agent.network.interface`, `agent.network.view` and `agent.proxy.snapshot`.
+Begin with `client`. Of the agent, it imports only `agent.proxy.snapshot`, and `interface`, `view` and `incremental` of
+`agent.network`.
 """

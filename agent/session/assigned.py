@@ -43,8 +43,10 @@ class Source(Enum):
 
 
 class Assigned:
-    """Tasks wait for `networks`, `objects` and `watermark`. `apply_tasks` gets each new mirror. `acknowledge` gets
-    the index up to which the networks and the proxy are applied, or 0 if the managers should get none."""
+    """Stores this node's assignments, and applies them.
+
+    Tasks wait for `networks`, `objects` and `watermark`. `apply_tasks` gets each new mirror. `acknowledge` gets the index up to
+    which the networks and the proxy are applied, or 0 if the managers should get none."""
 
     def __init__(
         self,
@@ -151,7 +153,9 @@ class Assigned:
         return not self._is_disk_hung
 
     def set_disk_hung(self, is_hung: bool) -> bool:
-        """Returns whether the file and the tasks now need a complete set, which a new session brings."""
+        """Records whether the disk hangs.
+
+        Returns whether the file and the tasks now need a complete set, which a new session brings."""
         self._is_disk_hung = is_hung
         self._disk_changed.beat()
         return self._is_unwritten and not is_hung

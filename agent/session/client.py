@@ -80,17 +80,17 @@ class SessionHandler(Protocol):
     async def settings(self, settings: dispatcher.SessionSettings) -> None: ...
 
     async def assignments(self, message: dispatcher.Assignments) -> None:
-        """Raises StaleAssignments if they are older than what this node has seen."""
+        """Takes a message with assignments. Raises StaleAssignments if they are older than what this node has seen."""
         ...
 
     def watermark(self, index: int) -> None: ...
 
     def lease_request(self) -> int:
-        """For a heartbeat that is sent now (`Heartbeat.lease_request`)."""
+        """The value of `Heartbeat.lease_request` for a heartbeat that is sent now."""
         ...
 
     async def leases(self, leases: dispatcher.Leases) -> bool:
-        """Returns whether the managers have refused a lease that still lasts."""
+        """Takes the answer to a lease request. Returns whether the managers have refused a lease that still lasts."""
         ...
 
     def session_over(self) -> None: ...
@@ -111,7 +111,9 @@ class _TooBusy(Unavailable):
 
 @dataclass(eq=False)
 class SessionClient:
-    """`run` runs until cancelled. It raises NodeRemoved if the managers say that this node was removed."""
+    """Keeps a session with a manager open.
+
+    `run` runs until cancelled. It raises NodeRemoved if the managers say that this node was removed."""
 
     handler: SessionHandler
     managers: Callable[[], Sequence[str]]
@@ -172,7 +174,7 @@ class SessionClient:
         self._wake.set()
 
     def report_volumes(self, report: dispatcher.VolumeReport) -> None:
-        """For this manager and all later ones."""
+        """Sends the report about this node's volumes to this manager and all later ones."""
         if report != self._volume_report:
             self._volume_report = report
             self._wake.set()
@@ -200,7 +202,7 @@ class SessionClient:
             return await DispatcherStub(channel).ListVolumeUsers(request, timeout=CALL_TIMEOUT)
 
     async def report_audit(self, records: Sequence[AuditRecord]) -> None:
-        """Raises SwarmError."""
+        """Sends audit records to the manager of the session. Raises SwarmError."""
         from swarm.v1.overview_pb2 import ReportAuditRequest  # most workers have no users
         from swarm.v1.overview_pb2_grpc import OverviewStub
 
@@ -290,7 +292,7 @@ class SessionClient:
         return 0.0
 
     async def _session(self, address: str) -> None:
-        """Runs until the session is over, which always raises an exception."""
+        """Runs one session until it is over, which always raises an exception."""
         self._reopen = False
         tls = self.tls()
         ping = max(PING, self.swarm_size() / PINGS_PER_SECOND)
@@ -360,7 +362,9 @@ class SessionClient:
             raise _TooBusy(address)
 
     async def _begin(self, call: Any, address: str, sent_at: float) -> None:
-        """`sent_at` is the wall-clock time before the hello."""
+        """Reads the manager's first message, and takes the session's settings.
+
+        `sent_at` is the wall-clock time before the hello."""
         try:
             async with asyncio.timeout(max(START_TIMEOUT, self._busy_timeout)):
                 first = await call.read()

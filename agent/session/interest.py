@@ -36,7 +36,7 @@ class Uses:
 
 
 class InterestReporter:
-    """Does nothing while no network of this host has a large service."""
+    """Reports which large services this host uses. It does nothing while no network of this host has a large service."""
 
     def __init__(self, data_plane: DataPlane) -> None:
         self._data_plane = data_plane
@@ -45,13 +45,13 @@ class InterestReporter:
         self._needed = asyncio.Event()
 
     def update(self, large: Mapping[str, dispatcher.LargeService], routed: Set[str]) -> None:
-        """`routed`: the keys of those that this node's proxy uses."""
+        """Takes the current large services. `routed` has the keys of those that this node's proxy uses."""
         self._large, self._routed = large, routed
         if large:
             self._needed.set()
 
     async def run(self, send: Callable[[dispatcher.Interest], None]) -> None:
-        """Runs until cancelled."""
+        """Sends the wanted services whenever they change, until it is cancelled."""
         uses = Uses()
         sent: list[str] = []
         while True:

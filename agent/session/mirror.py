@@ -231,7 +231,9 @@ class Mirror:
         return whole
 
     def endpoints_for(self, me: Self) -> Mapping[str, dispatcher.Endpoint]:
-        """`endpoints`, but those do not serve that this node cannot reach, because it or their node cannot encrypt."""
+        """The endpoints as this node sees them.
+
+        An endpoint does not serve if this node cannot reach it, because one of the two nodes cannot encrypt."""
         numbers = set(self.meshes[MESH_KEY].cut_off) if self.meshes else set()
         if not numbers:
             return self.endpoints
@@ -312,7 +314,7 @@ def _host_ports(tasks: dict[str, types.Task]) -> list[HostPort]:
 
 
 def _confined(tasks: dict[str, types.Task]) -> list[Confined]:
-    """Not those that have ended, because other tasks get their addresses."""
+    """The tasks that have egress rules. Leaves out those that have ended, because other tasks get their addresses."""
     return [
         Confined(
             task.id,

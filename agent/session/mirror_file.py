@@ -44,7 +44,7 @@ class Entry:
 
 
 class MirrorFile:
-    """`load` and `write` block: call them in a thread."""
+    """The file that stores the mirror. `load` and `write` block: call them in a thread."""
 
     def __init__(self, path: Path, compact_above: int = COMPACT_ABOVE) -> None:
         self._path = path
@@ -84,7 +84,9 @@ class MirrorFile:
         return Entry(parts, mirror.copy() if not self._exists or parts[0].complete or grown else None)
 
     def write(self, entry: Entry) -> None:
-        """Raises ResourceExhausted if the disk refuses. Then there is no file until a later call succeeds."""
+        """Appends an entry to the file, or replaces the file with a complete set.
+
+        Raises ResourceExhausted if the disk refuses. Then there is no file until a later call succeeds."""
         try:
             if entry.whole is not None:
                 whole = _MAGIC + _entry(entry.whole.complete_set())

@@ -35,8 +35,9 @@ _MAX_DELAY = 0.25  # seconds between two views, at most
 
 
 class NetworkApplier:
-    """`submit` takes the view of each set of assignments and `run` applies it. `on_applied` gets each newly
-    applied index."""
+    """Applies the newest network view to the data plane.
+
+    `submit` takes the view of each set of assignments and `run` applies it. `on_applied` gets each newly applied index."""
 
     def __init__(self, data_plane: DataPlane, rng: random.Random, on_applied: Callable[[int], None]) -> None:
         self._data_plane = data_plane
@@ -56,7 +57,9 @@ class NetworkApplier:
         self.error: SwarmError | None = None
 
     def submit(self, revision: int, index: int, view: Callable[[], NetworkView]) -> None:
-        """`revision` changes when the data plane has something to do. `view` is called only if it is needed."""
+        """Hands in the view of the assignments up to `index`.
+
+        `revision` changes when the data plane has something to do. `view` is called only if it is needed."""
         self._wanted_index = index
         if revision == self._applied_revision and self._wanted is None:
             self._mark_applied(index)
@@ -70,7 +73,7 @@ class NetworkApplier:
             self._hurry.set()
 
     def restart(self) -> None:
-        """The swarm's history was cut (a higher epoch). Indexes start again; the applied networks stay."""
+        """Starts the indexes again, because the swarm's history was cut (a higher epoch). The applied networks stay."""
         self._history += 1
         self.applied_index = 0
 
@@ -120,7 +123,7 @@ class NetworkApplier:
             hurried_apply_at = min(next_apply_at, now() + (now() - began))
 
     async def _pause(self, earliest: float, latest: float) -> None:
-        """Both are times of the event loop."""
+        """Waits until `latest`, or only until `earliest` if `hurry` is called. Both are times of the event loop."""
         await asyncio.sleep(max(0.0, earliest - asyncio.get_running_loop().time()))
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout_at(latest):

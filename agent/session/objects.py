@@ -17,7 +17,7 @@ class NamedObjects:
         self._complete = True
 
     def update(self, mirror: Mirror, *, complete: bool = True) -> None:
-        """Call this when the mirror has changed. It is not complete if it was read from the disk."""
+        """Takes a changed mirror, and wakes the callers that wait. The mirror is not complete if it was read from the disk."""
         self._mirror, self._complete = mirror, complete
         self._changed.beat()
 

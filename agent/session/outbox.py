@@ -68,12 +68,12 @@ class Outbox:
         return batch
 
     def acknowledged(self, sequence: int) -> None:
-        """The manager has acknowledged this batch and all earlier ones."""
+        """Forgets a batch that the manager has acknowledged, and all earlier ones."""
         for settled in [number for number in self._in_flight if number <= sequence]:
             del self._in_flight[settled]
 
     def session_lost(self, now: float) -> None:
-        """Unacknowledged statuses will be sent again in the next session, unless a newer one waits."""
+        """Queues the unacknowledged statuses again for the next session, unless a newer one waits."""
         newest = {task_id: status for batch in self._in_flight.values() for task_id, status in batch.items()}
         for task_id, status in newest.items():
             if task_id not in self._waiting:

@@ -28,7 +28,9 @@ ApplySnapshot = Callable[[ProxySnapshot | None], Awaitable[None]]
 
 
 def snapshot_of(mirror: Mirror, me: Self) -> ProxySnapshot | None:
-    """None if this node must run no proxy. Equal mirrors give equal snapshots."""
+    """All that this node's proxy needs from the mirror.
+
+    None if this node must run no proxy. Equal mirrors give equal snapshots."""
     settings = next(iter(mirror.every(ProxySettings)), None)
     if settings is None:
         return None
@@ -60,9 +62,11 @@ def _ingress_id(mirror: Mirror) -> str:
 
 
 class ProxyApplier:
-    """`submit` takes each mirror that a session brought, and `run` applies the newest. `until_networks(index)` waits
-    briefly for the data plane. `on_progress` is called when `confirmed` may return more. That waits for the
-    proxy at most `timeout` seconds."""
+    """Passes the routes in the mirror to this node's proxy.
+
+    `submit` takes each mirror that a session brought, and `run` applies the newest. `until_networks(index)` waits briefly for
+    the data plane. `on_progress` is called when `confirmed` may return more. That waits for the proxy at most `timeout`
+    seconds."""
 
     def __init__(
         self,
@@ -110,7 +114,9 @@ class ProxyApplier:
             self._on_progress()
 
     async def _follow(self, mirror: Mirror) -> tuple[int, int]:
-        """Returns the epoch and the index that the proxy has reached."""
+        """Applies a mirror to the proxy, if that changes anything.
+
+        Returns the epoch and the index that the proxy has reached."""
         position, inputs = (mirror.epoch, mirror.index), (mirror.revision, tuple(mirror.others.values()))
         if inputs != self._inputs or not self._applied:
             self._inputs, snapshot = inputs, snapshot_of(mirror, self._me())

@@ -27,7 +27,9 @@ Handlers = Mapping[Read[Any, Any], Handler]
 
 
 class Reads:
-    """`handlers` returns none while the agent does not serve yet. `wake` is called when `results` has a new one."""
+    """Serves the reads that a manager sends in the session.
+
+    `handlers` returns none while the agent does not serve yet. `wake` is called when `results` has a new one."""
 
     def __init__(self, handlers: Callable[[], Handlers], wake: Callable[[], None]) -> None:
         self.results: deque[ReadResult] = deque()
@@ -49,7 +51,9 @@ class Reads:
             self._running[asked.id] = asyncio.create_task(self._serve(asked, read, handlers[read]))
 
     def session_over(self) -> None:
-        """Does not wait for the reads' clean-up, which must not delay the next session."""
+        """Cancels all reads, and drops their results.
+
+        It does not wait for their clean-up, which must not delay the next session."""
         for task in self._running.values():
             task.cancel()
         self._running.clear()
@@ -81,7 +85,9 @@ class Reads:
 
 
 async def _responses(handler: Handler, request: Message) -> list[bytes]:
-    """Raises the handler's errors, and ResourceExhausted as soon as the responses are too large."""
+    """Calls the handler, and returns its serialized responses.
+
+    Raises the handler's errors, and ResourceExhausted as soon as the responses are too large."""
     found: list[bytes] = []
     size = 0
 

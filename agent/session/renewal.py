@@ -29,7 +29,7 @@ RETRY_INTERVAL = LEASE / 20
 
 @dataclass
 class Renewal:
-    """`period`: seconds between two requests while the managers answer."""
+    """Decides when the node asks for its leases. `period` is the seconds between two requests while the managers answer."""
 
     period: float
     _settled_at: float  # when the last answer came, or the node last needed no lease
@@ -57,7 +57,7 @@ class Renewal:
         self._was_refused = False
 
     def refused(self) -> None:
-        """The last answer lacked a lease that still lasts."""
+        """Notes that the last answer lacked a lease that still lasts."""
         self._was_refused = True
 
     def left(self) -> None:

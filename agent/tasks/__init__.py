@@ -1,5 +1,7 @@
 """The tasks that the managers assign to this node.
 
+Begin with `machine` and `worker`.
+
 * `machine` decides, from the events and with the commands of `events`. It is pure.
 * `worker` carries out the commands for one task, and `supervisor` keeps one worker for each assigned task.
 * `failures` gives the errors of a worker's jobs their causes.

@@ -57,7 +57,7 @@ def ports_of(task: types.Task, mirror: Mirror) -> ExpectedPorts:
 
 
 def expected_ports(mirror: Mirror) -> Iterator[tuple[str, ExpectedPorts]]:
-    """For each task that should listen, with its id."""
+    """Yields the id and the expected ports of each task that should listen."""
     for task in mirror.tasks.values():
         spec = mirror.spec_of(task)
         if spec is not None and task.desired_state == types.TASK_STATE_RUNNING and not may_forward(spec):
@@ -68,7 +68,9 @@ def expected_ports(mirror: Mirror) -> Iterator[tuple[str, ExpectedPorts]]:
 
 @dataclass(eq=False)
 class ClosedPorts:
-    """`pids` returns the processes of the running tasks, by task id. `changed` is called when `reports` has changed."""
+    """Finds the running tasks that do not listen on their expected ports.
+
+    `pids` returns the processes of the running tasks, by task id. `changed` is called when `reports` has changed."""
 
     mirror: Callable[[], Mirror]
     pids: Callable[[], Mapping[str, int]]
@@ -84,7 +86,7 @@ class ClosedPorts:
             await sleep_about(max(INTERVAL, INTERVAL_PER_TASK * checked))
 
     async def check(self) -> int:
-        """Returns how many tasks it has looked at."""
+        """Checks the ports once, and updates `reports`. Returns how many tasks it has looked at."""
         pids, now = self.pids(), self.clock.wall()
         expected = {task_id: ports for task_id, ports in expected_ports(self.mirror()) if task_id in pids}
         closed = await asyncio.to_thread(self._closed, expected, pids) if expected else {}

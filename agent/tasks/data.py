@@ -41,7 +41,7 @@ MAX_REPORTED = 5  # anonymous volumes
 
 
 class DataUpgrade:
-    """Of one task. `is_resumed`: an earlier agent process may have started it."""
+    """Finds out what one task does to its data. `is_resumed` says that an earlier agent process may have started the task."""
 
     def __init__(self, task: types.Task, container: Container, backends: Backends, *, is_resumed: bool) -> None:
         self._task, self._container, self._backends, self._store = task, container, backends, backends.volumes
@@ -52,7 +52,9 @@ class DataUpgrade:
         self._namespace: Path | None = None  # set if all clients must come through it
 
     async def begin(self, main: Launch, first: Launch, wait_for_turn: Callable[[], Awaitable[None]]) -> None:
-        """Call this when `first`, a step or `main`, has been created. Raises SwarmError.
+        """Takes the snapshots and fingerprints of the task's data before it starts.
+
+        Call this when `first`, a step or `main`, has been created. Raises SwarmError.
 
         The old task serves until `wait_for_turn` is called."""
         from agent.volumes.upgrades import fingerprint  # most hosts never need it
@@ -113,7 +115,9 @@ class DataUpgrade:
         return bool(self._before) and (is_early or not status.HasField("running_since"))
 
     async def conclude(self, status: types.TaskStatus) -> types.DataOutcome.ValueType:
-        """Call this when the task ends, while it still has its network. Further calls only repeat the result."""
+        """Finds out whether the task changed its data, and restores the snapshots if it may.
+
+        Call this when the task ends, while it still has its network. Further calls only repeat the result."""
         if not self._may_have_run:
             return types.DATA_OUTCOME_UNSPECIFIED
         if not self.looks_at_files(status):

@@ -144,7 +144,7 @@ class NotReady:
 
 @dataclass(frozen=True)
 class NeverReady:
-    """The task has missed its deadline."""
+    """The task has not become ready by its deadline."""
 
     error: str
 
@@ -212,7 +212,9 @@ class Start:
 
 @dataclass(frozen=True)
 class Restart:
-    """Leads to Started, StartFailed or NotRestarted. `outcome` is the report that is held back."""
+    """Start the exited container again in place, if no leader is reachable.
+
+    Leads to Started, StartFailed or NotRestarted. `outcome` is the report that is held back."""
 
     outcome: Report
 
@@ -232,7 +234,9 @@ class WatchHealth:
 
 @dataclass(frozen=True)
 class WatchReadiness:
-    """Leads to BecameReady, NotReady or NeverReady. `was_running`: the task was ready before the agent restarted."""
+    """Watch whether the task can take requests.
+
+    Leads to BecameReady, NotReady or NeverReady. `was_running`: the task was ready before the agent restarted."""
 
     was_running: bool = False
 

@@ -29,7 +29,7 @@ _CAUSES = {
 
 
 async def guarded(task_id: str, job: Callable[[], Awaitable[None]], fail: Callable[[SwarmError], None]) -> None:
-    """If the job crashes, only its task fails, and the traceback is logged."""
+    """Runs a job, and passes its error to `fail`. If the job crashes, only its task fails, and the traceback is logged."""
     try:
         await job()
     except SwarmError as error:
@@ -57,6 +57,7 @@ def unhealthy(error: SwarmError) -> events.Event:
 
 
 def lost(error: SwarmError) -> events.Event:
-    """A job that waits for the container's exit, or stops it, has crashed. Treat the container as exited; the clean-up
-    kills it if it still runs."""
+    """The event for a crash of the job that waits for the container's exit, or stops it.
+
+    The container counts as exited; the clean-up kills it if it still runs."""
     return events.Exited(-1, str(error), by_host=True)

@@ -26,7 +26,7 @@ ServiceKey = tuple[str, str]  # a service's name and its stack, which may be emp
 
 
 class TaskCounters:
-    """For the node's metrics."""
+    """Counts what the node's tasks do, for its metrics."""
 
     def __init__(self) -> None:
         self.starts = Histogram(_START_SECONDS)  # from assignment to RUNNING
@@ -64,7 +64,7 @@ class StatusSink(Protocol):
 
 
 class TaskLeases(Protocol):
-    """See `agent.volumes.leases`."""
+    """The leases that the tasks of singletons wait for. See `agent.volumes.leases`."""
 
     async def wait_for_task(self, task_id: str) -> None: ...
 

@@ -49,7 +49,9 @@ PATH_POLL = 2.0
 
 
 class TaskLaunch(Launch):
-    """`post` gets the current step and what delays it. `find_partner` is for sidecars."""
+    """The start sequence of a task's container.
+
+    `post` gets the current step and what delays it. `find_partner` is for sidecars."""
 
     owner = Owner.TASK
     missing_source = "create it there or constrain the placement"
@@ -190,11 +192,11 @@ class TaskLaunch(Launch):
         return replace(common, environment=environment, labels=common.labels | labels, stdin=stdin, stdin_once=stdin)
 
     def cdi_devices(self) -> list[tuple[str, str]]:
-        """Those that the scheduler chose."""
+        """The kind and the name of each CDI device that the scheduler chose."""
         return [(each.kind, id_) for each in self._task.resources if devices.is_cdi_kind(each.kind) for id_ in each.ids]
 
     async def provide_volume(self, volume: settings.VolumeMount, spec: types.VolumeSpec, content: Path | None) -> None:
-        """Also applies what the managers know: the declaration, and the current generation."""
+        """Provides a volume, and applies what the managers know: the declaration, and the current generation."""
         objects, volumes = self._host.objects, self.backends.volumes
         if volume.declared:
             spec = await self._spec_of(volume)
@@ -224,14 +226,16 @@ class TaskLaunch(Launch):
         return self.backends.volumes.swarm.defaults_level() < EXPECTED_PATHS
 
     async def wait_for_path(self, loss: Loss) -> None:
-        """The task does not fail, because its successor could start empty on another node."""
+        """Reports the lost path, and waits before the next check.
+
+        The task does not fail, because its successor could start empty on another node."""
         if loss != self._reported_loss:
             self._reported_loss, problem = loss, loss.problem(self._host.node().hostname)
             self._post(PrepareProgress(problem, f"{problem}; {loss.advice}", cause=types.TASK_CAUSE_AWAITS_PATH))
         await self.backends.sleep(PATH_POLL)
 
     async def create_plugin_volumes(self) -> bool:
-        """Does not mount them. Returns whether the task has any."""
+        """Creates the task's plugin volumes, but does not mount them. Returns whether the task has any."""
         specs = [await self._spec_of(each) for each in settings.volumes_of(self.id, self.spec.container, ImageConfig())]
         for spec in filter(plugin_of, specs):
             await self._wait_for_plugin(plugin_of(spec), spec.name)
@@ -248,7 +252,7 @@ class TaskLaunch(Launch):
         return spec
 
     async def _wait_for_plugin(self, plugin: str, volume: str) -> None:
-        """Raises PluginDown."""
+        """Waits until the volume's plugin responds. Raises PluginDown after PLUGIN_TIMEOUT."""
         message, reported = f"waiting for the plugin {plugin} to provide the volume {volume}", ""
         deadline = self.backends.clock.monotonic() + PLUGIN_TIMEOUT
         while True:

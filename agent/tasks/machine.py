@@ -295,7 +295,9 @@ class TaskMachine:
         )
 
     def _stopped_with_host(self, error: str, exit_code: int | None = None) -> list[Command]:
-        """The task did not fail or finish. So its restart policy does not apply, as for a task on a lost node."""
+        """Cleans up, and reports SHUTDOWN for a task that stopped with its host.
+
+        The task did not fail or finish. So its restart policy does not apply, as for a task on a lost node."""
         cause = types.TASK_CAUSE_HOST_RESTARTED
         return self._clean_up_first(
             Report(types.TASK_STATE_SHUTDOWN, "stopped", error, exit_code=exit_code, urgent=True, cause=cause)
@@ -341,7 +343,7 @@ class TaskMachine:
     # ------------------------------------------------------------------------------------------------------ stopping
 
     def _on_desired(self, event: DesiredChanged) -> list[Command]:
-        """In these phases a new desired state changes nothing, so only store it."""
+        """Only stores the new desired state, because it changes nothing in these phases."""
         self.desired = event.desired
         return []
 

@@ -21,7 +21,7 @@ class AwaitedClient:
         self._attached: asyncio.Event | None = None  # only while a client may attach
 
     async def wait(self) -> None:
-        """Call it when the container is created. Raises DeadlineExceeded."""
+        """Waits until the client has attached. Call it when the container is created. Raises DeadlineExceeded."""
         self._attached = asyncio.Event()
         try:
             await asyncio.wait_for(self._attached.wait(), ATTACH_TIMEOUT)
@@ -32,7 +32,9 @@ class AwaitedClient:
 
     @contextmanager
     def attaching(self) -> Iterator[None]:
-        """The task starts if the block succeeds. Raises FailedPrecondition."""
+        """Claims the task for the client that attaches in this block.
+
+        The task starts if the block succeeds. Raises FailedPrecondition."""
         attached, self._attached = self._attached, None
         if attached is None:
             raise FailedPrecondition("the task does not wait for a client; repeat `swarmctl service run`")

@@ -67,13 +67,17 @@ class PodReadiness:
         self._sidecars_ready = asyncio.Event()
 
     async def wait_for_sidecars(self) -> None:
-        """They have start timeouts of their own, and may be the ones that open the task's ports."""
+        """Waits until all sidecars are ready.
+
+        They have start timeouts of their own, and may be the ones that open the task's ports."""
         self.has_begun = True
         self.review()
         await self._sidecars_ready.wait()
 
     def resume(self, *, is_ready: bool, is_checked: bool) -> None:
-        """For a task that became RUNNING without this. `is_checked`: it has a readiness check of its own."""
+        """Takes over a task that became RUNNING without this object.
+
+        `is_checked` says that it has a readiness check of its own."""
         self.has_begun = True
         self._own = events.BecameReady(is_checked=is_checked) if is_ready or not is_checked else None
         self._posted = self._own if is_ready else None
@@ -84,7 +88,7 @@ class PodReadiness:
         self.review()
 
     def review(self) -> None:
-        """Call this when a sidecar or the list of them has changed."""
+        """Posts the pod's readiness if it has changed. Call this when a sidecar or the list of them has changed."""
         if not self.has_begun:
             return
         event = self._own

@@ -25,7 +25,7 @@ SETTLED_AFTER = 10.0  # seconds without a change, after which a program has prob
 
 
 def open_ports(listeners: Iterable[types.Listener]) -> list[int]:
-    """Those that other containers can connect to."""
+    """The listening ports that other containers can connect to."""
     return sorted({each.port for each in listeners if not is_loopback(each)})[:MAX_LISTENERS]
 
 
@@ -35,7 +35,7 @@ def _is_watched(task: types.Task, spec: types.ServiceSpec) -> bool:
 
 @dataclass(frozen=True)
 class AwaitedPorts:
-    """False if the task need not open any."""
+    """The ports that a new task must open. The object is false if the task need not open any."""
 
     ports: frozenset[int] = frozenset()
     is_routed: bool = False
@@ -66,7 +66,7 @@ class AwaitedPorts:
         return sorted(port for port in ports if not accepts(listeners, port, self.address))
 
     def problem(self, listeners: Sequence[types.Listener]) -> str:
-        """Empty if all are open."""
+        """Names an awaited port that is closed. Empty if all are open."""
         closed = self._closed(self.ports, listeners)
         if not closed or (self.earlier and not self._closed(self.earlier, listeners)):
             return ""

@@ -34,7 +34,7 @@ class StepFailed(FailedPrecondition):
 class StepLaunch(TaskLaunch):
     @asynccontextmanager
     async def hold_image(self) -> AsyncIterator[Image]:
-        """Without the image's volumes, which would take the names of the container's."""
+        """Holds the step's image. It leaves out the image's volumes, which would take the names of the container's."""
         async with super().hold_image() as image:
             yield replace(image, config=replace(image.config, volumes=()))
 
@@ -65,7 +65,7 @@ async def wait_for_turn(post: Callable[[Event], None], may_start: asyncio.Event)
 
 @dataclass(frozen=True)
 class Steps:
-    """`before_start` waits until the volumes are free. `last_line` reads the log."""
+    """Runs the `pre_start` steps of one task. `before_start` waits until the volumes are free. `last_line` reads the log."""
 
     container: Container
     post: Callable[[Event], None]

@@ -26,7 +26,7 @@ DRAIN_POLLS = Backoff(first=0.05, maximum=0.5)
 
 
 async def run_pre_stop(hook: types.PreStop, container: Container, backends: Backends, grace_period: float) -> float:
-    """Returns the seconds that are left of the grace period."""
+    """Runs the task's pre-stop hook, and logs a failure. Returns the seconds that are left of the grace period."""
     if not hook.ByteSize() or not grace_period:
         return grace_period
     began = backends.clock.monotonic()

@@ -27,7 +27,9 @@ FIRST_SURVEY = 0.25  # seconds
 
 @dataclass(eq=False)
 class Readiness:
-    """`listeners` returns None after the container's exit. `awaited` is asked each time, because users may correct a route."""
+    """Watches whether one task can take requests.
+
+    `listeners` returns None after the container's exit. `awaited` is asked each time, because users may correct a route."""
 
     backends: Backends
     listeners: Callable[[], Awaitable[list[types.Listener] | None]]
@@ -54,7 +56,9 @@ class Readiness:
             await self._follow(monitor)
 
     async def resume(self, monitor: HealthMonitor | None, *, was_opening: bool) -> None:
-        """An earlier agent process has seen the task become ready. `was_opening`: its deployment was still waiting."""
+        """Continues to watch a task that an earlier agent process has seen become ready.
+
+        `was_opening` says that its deployment was still waiting."""
         if monitor is not None:
             await self._follow(monitor)
         elif was_opening:
@@ -72,7 +76,9 @@ class Readiness:
         self._say(ready)
 
     async def _wait_for_ports(self, began: float) -> tuple[str, bool]:
-        """Returns what is wrong with the port of a route, and whether the task may run."""
+        """Waits until the task has opened its ports, is excused, or gives up.
+
+        Returns what is wrong with the port of a route, and whether the task may run."""
         known, changed_at = None, began
         while (awaited := self.awaited()) and (listeners := await self.listeners()) is not None:
             now = self.backends.clock.monotonic()
@@ -97,7 +103,9 @@ class Readiness:
         await self.backends.sleep(min(MAX_POLL, max(MIN_POLL, age / 10)))
 
     async def _wait_for_routes(self, began: float) -> bool:
-        """Only a task with a deadline has route checks."""
+        """Waits until the route checks pass, and returns False if the task gives up.
+
+        Only a task with a deadline has route checks."""
         while problem := await self.route_problem():
             if self.backends.clock.monotonic() - began < self.timeout:
                 self._say(events.NotReady(self._waiting(problem)))

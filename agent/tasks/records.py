@@ -164,7 +164,7 @@ def _encode(record: TaskRecord) -> dict[str, object]:
 
 
 def _encode_check(check: HealthCheck) -> dict[str, object]:
-    """Earlier releases refuse the key `url`."""
+    """The check as a dictionary. It leaves out an empty `url`, because earlier releases refuse that key."""
     return {key: value for key, value in asdict(check).items() if key != "url" or value}
 
 

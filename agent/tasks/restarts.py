@@ -33,7 +33,9 @@ MAXIMUM_DELAY = 60.0  # seconds; a run of this length resets the delay
 
 
 def is_restartable(task: types.Task, spec: types.ServiceSpec, *, has_failed: bool) -> bool:
-    """Only the managers can count attempts and completions, restart a pod as a whole, and let a singleton run."""
+    """Whether the node may restart the task in place.
+
+    Only the managers can count attempts and completions, restart a pod as a whole, and let a singleton run."""
     policy = spec.task.restart
     is_wanted = policy.condition != types.RESTART_CONDITION_NONE and (
         has_failed or policy.condition != types.RESTART_CONDITION_ON_FAILURE
@@ -55,7 +57,7 @@ def _has_only_own_volumes(volumes: VolumeStore, task_id: str) -> bool:
 
 
 class InPlaceRestarts:
-    """Those of one task."""
+    """Restarts one task in place while no leader is reachable."""
 
     def __init__(self, host: TaskHost, container: Container) -> None:
         self._host, self._backends, self._container = host, host.backends, container
@@ -79,7 +81,9 @@ class InPlaceRestarts:
         exited: LocalContainer,
         started_at: float,
     ) -> int:
-        """Returns the new pid, or 0 if a leader is reachable. Raises SwarmError.
+        """Starts the exited container again, unless a leader confirms the task's status first.
+
+        Returns the new pid, or 0 if a leader is reachable. Raises SwarmError.
 
         `exited` is the container's view until the restart. `started_at` is the monotonic time of its last start."""
         ran = self._backends.clock.monotonic() - started_at

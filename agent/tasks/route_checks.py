@@ -55,19 +55,21 @@ def local_address(listeners: Sequence[types.Listener], port: int) -> str:
 
 
 def old_address(task: types.Task, revision_id: str, mirror: Mirror) -> str:
-    """Of a serving task of that revision on the ingress network, preferably in the same slot. Empty if there is none."""
+    """The address of a serving task of that revision on the ingress network.
+
+    It prefers the same slot. Empty if there is none."""
     serving = [each for each in mirror.endpoints.values() if each.revision_id == revision_id and each.serving]
     return min(serving, key=lambda each: (each.slot != task.slot, each.task_id)).address if serving else ""
 
 
 def _works(status: int) -> bool:
-    """If a task does not respond, a proxy answers with 5xx."""
+    """Whether the status is a response below 500. No response counts as a failure, because a proxy then answers with 5xx."""
     return 0 < status < 500
 
 
 @dataclass(eq=False)
 class RouteChecks:
-    """Those of one task. `old_address` takes the id of a revision."""
+    """Runs the route checks of one task. `old_address` takes the id of a revision."""
 
     ask: Ask
     old_address: Callable[[str], str]
@@ -81,7 +83,7 @@ class RouteChecks:
         await asyncio.gather(*(one(*each) for each in enumerate(checks)))
 
     async def problem(self, checks: Sequence[types.RouteCheck], address: str) -> str:
-        """Empty if the task at `address` passes."""
+        """Names a route that fails on the task at `address`, but worked on the old task. Empty if the task passes."""
         await self.ask_old(checks)
         for position, check in enumerate(checks):
             old = self._old_statuses.get(position, 0)

@@ -65,7 +65,7 @@ async def join(
 
 
 def least_used(partners: Sequence[Partner], siblings: Sequence[str], directories: Directories) -> Partner | None:
-    """For a loose sidecar: the first partner that the fewest of the tasks `siblings` have.
+    """The partner for a loose sidecar: the first one that the fewest of the tasks `siblings` have.
 
     That partner may not run yet. The sidecar must wait for it, or two would share one replica after an update."""
     taken = [recorded(task_id, directories) for task_id in siblings]
@@ -79,7 +79,7 @@ def network_of(partner: Partner, directories: Directories) -> ContainerNetwork:
 
 
 def hostname_of(partner: Partner, directories: Directories) -> str:
-    """Raises NotFound if the partner has just exited."""
+    """The partner's hostname. Raises NotFound if the partner has just exited."""
     return _read(partner, "hostname", directories).strip()
 
 

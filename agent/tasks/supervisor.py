@@ -39,7 +39,9 @@ CLEAN_UP_TIMEOUT = 60.0  # seconds for a task to finish after its connections dr
 
 
 class TaskSupervisor:
-    """Call `prepare_recovery` once at the start, and `apply` for each set of assignments."""
+    """Runs one worker for each task of this node.
+
+    Call `prepare_recovery` once at the start, and `apply` for each set of assignments."""
 
     def __init__(self, host: TaskHost, rng: random.Random) -> None:
         self._host, self._engine, self._backends = host, host.engine, host.backends
@@ -94,7 +96,9 @@ class TaskSupervisor:
             )
 
     def _hold_unstarted(self, mirror: Mirror, records: dict[str, TaskRecord]) -> None:
-        """A task whose container still exists has seen no boot. Any other may have run: a power cut loses its record."""
+        """Holds back the tasks that seem not to have started, until a manager confirms them.
+
+        A task whose container still exists has seen no boot. Any other may have run: a power cut loses its record."""
         for task_id in mirror.tasks:
             record = records.get(task_id) or TaskRecord(task_id, types.TaskStatus(state=types.TASK_STATE_ACCEPTED))
             found = self._found.get(task_id)
@@ -146,7 +150,7 @@ class TaskSupervisor:
                     self._emptied.set()
 
     async def _replace(self, failed: TaskWorker) -> None:
-        """A new worker adopts the task, as after a restart of the agent."""
+        """Replaces a failed worker. The new one adopts the task, as after a restart of the agent."""
         found = await self._engine.found(Owner.TASK)
         self._engine.forget(failed.container)
         mirror = self._mirror if failed.is_assigned else Mirror()
@@ -230,7 +234,7 @@ class TaskSupervisor:
     # ------------------------------------------------------------------------------------------------ the agent's exit
 
     async def close(self) -> None:
-        """The agent process exits. The containers keep running."""
+        """Cancels the workers, because the agent process exits. The containers keep running."""
         await cancelled(*self._running.values(), *([self._sweep] if self._sweep is not None else []))
         for worker in self.workers.values():
             self._engine.forget(worker.container)

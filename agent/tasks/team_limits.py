@@ -28,7 +28,9 @@ MAX_REPORTS = 32  # of each kind in a description, whose size is limited
 
 @dataclass(eq=False)
 class TeamLimits:
-    """`changed` is called when `reports` has changed."""
+    """Keeps the size limits of teams on their volumes, and reports which limits their services have met.
+
+    `changed` is called when `reports` has changed."""
 
     mirror: Callable[[], Mirror]
     volumes: VolumeStore

@@ -20,7 +20,7 @@ _EXITED = (types.TASK_STATE_COMPLETE, types.TASK_STATE_FAILED, types.TASK_STATE_
 def container_view(
     task: types.Task, status: types.TaskStatus, spec: types.ServiceSpec | None, networks: Mapping[str, types.Network]
 ) -> LocalContainer:
-    """The container is listed once it has started, and until the task is forgotten."""
+    """The task's container as clients see it. The container is listed once it has started, and until the task is forgotten."""
     task = deepcopy(task)
     task.status.CopyFrom(status)
     view = as_container(task, spec or types.ServiceSpec(), networks)
@@ -30,7 +30,7 @@ def container_view(
 
 
 def locate_volumes(view: LocalContainer, placeholders: Callable[[], Values], path_of: Callable[[str], Path]) -> None:
-    """Only the node knows where a volume is."""
+    """Fills in the name and the host path of each volume in the view. Only the node knows where a volume is."""
     for mount in view.mounts:
         if mount.name:
             mount.name = expanded(mount.name, placeholders()) if "{{" in mount.name else mount.name

@@ -201,7 +201,7 @@ class TaskWorker:
         return values_of(self.task, self.spec or types.ServiceSpec(), self._host.node())
 
     async def run(self) -> None:
-        """Runs until the task is forgotten."""
+        """Passes events to the state machine, and executes its commands, until the task is forgotten."""
         try:
             while not self.container.is_removed:
                 event = await self._events.get()
@@ -314,7 +314,9 @@ class TaskWorker:
         await (self._upgrade.begin(main, first, turn) if self._upgrade else turn())
 
     async def _wait_for_lease(self) -> None:
-        """A singleton's task gets its lease when the older tasks have stopped, however long that takes."""
+        """Waits for the task's lease, if it needs one.
+
+        A singleton's task gets its lease when the older tasks have stopped, however long that takes."""
         if self.task.lease:
             self._post(PREPARED)
             await self._host.leases.wait_for_task(self.task_id)
@@ -492,19 +494,23 @@ class TaskWorker:
             return self._grace_left
 
     async def _stop(self) -> None:
-        """The clean-up after the container's exit cancels this job."""
+        """Runs the pre-stop hook, and stops the container. The clean-up after the container's exit cancels this job."""
         left = await self._pre_stop()
         stop = partial(self.container.stop, self.record.stop_signal, left)
         await self.container.retry("it cannot be stopped", stop)
 
     async def _limit_grace(self) -> None:
-        """The managers may shorten the grace period while it runs. The limit includes the connections and the hook."""
+        """Kills the container when a shortened grace period is over.
+
+        The managers may shorten the grace period while it runs. The limit includes the connections and the hook."""
         await self._has_short_grace.wait()
         await self._backends.sleep(stopping.DEFAULT_GRACE_PERIOD)
         await self.container.retry("it cannot be stopped", partial(self.container.kill, signal.SIGKILL))
 
     async def _clean_up(self) -> None:
-        """Retries after any exception, because other tasks may get this one's addresses as soon as it has finished."""
+        """Cleans up the task's container, and posts CleanedUp.
+
+        It retries after any exception, because other tasks may get this one's addresses as soon as it has finished."""
         if not is_final(self.status.state):  # otherwise the managers have freed its addresses already
             await self._wait_for_sidecars()
         if self._upgrade is not None:
@@ -536,7 +542,7 @@ class TaskWorker:
         return is_stop(self.task.desired_state) or self._stops_with_host
 
     def as_partner(self, *, when_healthy: bool = False) -> sidecars.Partner | None:
-        """None if no sidecar can join it any more."""
+        """This task as a partner for sidecars. None if no sidecar can join it any more."""
         if self.machine.finished or is_stop(self.task.desired_state):
             return None
         is_early = when_healthy and not self.pod.has_begun
@@ -569,7 +575,9 @@ class TaskWorker:
             self._post(events.BecameUnhealthy(f"it used the network of {name}, which has exited"))
 
     async def _wait_for_sidecars(self) -> None:
-        """They keep the network while they stop. And a successor that starts after this task finds the whole pod gone."""
+        """Waits a limited time until the task's sidecars have finished.
+
+        They keep the network while they stop. And a successor that starts after this task finds the whole pod gone."""
         for sidecar in self._others.sidecars(self.task):
             with suppress(TimeoutError):
                 if sidecar.status.container.pid:

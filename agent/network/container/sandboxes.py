@@ -66,7 +66,9 @@ RulesOf = Callable[[Wiring], Rules]
 
 
 class Sandboxes:
-    """`attached` has the complete containers by id, `building` those that are being attached."""
+    """The network namespaces of this host's containers.
+
+    `attached` has the complete containers by id, `building` those that are being attached."""
 
     def __init__(self, run_dir: Path, tools: Tools) -> None:
         self.tasks = SandboxPaths(Owner.TASK, run_dir / "netns", run_dir / "network" / "tasks")

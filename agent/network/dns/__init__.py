@@ -1,4 +1,4 @@
 """The resolver process (`server`), the agent's `client` for it, and the DNS files of containers.
 
-Of the other directories it may import only `kernel`.
+Begin with `server`. Of the other directories it may import only `kernel`.
 """

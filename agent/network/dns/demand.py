@@ -18,7 +18,9 @@ log = logging.getLogger("swarm.resolver")
 
 
 class Demand:
-    """Services are named `NETWORK/SERVICE`. A query waits `timeout` seconds at most, and `take` waits `period`."""
+    """Delays queries for large services until all their endpoints are known.
+
+    Services are named `NETWORK/SERVICE`. A query waits `timeout` seconds at most, and `take` waits `period`."""
 
     def __init__(self, timeout: float, period: float) -> None:
         self._timeout, self._period = timeout, period

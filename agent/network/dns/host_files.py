@@ -21,7 +21,7 @@ def on_host(hostname: str, extra_hosts: tuple[str, ...], dns: types.DnsConfig, e
 
 
 def _resolv_conf(dns: types.DnsConfig, host: str) -> str:
-    """If the service sets a keyword, its values replace the host's."""
+    """The host's resolv.conf with the service's DNS settings. If the service sets a keyword, its values replace the host's."""
     own = {
         "nameserver": [f"nameserver {server}" for server in dns.nameservers],
         "search": [f"search {' '.join(dns.search)}"] if dns.search else [],

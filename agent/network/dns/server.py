@@ -73,7 +73,7 @@ log = logging.getLogger("swarm.resolver")
 
 @dataclass(frozen=True)
 class Limits:
-    """Times are in seconds."""
+    """The resolver's limits and timeouts. Times are in seconds."""
 
     outstanding: int = 1000  # concurrent queries to upstream servers
     container_outstanding: int = 100  # the same for one container, so that it cannot block the others
@@ -350,7 +350,7 @@ def _network_names(record: Message) -> NetworkNames:
 
 
 async def serve(run_dir: Path, resolv_conf: Path, ready_fd: int | None = None) -> int:
-    """Runs until a signal. A second process for the same run directory exits at once."""
+    """Runs the resolver until SIGTERM or SIGINT. A second process for the same run directory exits at once."""
     run_dir.mkdir(parents=True, exist_ok=True)
     with (run_dir / PID).open("a+") as pid_file:
         try:

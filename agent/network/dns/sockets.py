@@ -58,7 +58,7 @@ class Clients:
         self._tasks: set[asyncio.Task[None]] = set()
 
     def serve_connections(self, sock: socket.socket, serve: ServeStream) -> Listener:
-        """Closes each connection when `serve` returns."""
+        """Calls `serve` for each connection to the socket, and closes the connection when it returns."""
 
         async def serve_one(client: socket.socket) -> None:
             async with streams(client) as (reader, writer):
@@ -72,7 +72,7 @@ class Clients:
         return Listener(sock, accept, self._retry_delay)
 
     def serve_datagrams(self, sock: socket.socket, serve: ServeDatagram) -> Listener:
-        """`serve` gets the datagram and its sender's address."""
+        """Calls `serve` with each datagram and its sender's address."""
         return Listener(sock, lambda: self._start(serve(*sock.recvfrom(DATAGRAM_BYTES))), self._retry_delay)
 
     def cancel(self) -> None:

@@ -22,7 +22,9 @@ _REQUEST, _REPLY = b"?", b"!"
 
 
 class TunnelEcho:
-    """`bridge` returns the name of the ingress network's bridge, or "" if there is none."""
+    """Checks whether tunnel packets pass to another host and back.
+
+    `bridge` returns the name of the ingress network's bridge, or "" if there is none."""
 
     def __init__(self, bridge: Callable[[], str]) -> None:
         self._bridge = bridge

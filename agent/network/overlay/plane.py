@@ -31,7 +31,9 @@ from agent.network.wiring import Wiring
 
 
 class OverlayPlane:
-    """Lives as long as one membership. `overlays` has the networks that are set up here, by id."""
+    """Programs the swarm's networks into this host's kernel.
+
+    It lives as long as one membership. `overlays` has the networks that are set up here, by id."""
 
     def __init__(self, tools: Tools, containers: Sandboxes, bridges: BridgePlane, mesh: MeshPlane) -> None:
         self._mesh = mesh
@@ -142,7 +144,9 @@ class OverlayPlane:
         )
 
     async def _flush_port_flows(self, ports: Collection[PublishedPort]) -> None:
-        """Conntrack keeps a flow where its first packet went: to a backend that is withdrawn, or to no backend at all."""
+        """Removes the conntrack entries for withdrawn backends of published ports, and for UDP ports that have just opened.
+
+        Conntrack keeps a flow where its first packet went: to a backend that is withdrawn, or to no backend at all."""
         backends = {(port.key, address) for port in ports for address in port.backends}
         open_udp = {port.key: port.number for port in ports if port.protocol == "udp" and port.backends}
         gone = {address for _, address in self._port_backends - backends}
@@ -170,7 +174,7 @@ class OverlayPlane:
         return await self._threads.run(read_refused, self._tools.contexts, list(self._confined.values()))
 
     def forget_kernel(self) -> None:
-        """The next view reads the devices again and rewrites the tables."""
+        """Forgets what was programmed, so the next view reads the devices again and rewrites the tables."""
         self._host = self._usage_table = None
         self._host_table.forget()
         self._mesh.forget_kernel()

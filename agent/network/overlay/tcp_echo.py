@@ -45,7 +45,7 @@ _PACKETS = {port: _packet(port) for port in (_REQUEST, _REPLY)}
 
 
 class TcpEcho:
-    """Never blocks. The constructor raises OSError."""
+    """Exchanges single TCP segments with the agents of other hosts. It never blocks. The constructor raises OSError."""
 
     def __init__(self) -> None:
         self._socket = socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_NONBLOCK, 0)
