@@ -50,7 +50,7 @@ MakeUplink = Callable[["Dispatcher", Leadership, str], Uplink | None]
 class Dispatcher:
     """Serves the agents' sessions on one manager, and reports to the leader.
 
-    Create it before the server starts, and keep `run` running for as long as the manager lives.
+    Create it before the server starts, and keep its `loops` running for as long as the manager lives.
 
     `make_uplink(dispatcher, leadership, previous_leader)` creates the uplink for a leadership, or returns None if there
     is no leader."""
