@@ -27,7 +27,7 @@ from swarm.feature_levels import LIMITED_GARBAGE
 from swarm.host import footprint
 from swarm.monitoring.service import MetricsService
 from swarm.rpc import reads
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.retry import keep_trying
 from swarm.rpc.servers import RpcServer
 from swarm.supervision import Loop, Supervisor
@@ -273,7 +273,7 @@ class Daemon:
                 raise InternalError(f"this node stopped working in the swarm: {self.membership.problem}")
         finally:
             log.info("swarmd stops%s", "" if with_host else "; containers and their networks keep running")
-            await cancelled(adopting, loops, failure)
+            await cancel_and_wait(adopting, loops, failure)
             await self._standalone.close()
             if endpoint is not None:
                 await endpoint.stop()
@@ -405,7 +405,7 @@ class Daemon:
                 reaper.sweep(time.monotonic())
             except OSError as error:  # short of file descriptors for a moment
                 log.warning("cannot reap orphans; retrying in %g s: %s", interval, error)
-            footprint.give_back()
+            footprint.release_free_memory()
 
 
 def _remove(abandoned: Iterable[Path]) -> None:

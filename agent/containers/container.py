@@ -23,7 +23,7 @@ from typing import Protocol, TypeVar
 from swarm import ids
 from swarm.errors import DeadlineExceeded, FailedPrecondition, NotFound, SwarmError
 from swarm.pulse import Pulse
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.retry import Backoff, keep_trying
 from swarm.specs.templates import Values
 from swarm.v1 import containers_pb2 as containers
@@ -324,7 +324,7 @@ class Container:
     async def close(self) -> None:
         """Stops shipping the log, because the agent process exits. The container keeps running."""
         if self._shipping is not None:
-            await cancelled(self._shipping)
+            await cancel_and_wait(self._shipping)
 
     async def retry(self, problem: str, operation: Callable[[], Awaitable[T]], *on: type[Exception]) -> T:
         """Repeats the operation until it succeeds, and logs each failure."""

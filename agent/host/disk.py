@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 from swarm.errors import InternalError, ResourceExhausted, SwarmError, is_disk_full
 from swarm.host.process import CommandFailed, run
 from swarm.host.python import python
-from swarm.rpc.cancellation import carried_through, stopped
+from swarm.rpc.cancellation import run_shielded, stopped
 
 from agent.host.mount_calls import last_error, libc
 
@@ -128,7 +128,7 @@ async def scratch(parent: Path) -> AsyncIterator[Path]:
     try:
         yield directory
     finally:
-        await carried_through(remove_tree(directory))
+        await run_shielded(remove_tree(directory))
 
 
 def exchange(one: Path, other: Path) -> None:

@@ -29,7 +29,7 @@ from pathlib import Path
 from typing import Any
 
 from swarm.errors import DeadlineExceeded, InternalError
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 
 log = logging.getLogger(__name__)
 
@@ -173,7 +173,7 @@ async def keep_alive(
                     done, _ = await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
                     done.pop().result()
                 finally:
-                    await cancelled(*waits)
+                    await cancel_and_wait(*waits)
         except InternalError:  # short of descriptors or memory
             await asyncio.sleep(retry)
 

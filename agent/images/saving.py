@@ -14,7 +14,7 @@ from typing import Any
 from swarm.errors import NotFound
 from swarm.images import archive as tar
 from swarm.images.documents import INDEX, MANIFEST, blob_path, descriptor, digest_of, manifest_of
-from swarm.rpc.cancellation import carried_through
+from swarm.rpc.cancellation import run_shielded
 from swarm.specs.images.references import parse_image_reference
 
 from agent.images.reference import Reference, image_id
@@ -39,7 +39,7 @@ async def save(layers: Layers, images: Mapping[str, Names], archive: Path) -> No
     pieces = _pieces(layers, images)
     try:
         with archive.open("wb") as file:
-            while await carried_through(asyncio.to_thread(lambda: file.write(next(pieces, b"")))):
+            while await run_shielded(asyncio.to_thread(lambda: file.write(next(pieces, b"")))):
                 pass
     except BaseException as error:
         archive.unlink(missing_ok=True)

@@ -27,7 +27,7 @@ from swarm.errors import InvalidArgument, NotFound, PermissionDenied, SwarmError
 from swarm.host.process import run
 from swarm.identity.peers import TlsFiles
 from swarm.images.documents import digest_of
-from swarm.rpc.cancellation import carried_through
+from swarm.rpc.cancellation import run_shielded
 from swarm.specs.images.platforms import also_runs
 from swarm.v1 import system_pb2 as system
 from swarm.v1.types_pb2 import LoginSpec
@@ -427,7 +427,7 @@ class BuildahImages:
                     await add_image(self.storage, config, archives, [self.storage.reference(f"{KEPT}{flat_id}")])
             yield flat_id
         finally:
-            await carried_through(self.discard(user))
+            await run_shielded(self.discard(user))
 
     async def push_index(self, reference: str, digests: Sequence[str], auth: str = "") -> str:
         """See `ImageStore`."""
@@ -504,7 +504,7 @@ class BuildahImages:
         async with self._in_use_lock:  # a removal that has begun ends first
             before = self.storage.holds.used
             held = ([id_.removeprefix("sha256:") for id_ in ids] for ids in (used, published, expendable))
-            await carried_through(asyncio.to_thread(self.storage.holds.replace, *held))
+            await run_shielded(asyncio.to_thread(self.storage.holds.replace, *held))
             for image_id, built_at in awaited:
                 self.storage.holds.await_deployment(image_id.removeprefix("sha256:"), built_at)
         for record in filter(None, map(layers.by_id, before - self.storage.holds.used)):

@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any, BinaryIO, NamedTuple
 
 from swarm.errors import ResourceExhausted
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 
 from agent.host.inotify import DirectoryWatch
 from agent.logs.files import NumberedFile, files_with_output
@@ -447,4 +447,4 @@ async def _next_change(watch: DirectoryWatch, exited: asyncio.Event | None) -> N
         for wait in done:
             wait.result()  # raises if the watch failed
     finally:
-        await cancelled(*waits)
+        await cancel_and_wait(*waits)

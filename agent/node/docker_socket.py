@@ -27,7 +27,7 @@ from swarm.errors import FailedPrecondition, SwarmError
 from swarm.host.labs import give_to_owner
 from swarm.host.python import python
 from swarm.identity.peers import TlsFiles
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.retry import Backoff
 from swarm.rpc.task_groups import first_failure
 from swarm.timers import sleep_about
@@ -269,7 +269,7 @@ async def _first_client(*sockets: socket.socket | None) -> None:
     try:
         await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
     finally:
-        await cancelled(*waiting)
+        await cancel_and_wait(*waiting)
 
 
 def _socket_at(path: Path, owner: processes.Handle, descriptor: int) -> socket.socket | None:

@@ -15,7 +15,7 @@ from swarm.errors import DeadlineExceeded, FailedPrecondition, SwarmError, from_
 from swarm.identity.peers import Role
 from swarm.ids import id_source
 from swarm.names import some_of
-from swarm.rpc.cancellation import carried_through
+from swarm.rpc.cancellation import run_shielded
 from swarm.rpc.channels import open_local
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
@@ -142,7 +142,7 @@ async def stop_tasks(member: Member, timeouts: LeaveTimeouts, *, force: bool) ->
         member.assigned.refusing = False
         member.role.hold_manager(False)
         member.session.leave(False)
-        await carried_through(member.proxy.fail_health_checks(False))
+        await run_shielded(member.proxy.fail_health_checks(False))
         raise
 
 

@@ -24,7 +24,7 @@ from swarm.identity.peers import TlsFiles
 from swarm.mesh import HOSTS, address_in, agent_host
 from swarm.names import AGENT_PORT, ENROLMENT_PORT
 from swarm.pulse import Pulse
-from swarm.rpc.cancellation import carried_through
+from swarm.rpc.cancellation import run_shielded
 from swarm.rpc.channels import SLOW_HANDSHAKE, open_channel
 from swarm.rpc.keepalive import DEAD_PEER_TIMEOUT
 from swarm.rpc.probe import answers
@@ -319,7 +319,7 @@ class Member:
         """The write always completes, even if this is cancelled. Otherwise it could recreate the file after the node
         has left."""
         async with self._writing:
-            await carried_through(asyncio.to_thread(self._file.write, self.record))
+            await run_shielded(asyncio.to_thread(self._file.write, self.record))
 
     async def change_record(self, record: NodeRecord) -> None:
         """The change applies even if the disk is full. The next start finds it out again."""
@@ -394,11 +394,11 @@ class Member:
         try:
             if server is not None:
                 await self._parts.until_serving()
-                await carried_through(server.start())
+                await run_shielded(server.start())
             await self._moved.wait_until(until)
         finally:
             if server is not None:
-                await carried_through(server.stop())
+                await run_shielded(server.stop())
 
     async def _serve_agent_port(self) -> None:
         while True:

@@ -22,7 +22,7 @@ from swarm.errors import (
 )
 from swarm.identity.peers import Role, TlsFiles
 from swarm.names import ENROLMENT_PORT
-from swarm.rpc.cancellation import cancelled, carried_through
+from swarm.rpc.cancellation import cancel_and_wait, run_shielded
 from swarm.rpc.retry import keep_trying
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import node_pb2 as node
@@ -248,7 +248,7 @@ class Membership:
             if doing.done():
                 doing.result()
         finally:
-            await cancelled(doing)
+            await cancel_and_wait(doing)
 
     async def leave(self, force: bool) -> node.LocalState:
         """Ends this node's membership. Without `force`, raises FailedPrecondition if the swarm would lose its
@@ -263,7 +263,7 @@ class Membership:
             # If the managers remove the node now, the membership ends and stops no more tasks. `_forget` removes
             # the rest.
             await self._while_running(stop_tasks(member, self._parts.leave_timeouts, force=force))
-            await carried_through(self._forget())  # completes even if the caller is gone
+            await run_shielded(self._forget())  # completes even if the caller is gone
         return self.local_state()
 
     async def _forget(self) -> None:

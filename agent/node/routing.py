@@ -7,7 +7,7 @@ import socket
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from swarm.rpc.cancellation import carried_through
+from swarm.rpc.cancellation import run_shielded
 from swarm.subnets import is_summary
 from swarm.v1.types_pb2 import HostProblem
 
@@ -46,7 +46,7 @@ class HostRoutes:
         with as_swarm_error("the routes of this host cannot be read or changed"):
             self._changes = subscribe_to_routes()
             # Carried through, or the route could return after the node has left.
-            routing = await carried_through(asyncio.to_thread(_follow, address))
+            routing = await run_shielded(asyncio.to_thread(_follow, address))
         self._known = {address: routing}
         return routing
 

@@ -17,7 +17,7 @@ from swarm.clock import Clock
 from swarm.errors import SwarmError
 from swarm.host.durable import write_atomically
 from swarm.monitoring.usage import KEPT, PERIOD, WHOLE_HOST
-from swarm.rpc.cancellation import carried_through
+from swarm.rpc.cancellation import run_shielded
 from swarm.v1.inside_pb2 import HostUsage
 from swarm.v1.monitoring_pb2 import SavedUsage, UsageHistory, UsagePoint
 from swarm.v1.traffic_pb2 import Responses
@@ -60,7 +60,7 @@ class UsageRecorder:
                 began = (round(self._clock.wall() / PERIOD) - 1) * PERIOD
                 self._keep(began, await self._sample())
         finally:
-            await carried_through(asyncio.to_thread(_save, self._file, self._hours))
+            await run_shielded(asyncio.to_thread(_save, self._file, self._hours))
 
     def history(self, service_id: str, seconds: float) -> UsageHistory:
         """The points of the last `seconds`; 0 means all."""

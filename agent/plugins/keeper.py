@@ -15,7 +15,7 @@ from functools import partial
 
 from swarm.host import durable
 from swarm.pulse import Pulse
-from swarm.rpc.cancellation import cancelled, carried_through
+from swarm.rpc.cancellation import cancel_and_wait, run_shielded
 from swarm.specs.storage.volumes import driver_name
 from swarm.v1.dispatcher_pb2 import SessionSettings
 from swarm.v1.plugins_pb2 import Plugin
@@ -50,7 +50,7 @@ class PluginKeeper:
             while True:
                 changed = self._changed.upcoming
                 if self._wanted is not None:
-                    await carried_through(asyncio.to_thread(self._save, self._wanted))
+                    await run_shielded(asyncio.to_thread(self._save, self._wanted))
                     for id_ in {*self._wanted, *self._present()} - followed:
                         followed.add(id_)
                         group.create_task(self._follow(id_))
@@ -86,7 +86,7 @@ class PluginKeeper:
             try:
                 await self._changed.wait_until(has_changed)
             finally:
-                await cancelled(job)
+                await cancel_and_wait(job)
 
     async def _apply(self, id_: str, name: str, plugin: Plugin | None) -> None:
         managed = ManagedPlugin(id_, self._backends)

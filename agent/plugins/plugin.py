@@ -10,7 +10,7 @@ from contextlib import suppress
 from swarm.errors import NotFound, SwarmError
 from swarm.host import durable
 from swarm.host.process import run
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.retry import Backoff
 from swarm.specs.images.plugins import configured
 from swarm.specs.storage.volumes import driver_name
@@ -131,7 +131,7 @@ class ManagedPlugin:
                 self._drivers.set_managed(_state(plugin, ready=True), endpoint)
             exited = await waiting
         finally:
-            await cancelled(waiting)
+            await cancel_and_wait(waiting)
         return f"exited with code {exited.exit_code}: {await last_line(self._paths.log)}".removesuffix(": ")
 
     def _endpoint(self, plugin: Plugin) -> Endpoint:

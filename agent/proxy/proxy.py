@@ -20,7 +20,7 @@ from pathlib import Path
 from swarm.errors import FailedPrecondition, InternalError, SwarmError, Unavailable
 from swarm.names import NO_PROXY
 from swarm.pulse import Pulse
-from swarm.rpc.cancellation import carried_through
+from swarm.rpc.cancellation import run_shielded
 from swarm.timers import sleep_about
 from swarm.v1.types_pb2 import HostProblem
 
@@ -166,7 +166,7 @@ class Proxy:
                 return
             self._wanted = await asyncio.to_thread(self._configure, snapshot)
             self.snapshot = snapshot
-            await carried_through(self._attempt())
+            await run_shielded(self._attempt())
             if self._error is not None and self._process is not None:
                 raise self._error
 
@@ -200,7 +200,7 @@ class Proxy:
 
         async def restore() -> None:
             async with self._lock:
-                await carried_through(self._attempt(clean_up=True))
+                await run_shielded(self._attempt(clean_up=True))
 
         def find() -> processes.Handle | None:
             handle = self._process.handle() if self._process else None
@@ -222,7 +222,7 @@ class Proxy:
             return
         async with handover.new_connections_delayed(self.floating.held):
             try:
-                await carried_through(self._renew())  # the old process closes each connection after its next response
+                await run_shielded(self._renew())  # the old process closes each connection after its next response
             except (SwarmError, OSError) as error:
                 log.warning("the proxy cannot close its connections before the floating addresses move: %s", error)
             await asyncio.sleep(handover.DRAIN_PERIOD)

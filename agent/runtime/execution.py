@@ -21,7 +21,7 @@ from pathlib import Path
 
 from swarm.errors import FailedPrecondition, NotFound, ResourceExhausted, SwarmError
 from swarm.host.process import kill_group, missing_program
-from swarm.rpc.cancellation import carried_through
+from swarm.rpc.cancellation import run_shielded
 
 from agent.host import processes
 from agent.runtime.interface import ExecResult, Program, TimedOut
@@ -85,7 +85,7 @@ async def execute(
         raise TimedOut(f"`{arguments[0]}` did not end within {timeout:g} s and was killed", bytes(kept)) from None
     finally:
         reading.cancel()
-        await carried_through(_clean_up(process, program.container_id, belongs, pid_file))
+        await run_shielded(_clean_up(process, program.container_id, belongs, pid_file))
     output = bytes(kept)
     if code == _RUNTIME_FAILURE and any(complaint in output for complaint in _RUNTIME_ERRORS):
         text = unframed(output.decode(errors="replace")).strip()

@@ -11,7 +11,7 @@ import os
 from pathlib import Path
 from typing import Any
 
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 
 from agent.host import processes
 
@@ -57,7 +57,7 @@ async def _release_runc(fifo: Path, process: processes.Handle | None) -> bool:
         try:
             await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
         finally:
-            await cancelled(*waits)
+            await cancel_and_wait(*waits)
         try:
             return os.read(descriptor, 1) != b""
         except BlockingIOError:

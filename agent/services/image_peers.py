@@ -10,7 +10,7 @@ from typing import Any
 
 import grpc
 from swarm.errors import DeadlineExceeded, InternalError, InvalidArgument, NotFound, SwarmError
-from swarm.rpc.cancellation import carried_through
+from swarm.rpc.cancellation import run_shielded
 from swarm.rpc.limits import Slots
 from swarm.rpc.servers import RpcServer, current_peer, first_request
 from swarm.v1.image_peers_pb2 import FetchImageRequest, FetchImageResponse, FindImageRequest, FindImageResponse
@@ -72,7 +72,7 @@ class ImagePeersService:
                     await _send_pieces(layer_archives.read_layer(layers, diff_id), send)
             except InternalError:
                 integrity = await storage.integrity()
-                await carried_through(integrity.check_layer(diff_id))  # the receiver may give up meanwhile
+                await run_shielded(integrity.check_layer(diff_id))  # the receiver may give up meanwhile
                 raise
 
         receiver, storage, wanted = current_peer().name, self._peers.storage, await first_request(requests)

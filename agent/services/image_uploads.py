@@ -13,7 +13,7 @@ from hashlib import file_digest, sha256
 from pathlib import Path
 
 from swarm.errors import InvalidArgument, NotFound, ResourceExhausted
-from swarm.rpc.cancellation import carried_through
+from swarm.rpc.cancellation import run_shielded
 from swarm.rpc.frames import decompressed
 from swarm.rpc.streams import first_of
 from swarm.specs.images.uploads import parse_configuration
@@ -51,9 +51,9 @@ async def receive_image(
     async with drain_on_error(requests), images.partial.opened(_key(first)) as directory:
         diff_ids = parse_configuration(first.config).diff_ids
         layers = _LayerFiles(directory, diff_ids, max_bytes)
-        await carried_through(asyncio.to_thread(layers.resume, first.kept_bytes))
+        await run_shielded(asyncio.to_thread(layers.resume, first.kept_bytes))
         async for request in requests:
-            await carried_through(asyncio.to_thread(layers.append, request.layer))
+            await run_shielded(asyncio.to_thread(layers.append, request.layer))
         archives = layers.verified()
         if not first.HasField("rights"):
             return await images.add(first.config, archives)

@@ -11,7 +11,7 @@ from typing import Any
 
 from swarm.audit.calls import note_name
 from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.servers import first_request
 from swarm.v1 import inside_pb2 as inside
 from swarm.v1.inside_pb2_grpc import NodeInsideServicer
@@ -55,7 +55,7 @@ class InsideService(NodeInsideServicer):
                 while data := await reader.read(CHUNK_BYTES):
                     yield inside.ConnectResponse(data=data)
         finally:
-            await cancelled(sending)
+            await cancel_and_wait(sending)
             writer.close()
 
     async def _open(self, opening: inside.Opening) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
@@ -100,7 +100,7 @@ class InsideService(NodeInsideServicer):
                 client.connected.set()
                 await starting
             finally:
-                await cancelled(starting)
+                await cancel_and_wait(starting)
         return session
 
     async def _start_one_off(

@@ -19,7 +19,7 @@ from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.errors import InvalidArgument, first_error
 from swarm.log_lines import Filter, Line, LineWriter, Source, grep_filter, in_order
 from swarm.names import MAX_LOG_TASKS
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.specs.containers.log_drivers import file_limit
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
@@ -236,4 +236,4 @@ async def following(
                 yield lines
         await pumping
     finally:
-        await cancelled(pumping)
+        await cancel_and_wait(pumping)

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 
 from swarm.errors import SwarmError
 from swarm.older_agents import with_logins_opened
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.specs.https.routes import route_secrets
 from swarm.v1 import types_pb2 as types
 from swarm.v1.proxy_pb2 import ProxyLogin, ProxySettings, RoutedService
@@ -138,4 +138,4 @@ class ProxyApplier:
                 await applying
                 self._applied = [snapshot]
         finally:
-            await cancelled(applying)
+            await cancel_and_wait(applying)

@@ -19,7 +19,7 @@ from swarm.audit.calls import note_name
 from swarm.clock import timestamp
 from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError
 from swarm.names import is_volume_name
-from swarm.rpc.cancellation import carried_through
+from swarm.rpc.cancellation import run_shielded
 from swarm.specs.containers.restart_rules import check_restart_rule
 from swarm.specs.images.platforms import check_image_platform
 from swarm.specs.storage.volumes import check_volume_spec, plugin_of
@@ -195,7 +195,7 @@ class StandaloneContainers:
                     launch = self._launch(record)
                     record.rootfs = str((await launch.provide_files()).rootfs)
                     self._records.write(record)
-                    await carried_through(asyncio.to_thread(self._records.sync, record))
+                    await run_shielded(asyncio.to_thread(self._records.sync, record))
                 except BaseException:
                     await asyncio.shield(self._remove_leftover(record.id))
                     raise

@@ -28,7 +28,7 @@ from swarm.errors import (
     ResourceExhausted,
     SwarmError,
 )
-from swarm.rpc.cancellation import cancelled, carried_through
+from swarm.rpc.cancellation import cancel_and_wait, run_shielded
 from swarm.specs.containers import stopping
 from swarm.supervision import Loop
 from swarm.v1 import containers_pb2 as containers
@@ -108,7 +108,7 @@ class StandaloneController:
     async def _sync(self) -> None:
         async with self._syncing:
             if must_sync(self._synced, record := self.record):
-                await carried_through(asyncio.to_thread(self._records.sync, record))
+                await run_shielded(asyncio.to_thread(self._records.sync, record))
                 self._synced = record
 
     def _failed_to_save(self, error: ResourceExhausted) -> None:
@@ -165,7 +165,7 @@ class StandaloneController:
             await self.clients.connect_waiting()
             pid = await self.container.start()
         except BaseException as error:
-            await carried_through(self.container.clean_up())
+            await run_shielded(self.container.clean_up())
             if isinstance(error, SwarmError):
                 code = error.shell_code if isinstance(error, CommandNotFound | CommandNotExecutable) else NOT_STARTED
                 self._save_stopped(
@@ -280,7 +280,7 @@ class StandaloneController:
     async def _finish(self, exited: ContainerState) -> None:
         """Records the exit code first, because the clean-up deletes the runtime's copy. Pid 0 says that it is recorded."""
         if self._health is not None:
-            await cancelled(self._health)
+            await cancel_and_wait(self._health)
         self.save(
             pid=0,
             exit_code=restarts.LOST if exited.exit_code is None else exited.exit_code,
@@ -358,7 +358,7 @@ class StandaloneController:
 
     async def restart(self, timeout: float | None = None, signal_number: int | None = None) -> None:
         """Continues if the caller is cancelled, or a client that disconnects would leave the container stopped."""
-        await carried_through(self._stop_and_start(timeout, signal_number))
+        await run_shielded(self._stop_and_start(timeout, signal_number))
 
     async def _stop_and_start(self, timeout: float | None, signal_number: int | None) -> None:
         self._restarts += 1
@@ -413,7 +413,7 @@ class StandaloneController:
     async def _remove(self, *, volumes: bool) -> None:
         """The caller holds the lock. If this agent process is killed, the next one continues."""
         jobs = (None if self._attempt is asyncio.current_task() else self.supervising, self._health)
-        await cancelled(*(job for job in jobs if job is not None))
+        await cancel_and_wait(*(job for job in jobs if job is not None))
         self.save(state=REMOVING)
         await self.sync()
         await self.container.clean_up()
@@ -441,7 +441,7 @@ class StandaloneController:
 
     async def close(self) -> None:
         """The agent process exits. The container keeps running."""
-        await cancelled(*(job for job in (self.supervising, self._health, self._saving) if job is not None))
+        await cancel_and_wait(*(job for job in (self.supervising, self._health, self._saving) if job is not None))
         await self.container.close()
 
 

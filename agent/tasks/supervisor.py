@@ -16,7 +16,7 @@ import random
 from collections import Counter
 
 from swarm.errors import DeadlineExceeded, SwarmError
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.retry import Backoff
 from swarm.v1 import types_pb2 as types
 
@@ -235,7 +235,7 @@ class TaskSupervisor:
 
     async def close(self) -> None:
         """Cancels the workers, because the agent process exits. The containers keep running."""
-        await cancelled(*self._running.values(), *([self._sweep] if self._sweep is not None else []))
+        await cancel_and_wait(*self._running.values(), *([self._sweep] if self._sweep is not None else []))
         for worker in self.workers.values():
             self._engine.forget(worker.container)
 

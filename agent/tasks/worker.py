@@ -21,7 +21,7 @@ from typing import Protocol
 from swarm.clock import seconds_of
 from swarm.errors import FailedPrecondition, InternalError, SwarmError
 from swarm.names import AWAITS_CLIENT, STACK_LABEL, task_name
-from swarm.rpc.cancellation import cancelled, carried_through
+from swarm.rpc.cancellation import cancel_and_wait, run_shielded
 from swarm.specs.containers import stopping
 from swarm.specs.containers.health import has_check, start_timeout
 from swarm.specs.networking.networks import partner_of
@@ -211,7 +211,7 @@ class TaskWorker:
                 if self.machine.finished:
                     self.finished.set()
         finally:
-            await cancelled(*self._jobs)
+            await cancel_and_wait(*self._jobs)
             await self.container.close()
 
     # ---------------------------------------------------------------------------------------------------- commands
@@ -225,7 +225,7 @@ class TaskWorker:
             case events.Start():
                 self._spawn(self._start, failures.not_started)
             case events.Restart():
-                await cancelled(*self._jobs)
+                await cancel_and_wait(*self._jobs)
                 self._spawn(partial(self._restart, command.outcome), failures.not_started)
             case events.WatchExit():
                 self._spawn(self._watch_exit, failures.lost)
@@ -242,7 +242,7 @@ class TaskWorker:
             case events.Stop():
                 self._spawn(self._stop, failures.lost)
             case events.CleanUp():
-                await cancelled(*self._jobs)
+                await cancel_and_wait(*self._jobs)
                 self._spawn(self._clean_up, lambda _: events.CleanedUp())
             case events.ReleaseRootfs():
                 await self._release()
@@ -471,7 +471,7 @@ class TaskWorker:
 
     async def _save(self) -> None:
         async with self._saving:  # in a thread, because the disk may hang
-            await carried_through(asyncio.to_thread(self._host.records.write, self.record))
+            await run_shielded(asyncio.to_thread(self._host.records.write, self.record))
 
     async def _drain(self) -> None:
         """Waits until all nodes have removed the task from DNS and virtual IPs, and its open connections have closed."""

@@ -33,7 +33,7 @@ from swarm.errors import DeadlineExceeded, ResourceExhausted, SwarmError, Unavai
 from swarm.host import durable
 from swarm.host.paths import exists
 from swarm.host.process import CommandFailed, run
-from swarm.rpc.cancellation import carried_through
+from swarm.rpc.cancellation import run_shielded
 from swarm.v1 import types_pb2 as types
 from swarm.v1.copies_pb2 import ComparisonRecord, CompleteCopiesRequest, CopyTransfer
 from swarm.v1.node_pb2 import StoredCopy
@@ -185,7 +185,7 @@ class CopyStore:
             await remove_tree(incoming.with_name(_EARLIER))
         try:
             incoming.parent.mkdir(parents=True, exist_ok=True)
-            await carried_through(asyncio.to_thread(self.spares(start.volume).tidy))
+            await run_shielded(asyncio.to_thread(self.spares(start.volume).tidy))
             await self.free_space(start.volume)
             (incoming / _CONTENT).mkdir(parents=True, exist_ok=True, mode=0o700)
         except OSError as error:
@@ -201,7 +201,7 @@ class CopyStore:
         self.spares(volume).moment = ""  # so that rsync leaves no file out
         try:
             if volume not in self._trusted:
-                await carried_through(asyncio.to_thread(unfinished.distrust, incoming, self.content(volume)))
+                await run_shielded(asyncio.to_thread(unfinished.distrust, incoming, self.content(volume)))
                 self._trusted.add(volume)
             await unfinished.keep_parts(incoming)
         except (OSError, SwarmError) as error:
@@ -248,7 +248,7 @@ class CopyStore:
             if not exists(incoming / _ABOUT):
                 if exists(complete):  # not rsync's --link-dest, which follows symbolic links out of the volume
                     await link_tree(complete, incoming / _CONTENT, timeout=SYNC_TIMEOUT)
-                await carried_through(asyncio.to_thread(write_about, incoming / _ABOUT, About(volume=volume)))
+                await run_shielded(asyncio.to_thread(write_about, incoming / _ABOUT, About(volume=volume)))
             with new.open("wb") as listing:
                 async for chunk in chunks:
                     listing.write(file_lists.unpacked(chunk))
@@ -267,7 +267,7 @@ class CopyStore:
         place = self._directory / start.volume
         try:
             if start.volume in self._unverified:
-                await carried_through(asyncio.to_thread(unfinished.remove_unverified, place / "incoming" / _CONTENT))
+                await run_shielded(asyncio.to_thread(unfinished.remove_unverified, place / "incoming" / _CONTENT))
                 self._unverified.discard(start.volume)
             self._interrupted.discard(start.volume)
             if not start.HasField("contents_at"):
@@ -280,7 +280,7 @@ class CopyStore:
                 self._waiting[start.volume] = start
                 return
             size = await self._seal(start)
-            await carried_through(asyncio.to_thread(self._exchange, [start.volume]))
+            await run_shielded(asyncio.to_thread(self._exchange, [start.volume]))
         except OSError as error:
             raise disk_error(error, place) from error
         await self._clean_up(start, size)
@@ -329,7 +329,7 @@ class CopyStore:
     async def _seal(self, start: About) -> int:
         """Puts `incoming` on the disk as a finished copy. Returns its size. Raises OSError."""
         incoming = self._directory / start.volume / "incoming"
-        await carried_through(asyncio.to_thread(write_about, incoming / _ABOUT, start))
+        await run_shielded(asyncio.to_thread(write_about, incoming / _ABOUT, start))
         size = await _size(incoming)
         await self._sync(start.volume)
         return size

@@ -14,7 +14,7 @@ from pathlib import Path
 from swarm.errors import FailedPrecondition
 from swarm.host import durable
 from swarm.host.paths import exists
-from swarm.rpc.cancellation import carried_through
+from swarm.rpc.cancellation import run_shielded
 
 
 class ExpectedVolumes:
@@ -34,7 +34,7 @@ class ExpectedVolumes:
     async def discard(self, name: str) -> bool:
         """Allows the volume to be created empty. Returns whether it was expected. Raises OSError."""
         if found := name in self:
-            await carried_through(asyncio.to_thread(durable.remove, self._directory / name))
+            await run_shielded(asyncio.to_thread(durable.remove, self._directory / name))
         return found
 
     def missing(self, present: Collection[str]) -> list[str]:

@@ -29,7 +29,7 @@ from swarm.host import durable
 from swarm.host.paths import exists
 from swarm.names import DIFFERING_LABEL, FRESH_LABEL, SINGLE_WRITER_LABEL
 from swarm.pulse import Pulse
-from swarm.rpc.cancellation import carried_through
+from swarm.rpc.cancellation import run_shielded
 from swarm.specs.storage.volumes import binds, bound_path, is_directory, is_single_writer, owner_of, plugin_of
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import control_pb2 as control
@@ -137,7 +137,7 @@ class VolumeStore(VolumeUses):
                     )
                 elif is_single_writer(spec) and not is_single_writer(stored := self._spec(spec.name)):
                     stored.labels[SINGLE_WRITER_LABEL] = "true"  # standalone containers must find it here
-                    await carried_through(asyncio.to_thread(self._write_spec, stored))
+                    await run_shielded(asyncio.to_thread(self._write_spec, stored))
                 check_same(spec, self._spec(spec.name), self.swarm.defaults_level())
                 await self._mount(container_id, spec.name, image)
                 if writes and self._has_version(spec.name):
@@ -415,7 +415,7 @@ class VolumeStore(VolumeUses):
     async def change(self, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Runs `replace`, `rename`, `keep` or a function that calls them, on a thread and to its end."""
         try:
-            return await carried_through(asyncio.to_thread(work, *args, **kwargs))
+            return await run_shielded(asyncio.to_thread(work, *args, **kwargs))
         finally:
             self.swarm.changed()
 
@@ -568,7 +568,7 @@ class VolumeStore(VolumeUses):
                 content.chmod(mode)
             if (image or owner or mode) and not spec.name.startswith("anonymous."):  # those do not outlive a boot
                 await durable.sync_trees(content)
-            await carried_through(asyncio.to_thread(self._write_spec, spec))
+            await run_shielded(asyncio.to_thread(self._write_spec, spec))
             if (lost := self.history.read(spec.name)) is not None and lost.version.branches:
                 self.history.forget(spec.name)  # its files were deleted, and the new ones must not pass for them
             if standalone and _REPORTED.fullmatch(spec.name):

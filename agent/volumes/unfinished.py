@@ -17,7 +17,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from swarm.errors import ResourceExhausted
-from swarm.rpc.cancellation import carried_through
+from swarm.rpc.cancellation import run_shielded
 
 from agent.host.disk import check_room
 
@@ -30,7 +30,7 @@ _TEMPORARY = re.compile(r"\.(.+)\.[A-Za-z0-9]{6}", re.DOTALL)  # rsync's name fo
 
 async def keep_parts(incoming: Path) -> None:
     """Puts each file that rsync was writing in the place of its old version. Raises OSError and SwarmError."""
-    for part, path in await carried_through(asyncio.to_thread(lambda: list(_parts(incoming)))):
+    for part, path in await run_shielded(asyncio.to_thread(lambda: list(_parts(incoming)))):
         size, old = part.lstat().st_size, _status(path)
         if old is not None and not stat.S_ISREG(old.st_mode):
             continue
@@ -56,7 +56,7 @@ async def _append_rest(old: Path, part: Path) -> None:
     start, end = part.lstat().st_size, old.lstat().st_size
     os.truncate(part, end)
     for offset in range(start, end, PIECE_BYTES):
-        await carried_through(asyncio.to_thread(copy_piece, offset))
+        await run_shielded(asyncio.to_thread(copy_piece, offset))
 
 
 def distrust(incoming: Path, complete: Path) -> None:

@@ -40,7 +40,7 @@ from orchestrator.objects.encryption import check_encryption_change
 from orchestrator.services.guard_warnings import console_warnings, trusted_warnings
 from orchestrator.services.routes import check_secrets
 from orchestrator.store import Change, Snapshot, Update, copy_of, features
-from orchestrator.store.hidden import shown
+from orchestrator.store.hidden import without_hidden
 from orchestrator.teams.sight import hide_private
 from orchestrator.validation.clusters import check_cluster_spec
 
@@ -57,7 +57,7 @@ class ClusterCalls(Calls):
         self, request: control_pb2.GetClusterRequest, context: Context
     ) -> control_pb2.GetClusterResponse:
         snapshot = await self._read()
-        cluster = shown(require_cluster(snapshot))
+        cluster = without_hidden(require_cluster(snapshot))
         response = control_pb2.GetClusterResponse(
             cluster=cluster, rotation=rotation.progress(snapshot), mesh_progress=mesh_progress(snapshot)
         )
@@ -104,7 +104,7 @@ class ClusterCalls(Calls):
         if console != old_console:
             warnings += console_warnings(after, (service.spec for service in after.services.routed()))
             await self.until_served(console)
-        return control_pb2.UpdateClusterResponse(cluster=shown(require_written(written)), warnings=warnings)
+        return control_pb2.UpdateClusterResponse(cluster=without_hidden(require_written(written)), warnings=warnings)
 
     async def GetJoinTokens(
         self, request: control_pb2.GetJoinTokensRequest, context: Context

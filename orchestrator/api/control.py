@@ -36,7 +36,7 @@ from orchestrator.objects import backups, networks, plain
 from orchestrator.queries.lookup import find, find_network, find_node, find_task
 from orchestrator.scheduler.volumes.given import give
 from orchestrator.store import Change, Snapshot, kinds
-from orchestrator.store.hidden import shown
+from orchestrator.store.hidden import without_hidden
 from orchestrator.teams.sight import hide_private
 from orchestrator.validation.clusters import check_node_spec
 from orchestrator.validation.networks import check_network_spec
@@ -173,7 +173,7 @@ class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUp
             request.request_id,
             lambda snapshot: plain.create_object(snapshot, kind, request.spec, ids=self.ids),
         )
-        return control_pb2.ObjectResponse(object=packed(shown(require_written(written))))
+        return control_pb2.ObjectResponse(object=packed(without_hidden(require_written(written))))
 
     async def ListObjects(self, request: control_pb2.ListRequest, context: Context) -> control_pb2.ListObjectsResponse:
         kind = generic.called("ListObjects", request.kind)
@@ -183,7 +183,7 @@ class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUp
         kind = generic.called("GetObject", request.kind)
 
         def show(snapshot: Snapshot) -> control_pb2.ObjectResponse:
-            return control_pb2.ObjectResponse(object=packed(shown(find(snapshot, kind, request.reference))))
+            return control_pb2.ObjectResponse(object=packed(without_hidden(find(snapshot, kind, request.reference))))
 
         return await self._shown(request, show)
 
@@ -197,7 +197,7 @@ class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUp
             lambda snapshot: plain.update_object(snapshot, kind, request, ids=self.ids),
         )
         current = written or find(self.store.snapshot(), kind, request.reference)
-        return control_pb2.ObjectResponse(object=packed(shown(current)))
+        return control_pb2.ObjectResponse(object=packed(without_hidden(current)))
 
     async def RemoveObject(self, request: control_pb2.RemoveRequest, context: Context) -> control_pb2.RemoveResponse:
         kind = generic.called("RemoveObject", request.kind)

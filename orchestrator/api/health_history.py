@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from swarm.clock import Clock, timestamp
 from swarm.host.durable import write_atomically
-from swarm.rpc.cancellation import carried_through
+from swarm.rpc.cancellation import run_shielded
 from swarm.specs.scheduling.modes import is_job
 from swarm.v1 import control_pb2
 
@@ -110,9 +110,9 @@ class HealthHistory:
             while True:
                 await asyncio.sleep(PERIOD)
                 self._earlier.clear()  # by now, the store has all services that still exist
-                await carried_through(asyncio.to_thread(self._write, self._saved()))
+                await run_shielded(asyncio.to_thread(self._write, self._saved()))
         finally:
-            await carried_through(asyncio.to_thread(self._write, self._saved()))
+            await run_shielded(asyncio.to_thread(self._write, self._saved()))
 
     def _saved(self) -> dict[str, list[tuple[int, Health]]]:
         return {id_: series.saved() for id_, series in (self._earlier | self._series).items()}

@@ -24,7 +24,7 @@ from orchestrator.queries.proxies import proxy_nodes
 from orchestrator.queries.routes import all_routed
 from orchestrator.services.routes import check_routes
 from orchestrator.store import Snapshot, kinds
-from orchestrator.store.hidden import shown
+from orchestrator.store.hidden import without_hidden
 from orchestrator.store.tables import node_name
 from orchestrator.validation.acme import OFF
 
@@ -101,7 +101,7 @@ class SiteCalls(Calls):
             request.request_id,
             lambda snapshot: orders.renew_now(snapshot, request.domain, self.clock.wall()),
         )
-        certificate: SiteCertificate = shown(require_written(written))
+        certificate: SiteCertificate = without_hidden(require_written(written))
         return certificate
 
     async def TestSiteCertificate(

@@ -18,7 +18,7 @@ from typing import TypeVar
 from swarm.audit.calls import acting_for
 from swarm.errors import Conflict, DeadlineExceeded, OutcomeUnknown, SwarmError, Unavailable
 from swarm.host.restic import DATA_TIMEOUT
-from swarm.rpc.cancellation import carried_through, raise_if_cancelled
+from swarm.rpc.cancellation import raise_if_cancelled, run_shielded
 from swarm.rpc.retry import Backoff, retry
 from swarm.rpc.streams import converse
 from swarm.rpc.task_groups import first_failure
@@ -155,7 +155,7 @@ class _Restore:
     async def _write(self, decide: Callable[[Snapshot, Stack], Commits]) -> None:
         async def attempt() -> None:
             commits = list(filter(None, await self._decided(decide)))
-            await carried_through(self.carrier.commit(commits))  # the write may end this job
+            await run_shielded(self.carrier.commit(commits))  # the write may end this job
 
         async with self.carrier.writing:  # the control loop writes services and volumes without this lock
             await retry(attempt, backoff=CONFLICTS, rng=self.rng, on=(Conflict,))

@@ -10,7 +10,7 @@ from typing import Protocol
 
 from swarm.errors import SwarmError
 from swarm.pulse import Pulse
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.conversation import OUTPUT
 from swarm.v1 import inside_pb2 as inside
 
@@ -58,7 +58,7 @@ class CommandSession:
         finally:
             await asyncio.wait([connection], timeout=CLOSE_TIMEOUT)  # the node waits for our last acknowledgement
             failure = connection.exception() if connection.done() else None
-            await cancelled(reader, connection, finished)
+            await cancel_and_wait(reader, connection, finished)
         if failure is not None:
             raise failure
         if self._session.error:

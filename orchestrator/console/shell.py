@@ -13,7 +13,7 @@ from contextlib import aclosing, suppress
 from swarm.errors import InvalidArgument, SwarmError
 from swarm.escaping import visible
 from swarm.http.messages import Stream
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1 import inside_pb2 as inside
 from swarm.v1.control_pb2 import GetInfoRequest
 from swarm.v1.control_pb2_grpc import ControlStub
@@ -96,4 +96,4 @@ async def _run(session: CommandSession, terminal: Terminal) -> str:
         await listening
         return ""
     finally:
-        await cancelled(running, listening)
+        await cancel_and_wait(running, listening)

@@ -25,7 +25,7 @@ from typing import Any
 import grpc
 from swarm.clock import seconds_of
 from swarm.errors import InvalidArgument, ResourceExhausted, SwarmError, Unauthenticated, Unavailable
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.limits import RateLimit
 from swarm.rpc.servers import caller_address, current_peer
 from swarm.v1 import dispatcher_pb2 as dispatcher
@@ -145,7 +145,7 @@ class SessionServicer:
                 messages.clear()  # a complete set is large, and the next message may be far off
         finally:
             self._hub.finish(session)
-            await cancelled(reader)
+            await cancel_and_wait(reader)
 
     @staticmethod
     async def _hello(requests: AsyncIterator[dispatcher.AgentMessage]) -> dispatcher.SessionHello:

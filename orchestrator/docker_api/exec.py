@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from swarm.errors import Conflict, FailedPrecondition, NotFound, SwarmError
 from swarm.http.messages import Document, RawStream
 from swarm.identity.authorization import Action, allowed
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1 import inside_pb2 as inside
 from swarm.v1.containers_pb2 import LocalContainer
 
@@ -180,7 +180,7 @@ async def _start_detached(call: Call, command: Command, session: CommandSession)
     try:
         await asyncio.wait([command.waiting, started], return_when=asyncio.FIRST_COMPLETED)
     finally:
-        await cancelled(started)
+        await cancel_and_wait(started)
     if not session.runs_detached.is_set():
         raise command.waiting.result() or FailedPrecondition(client.message or "the command failed")
 

@@ -34,7 +34,7 @@ from swarm.identity.peers import (
     peer_from_certificate,
 )
 from swarm.identity.users import holding
-from swarm.rpc.cancellation import cancelled, raise_if_cancelled
+from swarm.rpc.cancellation import cancel_and_wait, raise_if_cancelled
 from swarm.v1.control_pb2 import GetClusterRequest
 from swarm.v1.types_pb2 import Cluster
 from swarm.v1.users_pb2 import RightsRequest
@@ -151,7 +151,7 @@ class TlsListener:
             for task in done:
                 task.result()
         finally:
-            await cancelled(carrying, watching)
+            await cancel_and_wait(carrying, watching)
             plain[1].close()
             await asyncio.wait([serving])
 
@@ -222,7 +222,7 @@ class _Tls:
         try:
             await asyncio.wait([sending, receiving], return_when=asyncio.FIRST_COMPLETED)
         finally:
-            await cancelled(sending, receiving)
+            await cancel_and_wait(sending, receiving)
 
     async def _send(self, reader: asyncio.StreamReader) -> None:
         while data := await reader.read(PIECE):

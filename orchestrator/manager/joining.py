@@ -22,7 +22,7 @@ from swarm.addresses import join_address, split_address
 from swarm.errors import SwarmError
 from swarm.identity.peers import TlsMaterial
 from swarm.pulse import Pulse
-from swarm.rpc.cancellation import cancelled, raise_if_cancelled
+from swarm.rpc.cancellation import cancel_and_wait, raise_if_cancelled
 from swarm.rpc.retry import Backoff
 from swarm.rpc.task_groups import first_failure
 from swarm.v1.node_pb2 import LocalState
@@ -77,7 +77,7 @@ class Joining:
             async with first_failure() as group:
                 staying = group.create_task(self._stay_member())
                 await self._until_news()
-                await cancelled(staying)
+                await cancel_and_wait(staying)
 
     async def _until_news(self) -> None:
         """Waits until there is a better way to ask than the one that a request in progress has."""

@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 
 from swarm.clock import Clock
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.supervision import Loop, Supervisor
 from swarm.timers import until_clock_is_set
 
@@ -56,7 +56,7 @@ class LeaderWork:
                 if stepped.done():
                     log.warning("this host's clock was set by %+.0f s, so the leader's work restarts", stepped.result())
             finally:
-                await cancelled(work, ended, stepped)
+                await cancel_and_wait(work, ended, stepped)
 
     async def _work(self) -> None:
         log.info("this manager leads (term %d)", self.leadership().term)

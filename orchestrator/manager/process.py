@@ -87,7 +87,7 @@ from orchestrator.identity.certificates import UnlistedCertificates
 from orchestrator.identity.enrolment import CertificatesService, EnrolmentService
 from orchestrator.identity.revocation import check_history, is_demoted, is_revoked
 from orchestrator.identity.rotation import RotationKeeper
-from orchestrator.identity.users.rights import check_informed, with_rights
+from orchestrator.identity.users.rights import check_rights_are_current, with_rights
 from orchestrator.manager.autolock import AutoLock, NotLocked, announce_ready
 from orchestrator.manager.autoscaler import Autoscaler
 from orchestrator.manager.backups import Backups
@@ -430,7 +430,7 @@ class Manager:
     def _is_revoked(self, peer: Peer) -> bool:
         """Whether the peer is refused. Raises HistoryCut or Unauthenticated if there is a more specific reason."""
         snapshot, now = self.store.snapshot(), self._informed_until()
-        check_informed(peer, 0.0 if self.consensus.is_current() else self._clock.wall() - now)
+        check_rights_are_current(peer, 0.0 if self.consensus.is_current() else self._clock.wall() - now)
         check_not_revoked(snapshot.cluster, peer)
         self._unlisted.notice(peer)
         check_authority(snapshot.cluster, peer, now)

@@ -15,7 +15,7 @@ import grpc
 from swarm.errors import InvalidArgument, Unavailable
 from swarm.identity.authorization import Action, authorize
 from swarm.identity.peers import peer_from_auth_context
-from swarm.rpc.cancellation import cancelled, raise_if_cancelled
+from swarm.rpc.cancellation import cancel_and_wait, raise_if_cancelled
 from swarm.v1 import raft_pb2 as pb
 from swarm.v1 import raft_pb2_grpc as rpc
 
@@ -52,7 +52,7 @@ class RaftService(rpc.RaftServicer):
             if reading.done():
                 reading.result()
         finally:
-            await cancelled(reading)
+            await cancel_and_wait(reading)
             self._links.close_session(node_id, session)
 
     async def _read(self, node_id: str, requests: AsyncIterator[pb.RaftFrame], session: Session) -> None:

@@ -10,7 +10,7 @@ from google.protobuf.field_mask_pb2 import FieldMask
 from orchestrator.store import copy_of, kind_of
 
 
-def shown(obj: Any, *, listed: bool = False) -> Any:
+def without_hidden(obj: Any, *, listed: bool = False) -> Any:
     """The object without its hidden fields. If `listed` is set, also without the fields that lists leave out."""
     kind = kind_of(obj)
     hidden = kind.hidden + (kind.unlisted if listed else ())

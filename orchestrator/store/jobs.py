@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, NamedTuple
 
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.task_groups import first_failure
 from swarm.supervision import Loop, Supervisor
 
@@ -47,7 +47,7 @@ async def run_jobs(
                     if task.done():
                         del running[name]
                     elif (name not in wanted or wanted[name].version != job.version) and not task.cancelling():
-                        group.create_task(cancelled(task))
+                        group.create_task(cancel_and_wait(task))
                 for name, job in wanted.items():
                     if name not in running:
                         running[name] = job, group.create_task(supervised(job))

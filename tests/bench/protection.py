@@ -28,7 +28,7 @@ from multiprocessing.connection import Connection
 from pathlib import Path
 
 from swarm.clock import SystemClock
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.channels import open_channel
 from swarm.rpc.servers import RpcServer
 from swarm.v1.copies_pb2 import CopyTransfer
@@ -201,7 +201,7 @@ class Primary:
         try:
             yield
         finally:
-            await cancelled(running)
+            await cancel_and_wait(running)
 
     async def compare_for_move(self) -> None:
         self.volume.home.next_node_id = "n2"

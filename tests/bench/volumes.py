@@ -22,7 +22,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 
 from swarm.clock import SystemClock
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.servers import RpcServer
 from swarm.v1.copies_pb2 import CopyTransfer
 from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server
@@ -71,7 +71,7 @@ async def measure(copying: Copying, title: str, busy: Sequence[Path] = ()) -> No
         scratch=copying.scratch,
         baseline=copying.baseline,
     )
-    await cancelled(writer)
+    await cancel_and_wait(writer)
     figures = f"{made.sent / MB:7.1f} MB sent {time.monotonic() - began:5.0f} s, frozen {made.froze:.2f} s"
     print(f"{title:<40}{figures}", *made.problems.values(), flush=True)
 

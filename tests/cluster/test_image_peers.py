@@ -25,7 +25,7 @@ from swarm.clock import SystemClock
 from swarm.errors import InternalError, InUse, PermissionDenied, ResourceExhausted, Unavailable
 from swarm.identity.peers import TlsFiles
 from swarm.images.documents import digest_of
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.channels import open_channel
 from swarm.rpc.servers import RpcServer
 from swarm.specs.images.platforms import architecture_of
@@ -276,7 +276,7 @@ async def test_a_transfer_continues_inside_a_file(swarm: Swarm, sending, is_dama
     getting = asyncio.create_task(b.peers.obtain(b.storage.reference(f"web@{digest}"), None, print))
     async with pause:
         await until(lambda: any(each.stat().st_size for each in partial_images.rglob("big")))
-        await cancelled(getting)
+        await cancel_and_wait(getting)
     (part,) = partial_images.rglob("big")
     if is_damaged:
         part.write_bytes(bytes(1 << 20))

@@ -25,7 +25,7 @@ from pathlib import Path
 import pytest
 from swarm.clock import SystemClock, seconds_of
 from swarm.host import durable
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.servers import RpcServer
 from swarm.v1.copies_pb2 import CopyTransfer
 from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server
@@ -191,7 +191,7 @@ class Nodes:
         finally:
             if writing.done():
                 writing.result()
-            await cancelled(writing)
+            await cancel_and_wait(writing)
         if not made.problems and self.receiver.is_on:
             self._promised = made.contents_at
         return made
@@ -257,7 +257,7 @@ class Nodes:
         cut()
         await until(lambda: not disk.is_on)
         if disk is self.primary:
-            await cancelled(running)
+            await cancel_and_wait(running)
             await self.boot_primary(before)
         else:
             await self._server.stop(0)

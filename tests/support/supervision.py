@@ -10,7 +10,7 @@ from collections.abc import Collection
 from fnmatch import fnmatchcase
 
 from swarm.clock import SystemClock
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.supervision import Errors, Loop, Supervisor
 
 from tests.support.registered_loops import registered_loops
@@ -50,7 +50,7 @@ class FaultySupervisor(Supervisor):
                 (fault if fault in done else work).result()
             finally:
                 del self.running[name]
-                await cancelled(work)
+                await cancel_and_wait(work)
 
         await super().supervise(name, interruptible, fatal=fatal)
         self.returned.add(name)

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from swarm.errors import InternalError, InUse, SwarmError
-from swarm.rpc.cancellation import carried_through
+from swarm.rpc.cancellation import run_shielded
 from swarm.v1.builds_pb2 import BuildOptions, BuildOutput
 
 from agent.host import mounting
@@ -150,7 +150,7 @@ class Builder:
         except OSError as error:
             raise disk_error(error, self._work, InternalError(f"the build cannot continue: {error}")) from error
         finally:
-            await carried_through(resources.aclose())
+            await run_shielded(resources.aclose())
         progress.report(BuildOutput(result=result))
 
     async def records(self) -> list[CacheRecord]:

@@ -28,7 +28,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from swarm.host import durable
-from swarm.rpc.cancellation import carried_through
+from swarm.rpc.cancellation import run_shielded
 
 from agent.host.disk import remove_tree, tree_sizes
 from agent.images.build.retention import CACHE_MOUNT, size_limit, to_remove
@@ -146,7 +146,7 @@ class BuildCache:
             entry.created_at = entry.used_at = self._now()
             self._write(entry)
         except BaseException:
-            await carried_through(remove_tree(entry.directory))
+            await run_shielded(remove_tree(entry.directory))
             raise
         self._entries[entry.id] = entry
 
@@ -213,7 +213,7 @@ class BuildCache:
                 del self._entries[id_]
                 with contextlib.suppress(OSError):
                     (entry.directory / "entry.json").unlink()
-                await carried_through(remove_tree(entry.directory))
+                await run_shielded(remove_tree(entry.directory))
                 removed.append(id_)
         return removed
 

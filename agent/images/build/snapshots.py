@@ -14,7 +14,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from swarm.rpc.cancellation import carried_through
+from swarm.rpc.cancellation import run_shielded
 
 from agent.host import mounting
 from agent.host.disk import remove_tree
@@ -70,7 +70,7 @@ class Workspace:
         try:
             yield path
         finally:
-            await carried_through(remove_tree(path))
+            await run_shielded(remove_tree(path))
 
     def after(self, parent: Snapshot, entry: Entry, patch: Entry | None = None) -> Snapshot:
         """The snapshot that results from a step on `parent`."""
@@ -94,10 +94,10 @@ class Workspace:
                 return
             root = place / "root"
             try:
-                await carried_through(self._mount(self._mounter, directories, result, root))
+                await run_shielded(self._mount(self._mounter, directories, result, root))
                 yield root
             finally:
-                await carried_through(asyncio.to_thread(mounting.unmount, root))
+                await run_shielded(asyncio.to_thread(mounting.unmount, root))
 
     async def _mount(self, mounter: OverlayMounter, directories: Sequence[Path], upper: Path, root: Path) -> None:
         """The options of a mount have a limited length, so they name short links."""

@@ -17,7 +17,7 @@ from typing import Any, Protocol, TypeVar
 
 from swarm.errors import DeadlineExceeded, PermissionDenied, ResourceExhausted, SwarmError, Unavailable
 from swarm.names import some_of
-from swarm.rpc.cancellation import cancelled, raise_if_cancelled
+from swarm.rpc.cancellation import cancel_and_wait, raise_if_cancelled
 from swarm.specs.containers.health import DEFAULT_START_TIMEOUT
 from swarm.v1.image_peers_pb2 import ImageAdvice, ImagePeer, OwnImage
 from swarm.v1.image_peers_pb2 import LocateImageRequest as Request
@@ -123,7 +123,7 @@ class Acquisition:
         finally:
             self._state.outcome = outcome
             self._sources.report(self._state)
-            await cancelled(*self._work())
+            await cancel_and_wait(*self._work())
 
     def _work(self) -> list[asyncio.Task[Any]]:
         return [task for task in (self._pulling, self._fetching) if task is not None]
@@ -135,7 +135,7 @@ class Acquisition:
             try:
                 await asyncio.wait([asking, *self._work()], return_when=asyncio.FIRST_COMPLETED)
             finally:
-                (answer,) = await cancelled(asking)
+                (answer,) = await cancel_and_wait(asking)
             delay = 0.0
             if self._pulling is not None and self._pulling.done():
                 if self._pull_ended(self._pulling):

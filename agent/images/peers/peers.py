@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from swarm.errors import ManagerDemoted, PermissionDenied, SwarmError, Unavailable
 from swarm.identity.peers import TlsFiles
-from swarm.rpc.cancellation import cancelled, carried_through
+from swarm.rpc.cancellation import cancel_and_wait, run_shielded
 from swarm.rpc.channels import open_channel
 from swarm.specs.images.references import swarm_name
 from swarm.v1.image_peers_pb2 import ImageAdvice, ImagePeer, LocateImageRequest, OwnImage, ResolveImageNameResponse
@@ -61,7 +61,7 @@ class Peers:
             yield
         finally:
             self._tracker = None
-            await cancelled(*self._reports)
+            await cancel_and_wait(*self._reports)
             await tracker.close()
 
     @property
@@ -179,7 +179,7 @@ class _Sources:
         assert self._download is not None
         *documents, config = self._documents
         # A killed buildah would leave layers behind that belong to no image.
-        await carried_through(add_image(self._storage, config, self._download.layers, [self._wanted], documents))
+        await run_shielded(add_image(self._storage, config, self._download.layers, [self._wanted], documents))
 
     async def _begin_download(self) -> Download:
         from agent.images.peers.receiving import Download  # loads zstd

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from typing import Any
 
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.specs.syntax.wording import memory
 
 # The managers store each update of each waiting task, so updates get rarer during a long transfer.
@@ -43,4 +43,4 @@ async def progress_lines(work: Callable[[OnProgress], Coroutine[Any, Any, None]]
             yield line
         task.result()
     finally:
-        await cancelled(task)
+        await cancel_and_wait(task)

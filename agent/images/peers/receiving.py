@@ -23,7 +23,7 @@ from typing import Any, TypeVar
 
 import grpc
 from swarm.errors import Busy, ResourceExhausted, Unavailable, from_rpc
-from swarm.rpc.cancellation import carried_through, raise_if_cancelled
+from swarm.rpc.cancellation import raise_if_cancelled, run_shielded
 from swarm.rpc.frames import decompressed
 from swarm.v1.image_peers_pb2 import FetchImageRequest, FetchImageResponse
 from swarm.v1.image_peers_pb2_grpc import ImagePeersStub
@@ -103,7 +103,7 @@ class Download:
                 continue
             if kept.exists():
                 size, kept_size = await tree_sizes([path, kept])
-                await carried_through(remove_tree(kept if size > kept_size else path))
+                await run_shielded(remove_tree(kept if size > kept_size else path))
             try:
                 if not kept.exists():
                     path.rename(kept)
@@ -112,7 +112,7 @@ class Download:
 
     async def _remove_incomplete(self) -> None:
         for path in self._incomplete():
-            await carried_through(remove_tree(path))
+            await run_shielded(remove_tree(path))
 
     def _incomplete(self) -> list[Path]:
         return [path for path in self.directory.glob("*") if f"sha256:{path.name}" not in self.layers]
@@ -173,7 +173,7 @@ class Download:
                     self.layers[layer] = await _receive_archive(stream, _Archive(directory / "layer.tar", size), layer)
                 finally:
                     if layer not in self.layers:
-                        await carried_through(remove_tree(directory))
+                        await run_shielded(remove_tree(directory))
         return chain
 
     async def _receive_files(self, stream: _Stream, assembly: Assembly, size: int) -> UnpackedLayer:
@@ -227,7 +227,7 @@ class _Stream:
     async def work(self, function: Callable[..., T], *arguments: object) -> T:
         """Runs a function that blocks. The time of this node's disk does not count against the peer."""
         began = self._now()
-        result = await carried_through(asyncio.to_thread(function, *arguments))
+        result = await run_shielded(asyncio.to_thread(function, *arguments))
         self._deadline += self._now() - began
         return result
 

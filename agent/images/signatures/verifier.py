@@ -12,7 +12,7 @@ from pathlib import Path
 from google.protobuf.message import DecodeError
 from swarm.errors import NotFound, SwarmError
 from swarm.host import durable, operations
-from swarm.rpc.cancellation import carried_through
+from swarm.rpc.cancellation import run_shielded
 from swarm.specs.images.trust import EVERY_IMAGE, enforce, is_signed, rule_for
 from swarm.v1.trust_pb2 import TrustRules, TrustRuleSpec, Verification
 
@@ -48,11 +48,9 @@ class Verifier:
         self._rules.CopyFrom(rules)
         try:
             if rules.rules:
-                await carried_through(
-                    asyncio.to_thread(durable.write_atomically, self._file, rules.SerializeToString())
-                )
+                await run_shielded(asyncio.to_thread(durable.write_atomically, self._file, rules.SerializeToString()))
             else:
-                await carried_through(asyncio.to_thread(durable.remove, self._file))
+                await run_shielded(asyncio.to_thread(durable.remove, self._file))
         except OSError as error:
             log.error("the trust rules cannot be saved for the next start: %s", error)
 

@@ -13,7 +13,7 @@ from weakref import WeakValueDictionary
 from swarm.errors import InvalidArgument, SwarmError
 from swarm.host import durable
 from swarm.identity.peers import TlsFiles
-from swarm.rpc.cancellation import carried_through
+from swarm.rpc.cancellation import run_shielded
 
 from agent.host import disk
 from agent.images.reference import Reference, parse
@@ -128,7 +128,7 @@ class Storage:
         """Moves images and the layers that only they need into `aside`. Returns the bytes that deleting it frees."""
         layers, _ = await self.open()
         try:
-            return await carried_through(asyncio.to_thread(dropping.remove, layers, image_ids, aside))
+            return await run_shielded(asyncio.to_thread(dropping.remove, layers, image_ids, aside))
         except OSError as error:
             raise disk_error(error, self.directory) from error
 

@@ -48,7 +48,7 @@ def remove(layers: Layers, image_ids: Collection[str], aside: Path) -> int:
         images, dropped = affected(set(image_ids), layers.records(), sizes)
         layers.images.write(removed=images)
         layers.layers.write(removed=dropped)
-        freed = [layer for layer in dropped if not loans.give_back(layers.own_files(layer))]
+        freed = [layer for layer in dropped if not loans.return_to_lender(layers.own_files(layer))]
         _move_aside(layers, images, dropped, aside)
     return sum(sizes[layer][1] for layer in freed)
 
@@ -69,7 +69,7 @@ def remove_unlisted(layers: Layers, aside: Path) -> None:
     with lists.locked(layers):
         images, dropped = unlisted(layers)
         for layer in dropped:
-            loans.give_back(layers.own_files(layer))
+            loans.return_to_lender(layers.own_files(layer))
         _move_aside(layers, images, dropped, aside)
 
 

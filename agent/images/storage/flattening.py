@@ -16,7 +16,7 @@ from itertools import groupby
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from swarm.rpc.cancellation import carried_through
+from swarm.rpc.cancellation import run_shielded
 
 from agent.host.disk import check_room, disk_error
 from agent.images.storage import layer_archives
@@ -79,7 +79,7 @@ async def _write_merged(layers: Layers, base: str, patch: str, archive: Path) ->
 
     try:
         with archive.open("wb") as file:
-            while await carried_through(asyncio.to_thread(write_piece)):
+            while await run_shielded(asyncio.to_thread(write_piece)):
                 pass
     except OSError as error:
         raise disk_error(error, archive.parent) from error

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from swarm.errors import NotFound
 from swarm.images.documents import MANIFEST, blob_path, descriptor, digest_of, manifest_of
-from swarm.rpc.cancellation import carried_through
+from swarm.rpc.cancellation import run_shielded
 
 from agent.host.disk import check_room
 from agent.images.reference import Reference
@@ -75,7 +75,7 @@ async def _store(
     unpacked = {digests.index(one): layer for one in digests if isinstance(layer := given.get(one), UnpackedLayer)}
     unpacked.update(enumerate(on_top, len(digests) - len(on_top)))
     if unpacked:
-        is_placed = await carried_through(asyncio.to_thread(place_image, layers, config, unpacked))
+        is_placed = await run_shielded(asyncio.to_thread(place_image, layers, config, unpacked))
         if is_placed:
             return
     stored = layers.sizes_by_digest()
@@ -84,7 +84,7 @@ async def _store(
         for position, each in unpacked.items():
             if digests[position] not in stored:
                 archives[digests[position]] = archive = scratch / f"{position}.tar"
-                await carried_through(asyncio.to_thread(_write_archive, each, archive))
+                await run_shielded(asyncio.to_thread(_write_archive, each, archive))
         layout = Path(NAMELESS, secrets.token_hex(16))  # buildah names the image after this path
         _write_layout(scratch / layout, config, archives, stored)
         words = ["pull", "--quiet", *storage.buildah.policy_options(meets_policy=meets_policy), f"oci:{layout}"]
@@ -101,7 +101,7 @@ async def _name(
     if pins and not is_new:  # buildah does not know pins, and deletes an image with the last name that it knows
         tags.append(f"localhost/{NAMELESS}/pinned:{image_id}")
     if tags:
-        await carried_through(asyncio.to_thread(add_names, layers, image_id, tags))
+        await run_shielded(asyncio.to_thread(add_names, layers, image_id, tags))
     if pins and (record := layers.by_id(image_id)) is not None:
         await layers.set_pins(image_id, list(dict.fromkeys((*record.pins, *pins))), documents)
 

@@ -17,7 +17,7 @@ from contextlib import contextmanager, suppress
 
 from swarm.errors import FailedPrecondition
 from swarm.host import durable
-from swarm.rpc.cancellation import carried_through
+from swarm.rpc.cancellation import run_shielded
 
 from agent.host.disk import disk_error, remove_tree, text_or_empty
 from agent.images.storage import damage, dropping
@@ -60,7 +60,7 @@ class Integrity:
                     users = [user for some in self._filesystems.image_users().values() for user in some]
                     aside.mkdir(parents=True)
                     (aside / _USERS).write_text("\n".join(users))
-                    await carried_through(asyncio.to_thread(dropping.remove_unlisted, self._layers, aside))
+                    await run_shielded(asyncio.to_thread(dropping.remove_unlisted, self._layers, aside))
                 await self.remove_dropped()
 
     async def check_held(self, image_ids: Collection[str]) -> None:
@@ -84,7 +84,7 @@ class Integrity:
             return
         if reason := damage.of_chain(self._layers, record):
             with self._disk_errors():
-                await carried_through(self._drop({record.id: reason}))
+                await run_shielded(self._drop({record.id: reason}))
             await self.remove_dropped()
             raise FailedPrecondition(f"image {name} was removed, because {reason}; if this repeats, build it again")
         self._genuine.add((record.id, record.layer))
@@ -121,7 +121,7 @@ class Integrity:
     async def _note_synced(self, keys: set[str]) -> None:
         self._synced = keys
         with suppress(OSError):  # on a full disk, the next process checks more layers
-            await carried_through(asyncio.to_thread(durable.write_atomically, self._list, "\n".join(keys).encode()))
+            await run_shielded(asyncio.to_thread(durable.write_atomically, self._list, "\n".join(keys).encode()))
 
     async def _drop_damaged(self, records: Iterable[Record], layers: Iterable[Layer], *, thorough: bool) -> None:
         with self._disk_errors():
@@ -133,7 +133,7 @@ class Integrity:
                 else:
                     self._intact.add(layer.key)
             if damaged := {id_: reason for id_, reason in found.items() if reason}:
-                await carried_through(self._drop(damaged))
+                await run_shielded(self._drop(damaged))
         await self.remove_dropped()
 
     async def _drop(self, damaged: dict[str, str]) -> None:

@@ -26,7 +26,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from swarm.errors import InternalError, NotFound
 from swarm.images.documents import digest_of
-from swarm.rpc.cancellation import carried_through
+from swarm.rpc.cancellation import run_shielded
 
 from agent.host.mount_calls import open_in_root
 from agent.images.storage import pins
@@ -110,7 +110,7 @@ async def on_threads(items: Generator[T, None, None], encode: Callable[[T], E]) 
     """Runs a generator that blocks. `encode` changes each item on the same thread, for example to compress it."""
     with closing(items):
         encoded = map(encode, items)
-        while (item := await carried_through(asyncio.to_thread(lambda: next(encoded, None)))) is not None:
+        while (item := await run_shielded(asyncio.to_thread(lambda: next(encoded, None)))) is not None:
             yield item
 
 

@@ -25,7 +25,7 @@ from pathlib import Path
 from typing import Any
 
 from swarm.errors import InternalError
-from swarm.rpc.cancellation import carried_through
+from swarm.rpc.cancellation import run_shielded
 
 from agent.images.interface import Image, ImageConfig, ImageDetails, StoredImage
 from agent.images.storage import pins
@@ -116,7 +116,7 @@ class Layers:
     async def set_pins(self, image_id: str, names: Sequence[str], documents: Iterable[bytes] = ()) -> None:
         """Replaces the image's pins, and adds documents. Raises OSError."""
         try:
-            await carried_through(asyncio.to_thread(pins.write, self.directory_of(image_id), names, documents))
+            await run_shielded(asyncio.to_thread(pins.write, self.directory_of(image_id), names, documents))
         finally:
             self.images.parse_again(image_id)
 

@@ -33,8 +33,8 @@ def lender(in_store: Path) -> Path | None:
     return None
 
 
-def give_back(in_store: Path) -> bool:
-    """Returns False if no lender wants the files."""
+def return_to_lender(in_store: Path) -> bool:
+    """Moves a lent directory back to the build cache. Returns False if no lender wants the files."""
     with suppress(FileNotFoundError):  # the cache is removing its entry
         if link := lender(in_store):
             exchange(link, in_store)

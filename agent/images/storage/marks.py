@@ -15,7 +15,7 @@ from typing import Any
 from swarm.builds.limits import DEPLOY_TIMEOUT
 from swarm.errors import SwarmError
 from swarm.host import durable
-from swarm.rpc.cancellation import carried_through
+from swarm.rpc.cancellation import run_shielded
 
 from agent.host.disk import disk_error, text_or_empty
 
@@ -82,7 +82,7 @@ class GivenNames:
         """`at` is a wall-clock time, or 0 if the name means a registry's image. Forgets names that are not `existing`."""
         async with self._writing:
             known = {each: entry for each, entry in _read(self._path).items() if each in existing}
-            await carried_through(asyncio.to_thread(_write, self._path, known | {name: [image_id, at]}))
+            await run_shielded(asyncio.to_thread(_write, self._path, known | {name: [image_id, at]}))
 
     def given_at(self, name: str, image_id: str) -> float:
         """The `at` of `note`, or 0 if no user gave this name to this image."""
@@ -113,18 +113,18 @@ class PrivateRepositories:
             teams = self._current(is_stored)
             if team and not is_stored(repository):
                 teams.setdefault(repository, [])
-            await carried_through(self._save(teams))
+            await run_shielded(self._save(teams))
             self._arriving[repository] += 1
         try:
             yield
             async with self._writing:
                 if not self.admits(repository, team):
-                    await carried_through(self._save(self._teams | {repository: [*self._teams[repository], team]}))
+                    await run_shielded(self._save(self._teams | {repository: [*self._teams[repository], team]}))
         finally:
             self._arriving -= Counter([repository])
             with suppress(SwarmError):  # a mark without an image is harmless
                 async with self._writing:
-                    await carried_through(self._save(self._current(is_stored)))
+                    await run_shielded(self._save(self._current(is_stored)))
 
     def _current(self, is_stored: Callable[[str], bool]) -> dict[str, list[str]]:
         return {name: ids for name, ids in self._teams.items() if self._arriving[name] or is_stored(name)}

@@ -14,7 +14,7 @@ from itertools import count
 from pathlib import Path
 
 from swarm.errors import InvalidArgument, ResourceExhausted
-from swarm.rpc.cancellation import carried_through
+from swarm.rpc.cancellation import run_shielded
 
 from agent.host.disk import disk_error, remove_tree
 
@@ -51,12 +51,12 @@ class PartialImages:
                     raise
                 finally:
                     if is_over:
-                        await carried_through(remove_tree(path))
+                        await run_shielded(remove_tree(path))
                     else:
                         with contextlib.suppress(OSError):
                             path.touch()
         finally:
-            await carried_through(self.limit())
+            await run_shielded(self.limit())
 
     async def limit(self, max_images: int = MAX_IMAGES) -> None:
         """Removes the old ones, and all but the newest `max_images`. Running transfers do not count."""
@@ -64,7 +64,7 @@ class PartialImages:
         for position, path in enumerate(sorted(ages, key=ages.__getitem__)):
             if (position >= max_images or ages[path] > MAX_AGE) and path not in self._in_use:
                 with self._using(path):
-                    await carried_through(remove_tree(path))
+                    await run_shielded(remove_tree(path))
 
     def _unused(self, key: str) -> Path:
         name = sha256(key.encode()).hexdigest()

@@ -137,7 +137,7 @@ def _take_out(layers: Layers, id_: str) -> None:
     """Removes the files of a layer, unless it is listed."""
     directory = layers.layer_directory(id_)
     if directory.exists() and id_ not in layers.sizes():
-        loans.give_back(layers.own_files(id_))
+        loans.return_to_lender(layers.own_files(id_))
         with suppress(OSError, ValueError):
             (directory.parent / "l" / (directory / "link").read_text()).unlink()
         layers.tar_split(id_).unlink(missing_ok=True)

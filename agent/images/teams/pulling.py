@@ -19,7 +19,7 @@ from io import BufferedIOBase
 from pathlib import Path
 
 from swarm.errors import DeadlineExceeded, FailedPrecondition
-from swarm.rpc.cancellation import carried_through
+from swarm.rpc.cancellation import run_shielded
 from swarm.rpc.retry import Backoff, retry
 
 from agent.host.disk import disk_error, scratch, within_room
@@ -69,7 +69,7 @@ class TeamPull:
                 archives = await within_room(directory, self._layers(chain, directory))
                 *documents, config = chain.documents
                 names = [self.wanted, pinned]
-                await carried_through(add_image(storage, config, archives, names, documents, meets_policy=True))
+                await run_shielded(add_image(storage, config, archives, names, documents, meets_policy=True))
         except TimeoutError:
             raise DeadlineExceeded(f"image {self.wanted} did not arrive within {PULL_TIMEOUT:g} s") from None
 
@@ -131,7 +131,7 @@ async def _decompress(blob: Path, archive: Path) -> str:
             checksum.update(piece := source.read(_PIECE_BYTES))
             return target.write(piece)
 
-        while await carried_through(asyncio.to_thread(copy_piece)):
+        while await run_shielded(asyncio.to_thread(copy_piece)):
             pass
     return f"sha256:{checksum.hexdigest()}"
 

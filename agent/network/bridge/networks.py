@@ -26,7 +26,7 @@ from swarm.errors import (
     ResourceExhausted,
 )
 from swarm.ids import is_id
-from swarm.rpc.cancellation import carried_through
+from swarm.rpc.cancellation import run_shielded
 from swarm.specs.networking.networks import check_bridge_name
 from swarm.specs.networking.options import bridge_options, endpoint_sysctls
 from swarm.v1 import containers_pb2 as containers
@@ -179,7 +179,7 @@ class StandaloneNetworks:
                     network.spec.ipv6.gateway = spec.ipv6.gateway or str(subnet6[1])
                 await self._plane.add_bridge_network(self._bridge(network))
             try:
-                await carried_through(self._store.put(network))
+                await run_shielded(self._store.put(network))
             except OSError as error:
                 await self._plane.remove_bridge_network(network.id)
                 raise InternalError(f"network {spec.name} cannot be stored: {error.strerror}") from error
@@ -197,7 +197,7 @@ class StandaloneNetworks:
             with suppress(ResourceExhausted, OSError):  # it stays, and `status` reports the overlap
                 subnet = choose_subnet("", used, [other.spec.subnet for other in self._store if other.spec.subnet])
                 network.spec.subnet, network.spec.gateway = str(subnet), str(subnet[1])
-                await carried_through(self._store.put(network))
+                await run_shielded(self._store.put(network))
                 await self._plane.add_bridge_network(self._bridge(network))
 
     async def remove(self, reference: str) -> containers.LocalNetwork:
@@ -211,7 +211,7 @@ class StandaloneNetworks:
                 raise PermissionDenied(
                     f"error while removing network: network {network.spec.name} has active endpoints ({names})"
                 )
-            await carried_through(self._drop(network))
+            await run_shielded(self._drop(network))
         return network
 
     async def _drop(self, network: containers.LocalNetwork) -> None:

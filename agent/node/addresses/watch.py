@@ -13,7 +13,7 @@ from ipaddress import ip_address
 
 from swarm.host import durable
 from swarm.names import ADDRESS_LOST
-from swarm.rpc.cancellation import carried_through
+from swarm.rpc.cancellation import run_shielded
 from swarm.v1.types_pb2 import HostProblem
 
 from agent.network.host.addresses import HostAddress, HostAddresses
@@ -68,7 +68,7 @@ class AddressWatch:
         self.problems = problems[:1]
         self._places = {each: place_of(each, present) or before.get(each, []) for each in self._addresses()}
         if self._places != before:
-            await carried_through(asyncio.to_thread(self._store, self._places))
+            await run_shielded(asyncio.to_thread(self._store, self._places))
 
     def _addresses(self) -> list[str]:
         record = self._record()

@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator, Sequence
 from ipaddress import ip_address
 
 from swarm.errors import SwarmError
-from swarm.rpc.cancellation import carried_through
+from swarm.rpc.cancellation import run_shielded
 
 from agent.network.kernel.nft import Nft
 from agent.network.kernel.ruleset import Table, removal
@@ -31,11 +31,11 @@ _TABLE = Table("inet", HANDOVER_TABLE)
 async def new_connections_delayed(addresses: Sequence[str]) -> AsyncIterator[None]:
     """For TCP, also to published ports. A failure is only logged, because the addresses must move anyway."""
     try:
-        await carried_through(_run(removal(_TABLE) + _rules(addresses)))
+        await run_shielded(_run(removal(_TABLE) + _rules(addresses)))
         yield
         await asyncio.sleep(TAKEOVER_PERIOD)
     finally:
-        await carried_through(_run(removal(_TABLE)))
+        await run_shielded(_run(removal(_TABLE)))
 
 
 def _rules(addresses: Sequence[str]) -> str:

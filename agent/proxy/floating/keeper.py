@@ -21,7 +21,7 @@ from pathlib import Path
 from swarm.errors import FailedPrecondition, InternalError, SwarmError
 from swarm.host.durable import write_atomically
 from swarm.pulse import Pulse
-from swarm.rpc.cancellation import carried_through
+from swarm.rpc.cancellation import run_shielded
 from swarm.timers import sleep_about
 from swarm.v1.proxy_pb2 import Election
 from swarm.v1.types_pb2 import HostProblem
@@ -105,7 +105,7 @@ class FloatingAddresses:
         """Removes keepalived, the addresses and the files. Raises OSError and InternalError."""
         self._wanted = Election()
         async with self._lock:
-            await carried_through(self._reconcile())
+            await run_shielded(self._reconcile())
             self.problems = []
 
     async def run(self, report: Callable[[], None]) -> None:
@@ -133,7 +133,7 @@ class FloatingAddresses:
     async def _attempt(self) -> None:
         async with self._lock:
             try:
-                await carried_through(self._reconcile())
+                await run_shielded(self._reconcile())
             except (SwarmError, OSError) as error:
                 problem = f"cannot take the floating address: {error}"
                 self.problems = [HostProblem(kind=FLOATING, problem=problem, advice="swarmd keeps trying")]

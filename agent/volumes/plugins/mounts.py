@@ -29,7 +29,7 @@ from weakref import WeakValueDictionary
 from swarm.errors import FailedPrecondition, NotFound, SwarmError
 from swarm.host import durable
 from swarm.host.paths import exists
-from swarm.rpc.cancellation import carried_through
+from swarm.rpc.cancellation import run_shielded
 from swarm.specs.storage.volumes import plugin_of
 from swarm.v1.types_pb2 import VolumeSpec
 
@@ -89,7 +89,7 @@ class PluginVolumes:
                 if not force:
                     raise FailedPrecondition(f"{error}; with --force, the node only forgets the volume") from error
             await self._forget(spec.name)
-            await carried_through(asyncio.to_thread(durable.remove, self._filesystem_mark(spec.name)))
+            await run_shielded(asyncio.to_thread(durable.remove, self._filesystem_mark(spec.name)))
 
     async def hold(self, container_id: str, spec: VolumeSpec, image: Path | None) -> None:
         """Mounts the volume until `let_go`. An empty one is filled with the directory `image`."""
@@ -154,7 +154,7 @@ class PluginVolumes:
         # If the plugin has exited meanwhile, this may be the empty directory below its mount.
         await self.drivers.require(plugin.name)
         if is_mounted(self._directory / name, whole=True):
-            await carried_through(asyncio.to_thread(durable.write_atomically, self._filesystem_mark(name), b""))
+            await run_shielded(asyncio.to_thread(durable.write_atomically, self._filesystem_mark(name), b""))
         elif exists(self._filesystem_mark(name)):
             raise PluginRefused(plugin.name, "did not mount the volume again after a failure; restart the plugin")
 
@@ -172,7 +172,7 @@ class PluginVolumes:
                 await self._kill(holder)
         known.holders = []
         is_clean = is_mounted(self._directory / name, whole=True)
-        await carried_through(asyncio.to_thread(unmount, self._directory / name))
+        await run_shielded(asyncio.to_thread(unmount, self._directory / name))
         plugin = await self.drivers.require(known.plugin)
         try:
             await plugin.call("VolumeDriver.Unmount", CALL_TIMEOUT, Name=name, ID=known.id)
@@ -183,7 +183,7 @@ class PluginVolumes:
         if known.source and await is_dead(Path(known.source)):
             await asyncio.to_thread(unmount, Path(known.source))
         elif is_clean:
-            await carried_through(asyncio.to_thread(durable.remove, self._filesystem_mark(name)))
+            await run_shielded(asyncio.to_thread(durable.remove, self._filesystem_mark(name)))
         await self._forget(name)
 
     async def _plugin(self, spec: VolumeSpec) -> Endpoint:
@@ -200,13 +200,13 @@ class PluginVolumes:
     async def _save(self, name: str) -> None:
         await asyncio.to_thread(durable.make_directory, self._records)
         text = json.dumps(asdict(self._mounts[name])).encode()
-        await carried_through(asyncio.to_thread(durable.write_atomically, self._records / f"{name}.json", text))
+        await run_shielded(asyncio.to_thread(durable.write_atomically, self._records / f"{name}.json", text))
 
     def _filesystem_mark(self, name: str) -> Path:
         return self._records / f"{name}.fs"
 
     async def _forget(self, name: str) -> None:
-        await carried_through(asyncio.to_thread(durable.remove, self._records / f"{name}.json"))
+        await run_shielded(asyncio.to_thread(durable.remove, self._records / f"{name}.json"))
         self._mounts.pop(name, None)
 
 

@@ -34,7 +34,7 @@ from swarm.errors import DeadlineExceeded, InternalError, SwarmError
 from swarm.host import durable
 from swarm.host.process import run
 from swarm.host.threads import in_own_thread
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 
 from agent.host.disk import disk_error, remove_tree
 from agent.volumes.blocks.changes import why_not_followed
@@ -141,7 +141,7 @@ class Capture:
     async def __aexit__(self, *_: object) -> None:
         self._pool.abandoned = True
         async with self._processes:
-            await cancelled(*self._keeping_up)
+            await cancel_and_wait(*self._keeping_up)
             await asyncio.to_thread(self._thread.shutdown)  # the thread must not write while the files are removed
 
     async def prepare(self, unsent: Iterable[bytes] = ()) -> None:
@@ -176,7 +176,7 @@ class Capture:
     async def take(self) -> None:
         """Call this while no container writes. Raises DeadlineExceeded if it takes too long."""
         async with self._step(self._limits.max_frozen):
-            await cancelled(*self._keeping_up)
+            await cancel_and_wait(*self._keeping_up)
             await self._run(self._pool.add_rest, await self._changed())
 
     async def build(self, target: Path) -> None:

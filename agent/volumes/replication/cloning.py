@@ -13,7 +13,7 @@ from swarm.host import durable
 from swarm.host.paths import exists
 from swarm.host.restic import Restic
 from swarm.names import STACK_LABEL
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1.control_pb2 import Backup, BackupRepository
 from swarm.v1.node_pb2 import CloneVolumesRequest, CloneVolumesResponse
 from swarm.v1.types_pb2 import VolumeSpec
@@ -56,7 +56,7 @@ async def clone(
                         response.contents_at.CopyFrom(at)
 
         total, began, filling = sum(sizes.values()), clock.monotonic(), asyncio.create_task(fill())
-        stack.push_async_callback(cancelled, filling)
+        stack.push_async_callback(cancel_and_wait, filling)
         if total:
             yield CloneVolumesResponse(copied_bytes=0, size_bytes=total)
         while True:

@@ -12,7 +12,7 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontext
 from pathlib import Path
 
 from swarm.errors import FailedPrecondition, SwarmError, Unavailable
-from swarm.rpc.cancellation import carried_through
+from swarm.rpc.cancellation import run_shielded
 from swarm.v1 import types_pb2 as types
 
 from agent.runtime.interface import ContainerPhase, Runtime
@@ -50,7 +50,7 @@ class Freezer:
                 if await self._runs(container_id):
                     self._place.mkdir(parents=True, exist_ok=True)
                     (self._place / container_id).touch()
-                    stack.push_async_callback(lambda id_: carried_through(self._thaw(id_)), container_id)
+                    stack.push_async_callback(lambda id_: run_shielded(self._thaw(id_)), container_id)
                     await self.runtime.pause(container_id)
             yield
             for container_id in await asyncio.to_thread(users):

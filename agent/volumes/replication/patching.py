@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from swarm.errors import Conflict
-from swarm.rpc.cancellation import carried_through
+from swarm.rpc.cancellation import run_shielded
 from swarm.v1.copies_pb2 import CopyTransfer, FilePatch
 
 from agent.host.disk import disk_error
@@ -59,4 +59,4 @@ async def apply_patches(
         raise
     finally:
         abandoned.set()
-        await carried_through(asyncio.wait([applying]))  # the thread must not write after the volume is released
+        await run_shielded(asyncio.wait([applying]))  # the thread must not write after the volume is released

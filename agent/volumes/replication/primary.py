@@ -24,7 +24,7 @@ from swarm.errors import Conflict, FailedPrecondition, PermissionDenied, SwarmEr
 from swarm.host.paths import exists
 from swarm.names import AGENT_PORT
 from swarm.pulse import Pulse
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.specs.storage.volumes import DEFAULT_COPY_INTERVAL
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
@@ -170,7 +170,7 @@ class PrimaryVolumes:
         if volume is not None:
             self._progress.pop(volume.id, None)
             if volume.id in self._running:
-                await cancelled(self._running[volume.id])
+                await cancel_and_wait(self._running[volume.id])
 
     async def catch_up(self, name: str) -> None:
         """Waits for a new round, unless copying fails or takes too long.

@@ -25,7 +25,7 @@ from pathlib import Path
 
 from swarm.clock import Clock, timestamp
 from swarm.errors import Conflict, DeadlineExceeded, InternalError, ResourceExhausted, SwarmError
-from swarm.rpc.cancellation import cancelled, carried_through
+from swarm.rpc.cancellation import cancel_and_wait, run_shielded
 from swarm.v1.copies_pb2 import ComparisonRecord, CopyTransfer
 
 from agent.volumes.blocks.patches import Baseline, Patches
@@ -127,7 +127,7 @@ class _RoundSteps:
     async def follow_large_files(self) -> None:
         paths = await largest_files(self.source, self.limits.large_bytes, self.limits.max_followed)
         try:
-            await carried_through(asyncio.to_thread(self.baseline.follow, self.source, paths))
+            await run_shielded(asyncio.to_thread(self.baseline.follow, self.source, paths))
         except OSError as error:
             raise InternalError(f"the volume {self.start.volume} cannot be copied: {error}") from error
         self.passes.base, self.passes.patched = self.baseline.moment, self.baseline.busy()
@@ -304,7 +304,7 @@ class _Passes:
             for id_, (task, steps) in list(self._running.items()):
                 if not steps.read.is_set():
                     del self._running[id_]
-                    await cancelled(task)
+                    await cancel_and_wait(task)
                     self.problems[id_] = DeadlineExceeded(
                         f"{self._targets[id_].name} did not take the last differences within {timeout:g} s"
                     )
@@ -326,4 +326,4 @@ class _Passes:
 
     async def cancel(self) -> None:
         running, self._running = self._running, {}
-        await cancelled(*(task for task, _ in running.values()))
+        await cancel_and_wait(*(task for task, _ in running.values()))

@@ -21,7 +21,7 @@ from typing import IO
 
 from swarm.errors import InternalError, ResourceExhausted
 from swarm.host.process import kill_group, missing_program, run, start_helper
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 
 from agent.volumes.archive import DISK_FULL
 
@@ -152,7 +152,7 @@ async def _started(*words: str, directory: Path | None = None, writes_to_socket:
                 writer.close()
         finally:
             await kill_group(process)
-            await cancelled(watching)
+            await cancel_and_wait(watching)
 
 
 async def _kill_children_on_failure(process: asyncio.subprocess.Process) -> None:

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from swarm.errors import Conflict, FailedPrecondition, PermissionDenied
-from swarm.rpc.cancellation import carried_through
+from swarm.rpc.cancellation import run_shielded
 from swarm.rpc.servers import current_peer
 from swarm.rpc.streams import first_of
 from swarm.v1 import types_pb2 as types
@@ -61,7 +61,7 @@ class NodeCopiesService(NodeCopiesServicer):
                 self.volumes(), self.copies.waiting(name, request.set_round), current_peer().name, self.node_id
             )
         try:
-            await carried_through(self.copies.complete_together(request))
+            await run_shielded(self.copies.complete_together(request))
         finally:
             self.arrived()
         return CompleteCopiesResponse()
@@ -72,7 +72,7 @@ class NodeCopiesService(NodeCopiesServicer):
     async def UpdateComparison(self, request: UpdateComparisonRequest, context: Any) -> ComparisonRecord:
         compared = self._compared_for(request)
         try:
-            return await carried_through(compared.update(request))
+            return await run_shielded(compared.update(request))
         finally:
             self.arrived()
 

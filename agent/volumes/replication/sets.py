@@ -18,7 +18,7 @@ import grpc
 from swarm.clock import Clock, timestamp
 from swarm.errors import DeadlineExceeded, PermissionDenied, SwarmError, Unavailable, from_rpc
 from swarm.pulse import Pulse
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1.copies_pb2 import CompleteCopiesRequest
 from swarm.v1.copies_pb2_grpc import NodeCopiesStub
 
@@ -71,11 +71,11 @@ class SetRound:
             await self._freeze_once(tasks)
             await asyncio.gather(*tasks.values())
         except (SwarmError, OSError) as error:
-            await cancelled(*tasks.values())
+            await cancel_and_wait(*tasks.values())
             self.results = dict.fromkeys(self.members, error)
             return
         finally:
-            await cancelled(*tasks.values())
+            await cancel_and_wait(*tasks.values())
         nodes = {id_: target for member in self.members.values() for id_, target in member.targets.items()}
         # A failover takes the newest copy of each volume. So no node with a part of the set may be ahead of one with more.
         for node_id in sorted(nodes, key=lambda id_: -len(self._sent_to(id_))):

@@ -27,7 +27,7 @@ from swarm.errors import (
     from_rpc,
     sent_kind,
 )
-from swarm.rpc.cancellation import cancelled, carried_through, raise_if_cancelled
+from swarm.rpc.cancellation import cancel_and_wait, raise_if_cancelled, run_shielded
 from swarm.v1.copies_pb2 import ComparisonRecord, CopyTransfer, FilePatch
 from swarm.v1.copies_pb2_grpc import NodeCopiesStub
 
@@ -166,7 +166,7 @@ async def _watched(call: Any, target: CopyTarget) -> AsyncIterator[_Watched]:
             try:
                 yield watched
             finally:
-                await cancelled(watching)
+                await cancel_and_wait(watching)
     except TimeoutError:
         raise Unavailable(f"{target.name} {reason}") from None
     finally:
@@ -219,7 +219,7 @@ async def _send(
             await responses
             return size
         finally:
-            await cancelled(responses, sending)
+            await cancel_and_wait(responses, sending)
 
 
 async def _raise_peers_error(call: _Watched, responses: asyncio.Task[None]) -> None:
@@ -321,7 +321,7 @@ async def receive(
             if listing.partial:
                 spares.moment = start.moment
         except ResourceExhausted:
-            await carried_through(copies.drop_incoming(start.volume))
+            await run_shielded(copies.drop_incoming(start.volume))
             raise
 
 
@@ -348,7 +348,7 @@ async def _take(
         if not await feeding or code not in (0, *_accepted(start)):
             raise stopped
     finally:
-        await cancelled(feeding, watching)
+        await cancel_and_wait(feeding, watching)
 
 
 async def _wait_for_sender(reading: Awaitable[object]) -> None:

@@ -39,10 +39,10 @@ from swarm.errors import (
 )
 from swarm.feature_levels import check_managers
 from swarm.pulse import Pulse
-from swarm.rpc.cancellation import cancelled, raise_if_cancelled
+from swarm.rpc.cancellation import cancel_and_wait, raise_if_cancelled
 from swarm.rpc.large import off_loop_if_large
 from swarm.rpc.servers import RpcServer, current_peer, forwarded_peer_metadata, is_forwarded
-from swarm.rpc.streams import Pumped
+from swarm.rpc.streams import CancellableStream
 
 from orchestrator.api.forwarding.leader_search import LeaderLost, LeaderSearch, final_error, lost_or_refused
 from orchestrator.api.forwarding.request_ids import remembered_id
@@ -244,7 +244,7 @@ class Forwarder:
                 raise LeaderLost(NotLeader(f"manager {leader.node_id} does not lead any more"), written=True)
         finally:
             finished.cancel()
-            await cancelled(deposed)
+            await cancel_and_wait(deposed)
 
     # ------------------------------------------------------------------------------------------------ streamed responses
 
@@ -297,7 +297,7 @@ class Forwarder:
     ) -> AsyncGenerator[bytes, None]:
         """This member's responses while it leads. The stream ends with its leadership, or it would show outdated data."""
         term = self.consensus.leadership().term
-        async with Pumped(self._stream_locally(method, data, context)) as responses:
+        async with CancellableStream(self._stream_locally(method, data, context)) as responses:
             while True:
                 waiting = asyncio.ensure_future(_next(responses))
                 try:
@@ -310,7 +310,7 @@ class Forwarder:
                         raise
                     raise LeaderLost(error, written=False) from error
                 finally:
-                    await cancelled(waiting)
+                    await cancel_and_wait(waiting)
                 yield response
 
     async def _while_leading(self, term: int, waiting: asyncio.Future[bytes]) -> None:
@@ -342,7 +342,7 @@ class Forwarder:
             raise LeaderLost(_replaced(leader), written=False) from None
         finally:
             call.cancel()
-            await cancelled(watch)
+            await cancel_and_wait(watch)
 
     async def _cancel_when_deposed(self, call: Any, leader: Member) -> None:
         """Waits for another leader: a stream may continue if there is none for a moment."""
@@ -370,8 +370,8 @@ class Forwarder:
                     Unavailable(f"the leader {leader.node_id} at {leader.address} is not reachable"), written=False
                 )
         finally:
-            await cancelled(deposed)
-            await cancelled(ready)
+            await cancel_and_wait(deposed)
+            await cancel_and_wait(ready)
         return channel
 
     async def _until_deposed(self, leader: Member) -> None:

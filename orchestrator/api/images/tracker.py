@@ -17,7 +17,7 @@ import grpc
 from swarm.clock import Clock
 from swarm.errors import FailedPrecondition, PermissionDenied, SwarmError
 from swarm.feature_levels import FINISH_UPGRADE
-from swarm.rpc.cancellation import cancelled, raise_if_cancelled
+from swarm.rpc.cancellation import cancel_and_wait, raise_if_cancelled
 from swarm.rpc.servers import current_peer
 from swarm.specs.images.references import parse_image_reference, swarm_name
 from swarm.v1 import image_peers_pb2 as messages
@@ -80,7 +80,7 @@ class TrackerService(ImageTrackerServicer):
                 self._searches = {key: each for key, each in self._searches.items() if self._tracker.knows(key)}
         finally:
             searches, self._searches, self._tracker = self._searches, {}, Tracker(self._can_send)
-            await cancelled(*(search.task for search in searches.values()))
+            await cancel_and_wait(*(search.task for search in searches.values()))
 
     async def Locate(self, request: messages.LocateImageRequest, context: Any) -> messages.ImageAdvice:
         return await self.locate(current_peer().name, request)
@@ -263,7 +263,7 @@ async def permitted(manager_channel: Callable[[], grpc.aio.Channel], node: Node)
     try:
         yield
     finally:
-        await cancelled(renewing)
+        await cancel_and_wait(renewing)
 
 
 def _is_news(response: messages.ImageAdvice) -> bool:

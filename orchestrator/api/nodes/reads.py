@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 
 from google.protobuf.message import DecodeError
 from swarm.errors import DeadlineExceeded, Unavailable
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.reads import Read, RequestT, ResponseT
 from swarm.task_causes import takes_calls
 from swarm.v1.dispatcher_pb2 import ReadResult
@@ -98,7 +98,7 @@ class AgentReader:
                 if (now := self.store.snapshot().nodes.get(node.id)) is None or not takes_calls(now):
                     raise Unavailable("it is down")
         finally:
-            await cancelled(asking)
+            await cancel_and_wait(asking)
 
     async def in_sessions(
         self, read: Read[RequestT, ResponseT], requests: Sequence[tuple[Node, RequestT]], timeout: float

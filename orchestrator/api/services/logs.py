@@ -37,7 +37,7 @@ from swarm.names import MAX_LOG_TASKS, some_of
 from swarm.rpc import reads
 from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.rpc.retry import Backoff
-from swarm.rpc.streams import Pumped, in_parts
+from swarm.rpc.streams import CancellableStream, in_parts
 from swarm.task_causes import cause_of
 from swarm.v1 import control_pb2, node_pb2, types_pb2
 from swarm.v1.node_pb2_grpc import NodeAgentStub
@@ -113,7 +113,7 @@ class LogStream:
         keep = grep_filter(self.request.grep)  # older agents send all lines
         self._find_subject(seen_by(self.store.snapshot(), self.caller))
         writer = LineWriter(self.request)
-        async with Pumped(self._lines()) as batches:
+        async with CancellableStream(self._lines()) as batches:
             async for batch in batches:
                 if isinstance(batch, control_pb2.LogRecord):
                     yield batch

@@ -74,7 +74,7 @@ from orchestrator.stacks.model import KINDS, Stack
 from orchestrator.stacks.plan import merged, plan
 from orchestrator.stacks.states import has_served, is_finished
 from orchestrator.store import Create, Snapshot, features, kinds
-from orchestrator.store.hidden import shown
+from orchestrator.store.hidden import without_hidden
 from orchestrator.store.threads import in_thread
 from orchestrator.teams.admission import owning_team
 from orchestrator.teams.sources import admit_release, check_stack_name, deploying
@@ -159,7 +159,7 @@ class StackCalls(ServiceCalls):
         )
         if request.dry_run:
             made = await in_thread(snapshot, partial(decide, now=self.clock.wall(), ids=self.ids, dry_run=True))
-            return control.ReleaseProgress(release=shown(made.release, listed=True), is_new=made.is_new)
+            return control.ReleaseProgress(release=without_hidden(made.release, listed=True), is_new=made.is_new)
         if has_rules(snapshot) and not self._submitted_by(request.request_id):
             trial = await in_thread(snapshot, partial(decide, now=self.clock.wall(), ids=self.ids))
             if trial.is_new:
@@ -184,9 +184,13 @@ class StackCalls(ServiceCalls):
             if not (releases or source or stored) and current == Stack(name):
                 raise NotFound(f"nothing found in stack: {name}")
             response = control.GetStackResponse(
-                releases=[shown(release, listed=release.number not in request.releases) for release in releases],
-                source=source and shown(source),
-                rehearsals=[shown(each, listed=True) for each in reversed(snapshot.releases.rehearsals_of(name))],
+                releases=[
+                    without_hidden(release, listed=release.number not in request.releases) for release in releases
+                ],
+                source=source and without_hidden(source),
+                rehearsals=[
+                    without_hidden(each, listed=True) for each in reversed(snapshot.releases.rehearsals_of(name))
+                ],
                 stack=stored,
                 backed_up=volumes_with_backups(snapshot, name),
                 requests=described(snapshot, name, self.clock.wall(), self.store.audit),
@@ -216,7 +220,7 @@ class StackCalls(ServiceCalls):
                 if release.meta.version != sent.meta.version:
                     if sent.state == stacks.RELEASE_STATE_PENDING:
                         await self._until_routes_served(release)
-                    yield (sent := shown(release, listed=True))
+                    yield (sent := without_hidden(release, listed=True))
                 if is_finished(release):
                     return
                 await watch.next()
@@ -301,7 +305,7 @@ class StackCalls(ServiceCalls):
     async def _begun(self, release: stacks.Release) -> control.ReleaseProgress:
         """Takes the first steps at once, which saves the client a call."""
         if release.HasField("rehearsal"):
-            return control.ReleaseProgress(release=shown(release, listed=True), is_new=True)
+            return control.ReleaseProgress(release=without_hidden(release, listed=True), is_new=True)
         await self.releases.advance(release.id)
         release = _find(self.store.snapshot(), release.stack, release.number)
         await self._until_routes_served(release)
@@ -320,7 +324,7 @@ class StackCalls(ServiceCalls):
                         yield shown_progress(snapshot, service, progress)
 
         found = await in_thread(self.store.snapshot(), lambda each: fitting(converged(each), len(release.services)))
-        return control.ReleaseProgress(release=shown(release, listed=True), is_new=is_new, converged=found)
+        return control.ReleaseProgress(release=without_hidden(release, listed=True), is_new=is_new, converged=found)
 
 
 def _find(snapshot: Snapshot, name: str, number: int, *, is_rehearsal: bool = False) -> stacks.Release:

@@ -17,7 +17,7 @@ from swarm.clock import seconds_of
 from swarm.errors import DeadlineExceeded, FailedPrecondition, SwarmError
 from swarm.feature_levels import REQUESTS, has_defaults
 from swarm.ids import IdSource
-from swarm.rpc.cancellation import carried_through
+from swarm.rpc.cancellation import run_shielded
 from swarm.specs.images.registries import registry_of
 from swarm.supervision import Supervisor
 from swarm.v1.audit_pb2 import Actor
@@ -171,7 +171,7 @@ class ImageUpdates(StackCalls):
             return made._replace(commits=[*made.commits[:-1], merge_changes([*made.commits[-1], Update(changed)])])
 
         with acting_for(actor):
-            await carried_through(self._submit(self.ids(), decide))  # its own writes end this job
+            await run_shielded(self._submit(self.ids(), decide))  # its own writes end this job
 
 
 def _may_follow(snapshot: Snapshot, source: Source) -> bool:

@@ -25,7 +25,7 @@ from orchestrator.identity.users.credentials import INVITATION_VALIDITY, LINK_VA
 from orchestrator.identity.users.rights import identity_of, with_rights
 from orchestrator.queries.lookup import find
 from orchestrator.store import Change, Snapshot, Store, Transactions, kinds
-from orchestrator.store.hidden import shown
+from orchestrator.store.hidden import without_hidden
 
 LINKS = (1.0, 30)  # of one user: average per second, and burst
 
@@ -110,7 +110,9 @@ class UsersService(UsersServicer):
         snapshot = await self._read()
         user = find(snapshot, kinds.USER, request.user)
         valid = credentials.valid_credentials(snapshot, self.clock.wall())
-        return users.ListCredentialsResponse(credentials=[shown(each) for each in valid if each.user_id == user.id])
+        return users.ListCredentialsResponse(
+            credentials=[without_hidden(each) for each in valid if each.user_id == user.id]
+        )
 
     async def ListAccess(self, request: users.ListAccessRequest, context: object) -> users.ListAccessResponse:
         return users.ListAccessResponse(users=credentials.access_of_users(await self._read(), self.clock.wall()))

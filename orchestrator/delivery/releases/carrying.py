@@ -15,7 +15,7 @@ from swarm.audit.calls import acting_for
 from swarm.clock import Clock
 from swarm.errors import OutcomeUnknown, SwarmError, Unavailable
 from swarm.ids import IdSource
-from swarm.rpc.cancellation import carried_through
+from swarm.rpc.cancellation import run_shielded
 from swarm.rpc.retry import Backoff, retry
 from swarm.supervision import ROUTINE, Errors, Supervisor
 
@@ -106,7 +106,7 @@ class Carrier:
         """Returns whether it wrote something."""
         async with self.writing:
             commits = list(filter(None, await in_thread(self.store.snapshot(), decide)))
-            await carried_through(self.commit(commits))  # the first transaction may end the caller's job
+            await run_shielded(self.commit(commits))  # the first transaction may end the caller's job
             return bool(commits)
 
     async def commit(self, commits: Commits, request_id: str = "") -> None:

@@ -20,7 +20,7 @@ from typing import Any
 from swarm.clock import Clock
 from swarm.errors import AlreadyExists, Conflict, NotFound, Unavailable
 from swarm.ids import IdSource
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.task_groups import first_failure
 from swarm.supervision import Supervisor
 from swarm.v1.sources_pb2 import Source, SourceDeployment, SourceSpec
@@ -93,7 +93,7 @@ class SourceFollower:
                     if not (following and before and source) or before.spec == source.spec:
                         continue
                     if _settings(before) != _settings(source) or not await self._joins(before, source):
-                        await cancelled(following)
+                        await cancel_and_wait(following)
                         return  # the job begins again
 
     async def _settle(self, source_id: str) -> Source | None:

@@ -24,7 +24,7 @@ from swarm.errors import DeadlineExceeded, ResourceExhausted, SwarmError, Unavai
 from swarm.host.process import kill_group, start_helper
 from swarm.host.python import python
 from swarm.ids import id_source
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 
 import orchestrator
 from orchestrator.delivery.sources.confined import limits
@@ -86,7 +86,7 @@ class Sandbox:
             except TimeoutError:
                 raise DeadlineExceeded(f"it did not finish within {timeout / 60:g} minutes") from None
             finally:
-                await cancelled(relaying)
+                await cancel_and_wait(relaying)
                 ours.shutdown(socket.SHUT_WR)
                 with suppress(TimeoutError):
                     async with asyncio.timeout(STOP_TIMEOUT):

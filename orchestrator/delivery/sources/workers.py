@@ -13,7 +13,7 @@ from swarm.errors import DeadlineExceeded, ResourceExhausted
 from swarm.escaping import visible
 from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import Role
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1.sources_pb2 import Source, SourceSpec
 
 from orchestrator.delivery.sources.container import ONLY_FILES
@@ -73,7 +73,7 @@ class ConfinedWorkers:
             except (DeadlineExceeded, ResourceExhausted) as failure:
                 code, error = failure.exit_code, str(failure)
             finally:
-                await cancelled(process)
+                await cancel_and_wait(process)
         return code, visible(error or f"its process exited with code {code}") if code else ""
 
     async def _certificate(self, source: Source, deployment_id: str) -> list[str]:

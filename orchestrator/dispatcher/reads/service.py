@@ -16,7 +16,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 import grpc
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.reads import Read
 from swarm.rpc.streams import in_parts
 from swarm.v1.dispatcher_pb2 import NodeReads, ReadResult, ReadResults
@@ -90,7 +90,7 @@ class SessionReads(SessionReadsServicer):
             while waiting and unanswered:
                 _, waiting = await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
         finally:
-            await cancelled(*tasks)
+            await cancel_and_wait(*tasks)
 
     async def Read(self, request: NodeReads, context: Any) -> AsyncIterator[ReadResults]:
         async with contextlib.aclosing(in_parts(partial(self._local.ask, request), BATCH_INTERVAL)) as parts:

@@ -17,7 +17,7 @@ from swarm.errors import (
     PermissionDenied,
     ResourceExhausted,
 )
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.servers import current_peer
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1.dispatcher_pb2_grpc import DispatcherRelayServicer
@@ -114,7 +114,7 @@ class RelayServicer(DispatcherRelayServicer):
             raise NotLeader("this relay ended; open another one")
         finally:
             leader.relay_closed(connection)
-            await cancelled(reader)
+            await cancel_and_wait(reader)
 
     async def _read(
         self, leader: LeaderSide, connection: RelayConnection, requests: AsyncIterator[dispatcher.RelayUp]

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any, Protocol
 
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 
 from orchestrator.consensus import Leadership
 from orchestrator.dispatcher.assignments.mirror_diff import MirrorDiff
@@ -59,7 +59,7 @@ async def for_leadership(
             running[0].result()
             await asyncio.wait({another}, timeout=RETRY)
     finally:
-        await cancelled(another, *running)
+        await cancel_and_wait(another, *running)
 
 
 async def _leadership_change(known: Leadership, current: Callable[[], Leadership], changed: asyncio.Event) -> None:

@@ -9,7 +9,7 @@ from contextlib import aclosing
 from typing import Any, cast
 
 from swarm.errors import FailedPrecondition, SwarmError, Unavailable, is_unknown_method
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1.builds_pb2 import BuildInput, BuildOptions, BuildOutput
 
 from orchestrator.docker_api.remote import Node
@@ -60,7 +60,7 @@ async def converse(node: Node, options: BuildOptions, serve: Serve) -> AsyncGene
                         channel = Channel(output, unsent)
                         channels[output.channel] = channel, asyncio.create_task(_served(serve, channel))
                 elif kind == "close":
-                    await cancelled(channels.pop(output.channel)[1])
+                    await cancel_and_wait(channels.pop(output.channel)[1])
                 else:
                     channels[output.channel][0].received.put_nowait(output)
         raise Unavailable("the build was cut off; build again")
@@ -71,7 +71,7 @@ async def converse(node: Node, options: BuildOptions, serve: Serve) -> AsyncGene
             ) from error
         raise
     finally:
-        await cancelled(*(task for _, task in channels.values()))
+        await cancel_and_wait(*(task for _, task in channels.values()))
         if unsent.empty():  # gRPC keeps waiting for the next input if the node ended the call
             unsent.put_nowait(None)
 

@@ -16,7 +16,7 @@ from typing import Any
 import grpc
 from swarm.buildkit.session_pb2 import Packet
 from swarm.errors import FailedPrecondition, ResourceExhausted, Unavailable
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1.builds_pb2 import FileContents, FileEntry, FileList
 
 from orchestrator.docker.buildkit.files import entry_of
@@ -71,7 +71,7 @@ class Listing:
                     yield batch
                     batch, size = FileContents(), 0
         finally:
-            await cancelled(asking)
+            await cancel_and_wait(asking)
 
     async def _ask(self, numbers: Sequence[int]) -> None:
         for number in numbers:

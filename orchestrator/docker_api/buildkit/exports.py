@@ -11,7 +11,7 @@ from typing import IO, Any
 import grpc
 from swarm.buildkit.session_pb2 import BytesMessage, Packet, Stat
 from swarm.errors import FailedPrecondition, ResourceExhausted
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 
 from orchestrator.docker.buildkit.files import stat_of
 from orchestrator.docker_api.buildkit.directories import received
@@ -82,7 +82,7 @@ async def _offer(call: Any, spool: IO[bytes], members: Sequence[Member]) -> None
             await _write(call, Packet(type=Packet.DATA, ID=request.ID))
         await listening
     finally:
-        await cancelled(listening)
+        await cancel_and_wait(listening)
     await _write(call, Packet(type=Packet.FIN))
     await call.done_writing()
     await call.read()

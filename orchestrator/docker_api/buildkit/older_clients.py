@@ -11,7 +11,7 @@ from collections.abc import AsyncGenerator, Mapping
 
 from swarm.buildkit.control_pb2 import Exporter, SolveRequest
 from swarm.errors import FailedPrecondition, SwarmError
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 
 from orchestrator.docker.buildkit.frontend import STORE
 from orchestrator.docker.images import failure, line_of
@@ -48,4 +48,4 @@ async def build(call: Call, sessions: Sessions, attributes: Mapping[str, str]) -
     except SwarmError as error:
         yield failure(str(error))
     finally:
-        await cancelled(building)
+        await cancel_and_wait(building)

@@ -19,7 +19,7 @@ from swarm.buildkit.upload_pb2_grpc import UploadStub
 from swarm.errors import FailedPrecondition, Unavailable, from_rpc
 from swarm.host.docker_logins import IDENTITY_TOKEN
 from swarm.http.messages import Stream
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.specs.images.registries import PUBLIC_REGISTRY
 from swarm.v1.types_pb2 import LoginSpec
 
@@ -86,7 +86,7 @@ class Session:
                 async for message in call:
                     yield message.data
             finally:
-                await cancelled(passing)
+                await cancel_and_wait(passing)
 
     async def login(self, registry: str) -> LoginSpec | None:
         """The user's credentials for a registry. None if there are none, or if the client withholds them."""

@@ -9,7 +9,7 @@ from contextlib import aclosing
 from swarm.buildkit.control_pb2 import SolveRequest, StatusResponse
 from swarm.builds.patterns import read_ignore_file
 from swarm.errors import FailedPrecondition, NotFound, SwarmError
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1.builds_pb2 import BuildOptions, StepProgress
 
 from orchestrator.docker.buildkit import frontend
@@ -93,7 +93,7 @@ class _Client:
                 session = await self._sessions.get(directory.session)
                 options.contexts[name] = frontend.kept_as(directory, session.key, options)
         finally:
-            await cancelled(*reading.values())
+            await cancel_and_wait(*reading.values())
 
     async def _read_dockerfile(self, options: BuildOptions) -> bytes | None:
         """Returns the Dockerfile's own ignore file, which replaces that of the main context."""

@@ -13,7 +13,7 @@ from tempfile import TemporaryDirectory
 
 import grpc
 from swarm.http.messages import Stream
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.open_calls import OpenCalls
 
 CONNECT_TIMEOUT = 10.0  # seconds until both ends are connected
@@ -66,7 +66,7 @@ async def calling(stream: Stream) -> AsyncGenerator[tuple[grpc.aio.Channel, asyn
     try:
         yield channel, carrying
     finally:
-        await cancelled(carrying)
+        await cancel_and_wait(carrying)
         await channel.close()
 
 
@@ -86,5 +86,5 @@ async def _carry(stream: Stream, reader: asyncio.StreamReader, writer: asyncio.S
     try:
         await asyncio.wait(directions, return_when=asyncio.FIRST_COMPLETED)
     finally:
-        await cancelled(*directions)
+        await cancel_and_wait(*directions)
         writer.close()

@@ -10,7 +10,7 @@ from typing import Any
 
 from swarm.errors import InvalidArgument, NotFound
 from swarm.http.messages import Document
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1 import containers_pb2 as containers
 
 from orchestrator.docker.files import path_stat
@@ -90,7 +90,7 @@ async def write(call: Call) -> None:
         except NotFound as error:
             raise _no_file(call) from error
         finally:
-            await cancelled(sending, writing)
+            await cancel_and_wait(sending, writing)
 
 
 @routes.add("GET", "/containers/{name}/export")

@@ -17,7 +17,7 @@ from typing import Any
 
 from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, SwarmError
 from swarm.http.messages import Document, Pairs, Stream
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1 import containers_pb2 as containers
 
 from orchestrator.client import detach_keys
@@ -133,7 +133,7 @@ async def _connected(
         await asyncio.wait([showing, listening], return_when=asyncio.FIRST_COMPLETED)
         return showing.done() and showing.result()
     finally:
-        await cancelled(showing, listening)
+        await cancel_and_wait(showing, listening)
 
 
 @routes.add("POST", "/containers/{name}/resize")

@@ -7,7 +7,7 @@ from collections.abc import AsyncGenerator
 from contextlib import AsyncExitStack, aclosing
 
 from swarm.http.messages import Document
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1 import containers_pb2 as containers
 
 from orchestrator.docker.events import FILTERS, is_wanted, shown_event
@@ -65,7 +65,7 @@ async def merged(sources: list[AsyncGenerator[bytes, None]]) -> AsyncGenerator[b
             await stack.enter_async_context(aclosing(source))
             await anext(source, b"")
         pumps = [asyncio.create_task(pump(source)) for source in sources]
-        stack.push_async_callback(cancelled, *pumps)
+        stack.push_async_callback(cancel_and_wait, *pumps)
         yield b""
         left = len(pumps)
         while left:

@@ -40,7 +40,7 @@ def with_rights(snapshot: Snapshot, peer: Peer, now: float) -> Peer:
     return holding(peer, granted(snapshot, user))
 
 
-def check_informed(peer: Peer, seconds_behind: float) -> None:
+def check_rights_are_current(peer: Peer, seconds_behind: float) -> None:
     """Raises Unavailable for a user if this manager has been without a leader for too long to know of removals."""
     if peer.session and seconds_behind > MAX_BEHIND:
         raise Unavailable(

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 import grpc
 from swarm.clock import MAX_SKEW, Clock, seconds_of
 from swarm.errors import SwarmError, Unavailable, from_rpc
-from swarm.rpc.cancellation import cancelled, raise_if_cancelled
+from swarm.rpc.cancellation import cancel_and_wait, raise_if_cancelled
 from swarm.v1.raft_pb2 import ManagerTimeRequest
 from swarm.v1.raft_pb2_grpc import ManagerStateStub
 
@@ -95,5 +95,5 @@ class ClockAgreement:
                 if self.own_id in majority_clocks(ahead, len(voters)):
                     return []
         finally:
-            await cancelled(*asking)
+            await cancel_and_wait(*asking)
         return majority_clocks(ahead, len(voters))

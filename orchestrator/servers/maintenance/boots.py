@@ -27,7 +27,7 @@ class Boot(NamedTuple):
     is_fresh: bool = False  # an unfinished command has caused this boot
 
 
-def look(server: Server) -> Boot:
+def read_boot(server: Server) -> Boot:
     script = f"""
         cat {BOOT_ID}
         echo $(ls /run/reboot-required || true; {_OLD_LIBRARIES})

@@ -102,7 +102,7 @@ class Reboots:
 
     def _booting(self, node: Node) -> str:
         try:
-            has_booted = boots.look(self.servers[node.id]).id != self.found[node.id].id
+            has_booted = boots.read_boot(self.servers[node.id]).id != self.found[node.id].id
         except Unavailable:
             has_booted = False
         except FailedPrecondition as error:  # a host refuses logins while it shuts down or boots
@@ -113,7 +113,7 @@ class Reboots:
         server = self.servers[node.id]
         if node.is_manager and self.unlock_key:
             host.unlock(server, self.unlock_key)
-        seen = host.look(server)
+        seen = host.read_host(server)
         if not seen.daemon or (node.is_manager and not seen.manager):
             return f"Waiting: its {'manager' if seen.daemon else 'swarmd'} is not up"
         state = self.state(node.id)

@@ -25,7 +25,7 @@ _DESCRIBE = (
 )
 
 
-def look(server: Server) -> Host:
+def read_host(server: Server) -> Host:
     """Which node the server is, and what runs there. It also works while swarmd is down."""
     script = f"""
         echo "$(cat {layout.PACKAGED_VERSION})"

@@ -55,7 +55,7 @@ def reach(
     hosts: dict[str, Host] = {}
 
     def look(server: Server) -> Host:
-        seen = host.look(server)
+        seen = host.read_host(server)
         if seen.node_id in names and assumed.get(seen.node_id) != server.name:
             require_node(server, seen.node_id, swarm.ca_pem)
         return seen
@@ -138,7 +138,7 @@ class Rollout:
         try:
             if step.node.is_manager and self.unlock_key:
                 host.unlock(server, self.unlock_key)
-            seen = host.look(server)
+            seen = host.read_host(server)
             if not is_same(seen.daemon, step.version):
                 return f"its swarmd runs {seen.daemon}" if seen.daemon else "its swarmd does not answer"
             if step.node.is_manager and not is_same(seen.manager, step.version):

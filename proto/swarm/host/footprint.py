@@ -19,7 +19,7 @@ _GROWTH = 1.25  # of the blocks that the last collection has left
 _FULL_PERIOD = 600.0  # seconds between two full collections, at most
 
 
-def give_back() -> None:
+def release_free_memory() -> None:
     """Returns free heap pages to the system. Call it after a burst of work; it takes under a millisecond if few
     pages are free."""
     trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
@@ -28,7 +28,7 @@ def give_back() -> None:
 
 
 async def keep_small(period: float = 1.0) -> None:
-    """Frees garbage and calls `give_back`, until cancelled. Call `gc.freeze` first, which makes this quick.
+    """Frees garbage and calls `release_free_memory`, until cancelled. Call `gc.freeze` first, which makes this quick.
 
     Each gRPC call leaves a reference cycle that holds its buffers, and one that fails may hold much more. A small process frees
     these as soon as some have piled up. A large one waits until it has grown by a quarter, or for ten minutes.
@@ -44,7 +44,7 @@ async def keep_small(period: float = 1.0) -> None:
         if has_garbage or blocks > _GROWTH * left or waited >= _FULL_PERIOD:
             gc.collect()
             waited, left = 0.0, sys.getallocatedblocks()
-        give_back()
+        release_free_memory()
         await asyncio.sleep(pause := period * (1 if has_garbage else 5 if is_small else 10))
         waited += pause
 

@@ -28,7 +28,7 @@ import httpcore
 
 from swarm.host.tls import client_context
 from swarm.names import NEXT_ADDRESS_DELAY
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 
 # OpenSSL's error codes, in different versions, for a server that does not speak TLS
 _PLAIN_TEXT = ("WRONG_VERSION_NUMBER", "HTTP_REQUEST", "RECORD_LAYER_FAILURE", "PACKET_LENGTH_TOO_LONG")
@@ -259,6 +259,6 @@ async def _first_connected(
                 if attempt.exception() is None or not (addresses or attempts):
                     return attempt.result()
     finally:
-        for spare in await cancelled(*attempts):
+        for spare in await cancel_and_wait(*attempts):
             if isinstance(spare, httpcore.AsyncNetworkStream):
                 await spare.aclose()

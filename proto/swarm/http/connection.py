@@ -22,7 +22,7 @@ from urllib.parse import parse_qsl, unquote
 import h11
 
 from swarm.http.messages import PIECE, Document, HttpError, Limits, Pairs, RawStream, Request, plain, sent
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 
 log = logging.getLogger(__name__)
 
@@ -217,7 +217,7 @@ class Connection:
                 raise ConnectionError("the client is gone")
             working.result()
         finally:
-            await cancelled(working, leaving)
+            await cancel_and_wait(working, leaving)
 
     async def _left(self) -> None:
         """Returns when the client closes the connection. Keeps the next request, which it may already send."""

@@ -6,7 +6,7 @@
   fails as if the call had broken.
 
 A loop that retries after errors would then run forever. So each of these loops calls `raise_if_cancelled` after an
-error. `cancelled` cancels a task again until it is done.
+error. `cancel_and_wait` cancels a task again until it is done.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ def raise_if_cancelled() -> None:
         raise asyncio.CancelledError
 
 
-async def cancelled(*tasks: asyncio.Future[Any], grace_period: float = _CLEANUP_GRACE_PERIOD) -> list[Any]:
+async def cancel_and_wait(*tasks: asyncio.Future[Any], grace_period: float = _CLEANUP_GRACE_PERIOD) -> list[Any]:
     """Cancels the tasks until all have ended. Returns their results or exceptions."""
     pending = {task for task in tasks if not task.done()}
     while pending:
@@ -39,7 +39,7 @@ async def cancelled(*tasks: asyncio.Future[Any], grace_period: float = _CLEANUP_
     return await asyncio.gather(*tasks, return_exceptions=True)
 
 
-async def carried_through(work: Coroutine[Any, Any, T]) -> T:
+async def run_shielded(work: Coroutine[Any, Any, T]) -> T:
     """Runs work that must not stop half-way. If the caller is cancelled meanwhile, the cancellation waits for the
     work to end, and its error is dropped."""
     task = asyncio.create_task(work)

@@ -69,7 +69,7 @@ from swarm.rpc.channels import MAX_MESSAGE_BYTES
 from swarm.rpc.keepalive import GAP_TIMEOUT, PATIENT_AGENT, probe_callers, wait_for_caller
 from swarm.rpc.limits import Slots
 from swarm.rpc.open_calls import OpenCalls
-from swarm.rpc.streams import Pumped
+from swarm.rpc.streams import CancellableStream
 
 log = logging.getLogger(__name__)
 
@@ -436,7 +436,7 @@ class _Interceptor(grpc.aio.ServerInterceptor):
     ) -> AsyncGenerator[Any, None]:
         """Yields `responses` until they end. Raises if a caller's certificate expires or is revoked, or if the caller
         loses its role."""
-        async with Pumped(responses) as pumped:
+        async with CancellableStream(responses) as pumped:
             while True:
                 try:
                     async with asyncio.timeout(self.check_period) as period:

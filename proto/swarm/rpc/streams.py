@@ -1,9 +1,9 @@
 """Helpers for streaming calls: the first message, relaying a stream, results in parts, and a generator in its own task.
 
 Task groups and timeouts inside an asynchronous generator belong to the task that entered them. They break if several
-tasks step the generator, or if each step runs under a new timeout. `Pumped` runs the generator in one task from start
-to end while other tasks take its values. Like a plain generator, it continues after a `yield` only when the next value
-is requested.
+tasks step the generator, or if each step runs under a new timeout. `CancellableStream` runs the generator in one task from
+start to end while other tasks take its values. Like a plain generator, it continues after a `yield` only when the next
+value is requested.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import Any, Generic, TypeVar, cast
 import grpc
 
 from swarm.errors import InvalidArgument, Unavailable, from_rpc
-from swarm.rpc.cancellation import cancelled, raise_if_cancelled
+from swarm.rpc.cancellation import cancel_and_wait, raise_if_cancelled
 
 T = TypeVar("T")
 ResponseT = TypeVar("ResponseT")
@@ -32,7 +32,7 @@ class _End:
     error: Exception | None
 
 
-class Pumped(Generic[T]):
+class CancellableStream(Generic[T]):
     """An asynchronous iterator over `values`. Cancelling a wait for the next value loses no value. `close` (or
     `async with`) cancels the generator and waits for its cleanup."""
 
@@ -61,7 +61,7 @@ class Pumped(Generic[T]):
                 await closing()
         self._queue.put_nowait(_End(error))
 
-    def __aiter__(self) -> Pumped[T]:
+    def __aiter__(self) -> CancellableStream[T]:
         return self
 
     async def __anext__(self) -> T:
@@ -78,9 +78,9 @@ class Pumped(Generic[T]):
         raise StopAsyncIteration
 
     async def close(self) -> None:
-        await cancelled(self._task)
+        await cancel_and_wait(self._task)
 
-    async def __aenter__(self) -> Pumped[T]:
+    async def __aenter__(self) -> CancellableStream[T]:
         return self
 
     async def __aexit__(self, *exc: object) -> None:
@@ -104,7 +104,7 @@ async def in_parts(
             results.clear()
             yield part, is_last
     finally:
-        await cancelled(collecting)
+        await cancel_and_wait(collecting)
 
 
 def start_call(method: Callable[..., T], requests: Any, **options: Any) -> T:
@@ -178,7 +178,7 @@ async def relayed(
         raise Unavailable(f"the connection to {peer} was replaced; try again") from None
     finally:
         call.cancel()
-        await cancelled(sending)
+        await cancel_and_wait(sending)
 
 
 async def converse(

@@ -14,7 +14,7 @@ from types import SimpleNamespace
 import grpc
 from swarm.errors import SwarmError
 from swarm.ids import id_source
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
@@ -232,4 +232,4 @@ class Swarm:
 
 
 async def _end(tasks):
-    assert not [result for result in await cancelled(*tasks) if isinstance(result, Exception)]
+    assert not [result for result in await cancel_and_wait(*tasks) if isinstance(result, Exception)]

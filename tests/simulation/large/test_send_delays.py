@@ -4,7 +4,7 @@ import asyncio
 
 from swarm.ids import id_source
 from swarm.rpc.call_priority import CallPriority
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
@@ -60,7 +60,7 @@ async def receivers_during_a_deployment():
     await deploy("c", outboxes)
     receivers = {name for name, waiting in last.items() if waiting.done()}
     await asyncio.wait_for(last["n248"], 1)  # the deployment is complete
-    await cancelled(running)
+    await cancel_and_wait(running)
     return receivers
 
 

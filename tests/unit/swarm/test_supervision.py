@@ -8,7 +8,7 @@ from itertools import pairwise
 
 import pytest
 from swarm.errors import NodeRemoved, NotLeader
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.supervision import BACKOFF, RECOVERED_AFTER, ROUTINE_FAILURES, Supervisor
 
 from tests.support.clock import ManualClock
@@ -53,7 +53,7 @@ async def test_a_failing_loop_backs_off_alone_and_is_a_problem_until_it_has_reco
     assert problem.problem == 'had to restart the loop "bad" of its swarmd: ValueError: two\\nlines'
     await asyncio.wait_for(supervisor.changed.wait(), RECOVERED_AFTER + 1)
     assert not supervisor.problems()
-    await cancelled(running)
+    await cancel_and_wait(running)
 
 
 @pytest.mark.parametrize(
@@ -71,7 +71,7 @@ async def test_which_failures_are_problems(
     running = asyncio.create_task(supervisor.supervise("loop", loop))
     await until(lambda: len(loop.starts) > len(errors))
     assert bool(supervisor.problems()) == is_problem
-    await cancelled(running)
+    await cancel_and_wait(running)
     assert not supervisor.problems()
 
 
@@ -102,4 +102,4 @@ async def test_the_problem_names_the_first_loop_and_counts_the_others() -> None:
     running = asyncio.create_task(supervisor.run({"first": broken, "second": broken}))
     await supervisor.changed.wait()
     assert 'the loop "first" and 1 more' in supervisor.problems()[0].problem
-    await cancelled(running)
+    await cancel_and_wait(running)

@@ -23,7 +23,7 @@ from swarm.builds import urls
 from swarm.builds.patterns import clean, walk
 from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, NotFound, ResourceExhausted
 from swarm.host.process import Completed, run
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 
 from agent.host.disk import MAKE_ROOM, check_room
 from agent.images.build.client import BuildClient
@@ -219,7 +219,7 @@ class _Repository:
         except DeadlineExceeded as error:
             raise DeadlineExceeded(f"{self.address} was not fetched within {TIMEOUT:g} s") from error
         finally:
-            await cancelled(running)
+            await cancel_and_wait(running)
         if check and done.exit_code != 0:
             raise self._failure(done)
         return done

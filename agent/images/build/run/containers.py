@@ -18,7 +18,7 @@ from pathlib import Path
 from swarm.errors import DeadlineExceeded, InternalError, ResourceExhausted
 from swarm.host import oom
 from swarm.host.process import kill_group
-from swarm.rpc.cancellation import carried_through
+from swarm.rpc.cancellation import run_shielded
 
 from agent.host import mounting
 from agent.host.disk import text_or_empty
@@ -88,7 +88,7 @@ class StepContainers:
                     cgroups.weigh_disk(cgroups.hierarchies(), self.cgroup_parent, settings.id, spec.disk_weight)
                 code = await _stream(words, report)
             finally:
-                await carried_through(self.kill(settings.id))
+                await run_shielded(self.kill(settings.id))
         if code and not started.exists():
             raise monitor.explain(_without_time(text_or_empty(log)), "the command cannot be started")
         return code
@@ -117,7 +117,7 @@ async def in_memory(directory: Path) -> AsyncIterator[Path]:
     try:
         yield directory
     finally:
-        await carried_through(asyncio.to_thread(mounting.unmount, directory))
+        await run_shielded(asyncio.to_thread(mounting.unmount, directory))
 
 
 def _without_time(log: str) -> str:
@@ -151,7 +151,7 @@ async def _stream(words: Sequence[str | Path], report: StepReport) -> int:
         finally:
             for task in forwarding:
                 task.cancel()
-            await carried_through(kill_group(process))
+            await run_shielded(kill_group(process))
 
 
 async def _pipe(readers: contextlib.ExitStack, writers: contextlib.ExitStack) -> tuple[asyncio.StreamReader, int]:

@@ -13,7 +13,7 @@ from typing import Any
 
 from google.protobuf.message import DecodeError
 from swarm.errors import DeadlineExceeded, InvalidArgument, Unavailable
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1.builds_pb2 import BuildInput, BuildOutput
 
 TIMEOUT = 300.0  # seconds for the client to send or read one message; it may wait for a pipe or a password
@@ -101,7 +101,7 @@ class Conversation:
                 await self._wait_for_silence()
             working.result()
         finally:
-            await cancelled(working, reading, grace_period=_CLEANUP_TIMEOUT)
+            await cancel_and_wait(working, reading, grace_period=_CLEANUP_TIMEOUT)
 
     async def send(self, output: BuildOutput) -> None:
         """Waits while the client is behind. Raises DeadlineExceeded."""

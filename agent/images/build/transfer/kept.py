@@ -18,7 +18,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
-from swarm.rpc.cancellation import carried_through
+from swarm.rpc.cancellation import run_shielded
 
 from agent.host.boot import kernel_boot_id
 from agent.host.disk import disk_error, remove_tree
@@ -92,7 +92,7 @@ class KeptContexts:
         finally:
             self._in_use.remove(name)
             if mirror.has_changed:
-                await carried_through(self._trim())
+                await run_shielded(self._trim())
 
     @asynccontextmanager
     async def updating(self, mirror: Mirror) -> AsyncIterator[list[Path]]:
@@ -139,7 +139,7 @@ class KeptContexts:
             try:
                 with suppress(FileNotFoundError):
                     (self._directory / copy.name / LIST).unlink()  # first, because the removal may be interrupted
-                await carried_through(remove_tree(self._directory / copy.name))
+                await run_shielded(remove_tree(self._directory / copy.name))
             finally:
                 self._in_use.remove(copy.name)
             freed += copy.size_bytes

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from swarm.builds.limits import MAX_SECRET_BYTES
 from swarm.errors import DeadlineExceeded, InvalidArgument, Unavailable
-from swarm.rpc.cancellation import carried_through
+from swarm.rpc.cancellation import run_shielded
 from swarm.specs.images.registries import registry_name
 from swarm.v1.builds_pb2 import BuildOptions, BuildOutput, ListFiles, ReadFiles
 from swarm.v1.types_pb2 import LoginSpec
@@ -67,7 +67,7 @@ class RemoteClient:
             incoming.add(files)
         async with self._kept.updating(mirror) as siblings:
             listing = bytes(incoming.listing)
-            await carried_through(asyncio.to_thread(mirror.begin, listing, siblings, ignore_times=self._ignore_times))
+            await run_shielded(asyncio.to_thread(mirror.begin, listing, siblings, ignore_times=self._ignore_times))
             try:
                 if mirror.similar:
                     await self._compare(mirror, channel)
@@ -75,16 +75,16 @@ class RemoteClient:
                     await _receive(mirror, channel, on_transfer)
             except (asyncio.CancelledError, DeadlineExceeded, Unavailable):
                 with suppress(OSError):  # then the copy is removed
-                    await carried_through(asyncio.to_thread(mirror.finish_early))
+                    await run_shielded(asyncio.to_thread(mirror.finish_early))
                 raise
-            await carried_through(asyncio.to_thread(mirror.finish))
+            await run_shielded(asyncio.to_thread(mirror.finish))
 
     async def _compare(self, mirror: Mirror, channel: Channel) -> None:
         await channel.send(BuildOutput(read_files=ReadFiles(files=mirror.similar, only_digests=True)))
         own = await self._kept.digests.of_files(mirror.root, mirror.similar.values())  # while the client hashes too
         while (contents := await channel.receive("contents")) is not None:
-            await carried_through(asyncio.to_thread(mirror.keep_equal, contents, own))
-        await carried_through(asyncio.to_thread(mirror.remove_unequal))
+            await run_shielded(asyncio.to_thread(mirror.keep_equal, contents, own))
+        await run_shielded(asyncio.to_thread(mirror.remove_unequal))
 
     async def secret(self, secret_id: str) -> bytes | None:
         found: bytes | None = None
@@ -119,6 +119,6 @@ class RemoteClient:
 async def _receive(mirror: Mirror, channel: Channel, on_transfer: OnTransfer | None) -> None:
     reading = BuildOutput(read_files=ReadFiles(files=sorted(mirror.wanted)))
     async for contents in channel.ask(reading, "contents"):
-        await carried_through(asyncio.to_thread(mirror.write, contents))
+        await run_shielded(asyncio.to_thread(mirror.write, contents))
         if on_transfer is not None:
             await on_transfer(mirror.received_bytes, mirror.wanted_bytes)

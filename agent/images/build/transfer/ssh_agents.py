@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 from swarm.errors import SwarmError
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1.builds_pb2 import BuildOutput
 
 from agent.images.build.transfer.conversation import Channel, Conversation
@@ -50,7 +50,7 @@ async def forwarded(conversation: Conversation, agent_id: str, directory: Path) 
             yield directory / "agent"
         finally:
             server.close()
-            await cancelled(*connections)
+            await cancel_and_wait(*connections)
     finally:
         os.close(opened)
 
@@ -74,4 +74,4 @@ async def _forward(
         try:
             await asyncio.wait(directions, return_when=asyncio.FIRST_COMPLETED)
         finally:
-            await cancelled(*directions)  # after an error, the step sees a closed connection and reports that
+            await cancel_and_wait(*directions)  # after an error, the step sees a closed connection and reports that

@@ -76,7 +76,7 @@ def _run(context: typer.Context, swarm: Swarm, reached: Reached, options: Reboot
     def forecast(node_id: str) -> Forecast:
         return read_forecast(context, ForecastRequest(reboot=node_id))
 
-    seen, failures = each(list(reached.servers.values()), boots.look)
+    seen, failures = each(list(reached.servers.values()), boots.read_boot)
     fail(failures, "nothing was changed, because of these hosts:")
     found = {node_id: seen[server] for node_id, server in reached.servers.items()}
     if not (nodes := in_order(swarm.nodes, found, if_required=options.if_required)):

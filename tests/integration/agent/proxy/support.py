@@ -20,7 +20,7 @@ from typing import Any
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.specs.https.routes import parse_route, route_secrets
 from swarm.v1.dispatcher_pb2 import Endpoint
 from swarm.v1.proxy_pb2 import ProxySettings, RoutedService
@@ -145,7 +145,7 @@ class Node:
         self._running = self.call(start())
 
     def stop_agent(self) -> None:
-        (result,) = self.call(cancelled(self._running))
+        (result,) = self.call(cancel_and_wait(self._running))
         assert isinstance(result, asyncio.CancelledError)
 
     def apply(self, wanted: ProxySnapshot | None) -> None:

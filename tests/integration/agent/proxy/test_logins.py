@@ -16,7 +16,7 @@ import websocket
 from swarm.clock import timestamp
 from swarm.errors import DeadlineExceeded, InternalError
 from swarm.older_agents import with_logins_closed, with_logins_opened
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.specs.https.console import CONSOLE_ID, SITE_COOKIE, SITE_LOGIN_PATH, ConsoleSettings, cookie_digest
 from swarm.specs.https.routes import ADMINS
 from swarm.v1.proxy_pb2 import ProxyLogin
@@ -251,7 +251,7 @@ async def test_the_console_runs_without_root_and_has_its_whole_domain(node: Node
         console.follow(wanted)
         assert not (await asyncio.wait([running], timeout=0.2))[0]
     finally:
-        await cancelled(running)
+        await cancel_and_wait(running)
 
 
 async def test_a_console_that_does_not_answer_in_time_is_a_failure(node: Node, one: int) -> None:

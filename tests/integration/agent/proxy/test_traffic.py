@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 from swarm.log_lines import Line
 from swarm.monitoring.exposition import Page
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.traffic import count, percentile
 from swarm.v1.node_pb2 import AccessFilter
 from swarm.v1.traffic_pb2 import ServiceTraffic, Traffic
@@ -194,7 +194,7 @@ def receiving(node: Node, directory: Path, **options: int) -> Iterator[AccessLog
     try:
         yield log
     finally:
-        node.call(cancelled(running))
+        node.call(cancel_and_wait(running))
 
 
 def logged(node: Node, log: AccessLog, tail: int | None = None, **wanted: str) -> list[str]:

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from swarm.errors import FailedPrecondition
 from swarm.host.restic import Restic
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import BackupRepository
 
@@ -120,4 +120,4 @@ async def test_a_check_ends_when_it_is_no_longer_wanted(change: dict, monkeypatc
         await world.commit(Update(cluster))
         await asyncio.wait_for(ended.wait(), TIMEOUT)
     finally:
-        await cancelled(running)
+        await cancel_and_wait(running)

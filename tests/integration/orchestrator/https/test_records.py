@@ -18,7 +18,7 @@ import dns.query
 import pytest
 from swarm.clock import SystemClock
 from swarm.feature_levels import RESTORED_LABEL
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.specs.https.proxies import ADDRESS_LABEL, public_addresses
 from swarm.v1 import types_pb2 as types
 from swarm.v1.site_certificates_pb2 import SiteProblem
@@ -124,7 +124,7 @@ async def leader(server: PowerDns) -> AsyncIterator[Leader]:
     keeper = RecordKeeper(api.store, SystemClock(), made.problems, check=made.check, pause=made.pause)
     running = asyncio.create_task(keeper.run())
     yield made
-    await cancelled(running)
+    await cancel_and_wait(running)
 
 
 async def test_the_records_follow_the_proxies_and_the_last_one_stays(server: PowerDns, leader: Leader) -> None:

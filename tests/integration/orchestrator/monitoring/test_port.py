@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 from swarm.monitoring.service import MetricsService
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.channels import open_local
 from swarm.rpc.servers import RpcServer
 from swarm.v1.monitoring_pb2_grpc import add_MetricsServicer_to_server
@@ -57,7 +57,7 @@ def swarm(port: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Iter
     with ServedApi(tmp_path / "api") as served:
         serving = served.run(start())
         yield Swarm(served, tmp_path, capsys)
-        served.run(cancelled(serving))
+        served.run(cancel_and_wait(serving))
 
 
 def status(port: int, token: str, path: str = "/metrics/agent?node=m1") -> int:

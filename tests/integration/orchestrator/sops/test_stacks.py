@@ -13,7 +13,7 @@ import pytest
 
 from orchestrator.cli import main
 from orchestrator.store import Update, kinds
-from orchestrator.store.hidden import shown
+from orchestrator.store.hidden import without_hidden
 from tests.support.members import served_to_members
 from tests.support.sops import encrypt, new_age_key
 from tests.unit.orchestrator.api.support import ServedApi, upgraded
@@ -77,7 +77,7 @@ class Swarm:
 
     def check_nothing_shows(self) -> None:
         snapshot = self.served.api.snapshot
-        stored = [shown(each) for kind in kinds.KINDS.values() for each in snapshot.table(kind)]
+        stored = [without_hidden(each) for kind in kinds.KINDS.values() for each in snapshot.table(kind)]
         visible = b"".join(each.SerializeToString() for each in stored)
         assert b"sesame" not in visible
         assert b"AGE-SECRET" not in visible

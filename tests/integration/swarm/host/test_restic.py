@@ -17,7 +17,7 @@ from swarm.clock import timestamp
 from swarm.errors import FailedPrecondition
 from swarm.host.process import Completed, kill_group, run
 from swarm.host.restic import Restic
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.specs.storage.backup_sets import as_tags, set_of
 from swarm.v1.control_pb2 import BackupRepository
 from swarm.v1.types_pb2 import BackupPlan, BackupSet
@@ -287,7 +287,7 @@ async def test_the_retention_removes_nothing_during_a_restore(
         assert not restoring.done()
         assert await restic(target).backups() == [good, damaged]
     finally:
-        await cancelled(restoring)
+        await cancel_and_wait(restoring)
     await restic(target).prepare()
     await restic(target).remove_old()
     assert await restic(target).backups() == [damaged]
@@ -319,5 +319,5 @@ async def test_a_restore_does_not_wait_for_an_exclusive_lock(target: Path, conte
         await restic(target).restore(made.id, tmp_path / "back")
         assert not checking.done()
     finally:
-        await cancelled(checking)
+        await cancel_and_wait(checking)
     assert (tmp_path / "back/content/table").read_bytes() == data

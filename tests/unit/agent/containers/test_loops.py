@@ -10,7 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 from swarm.errors import NotFound, ResourceExhausted
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1.plugins_pb2 import Plugin
 from swarm.v1.types_pb2 import HEALTH_STATE_UNHEALTHY
 
@@ -85,7 +85,7 @@ async def test_the_log_rotation_restarts_alone(tmp_path: Path, bundle: Path) -> 
         await until((bundle / "ctl").read_text)  # the request for a new file
         assert not waiting.done()
     finally:
-        await cancelled(waiting)
+        await cancel_and_wait(waiting)
     supervisor.assert_failed_all_of("agent/runtime/oci.py")
 
 
@@ -103,5 +103,5 @@ async def test_the_loop_of_a_plugin_restarts_alone(
         await supervisor.fail(min(supervisor.running))
         await until(lambda: pull.call_count == 3)
     finally:
-        await cancelled(running)
+        await cancel_and_wait(running)
     supervisor.assert_failed_all_of("agent/plugins/keeper.py")

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 from swarm.errors import Unavailable
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1 import types_pb2 as types
 
 from agent.images.keeping import ImageKeeper
@@ -72,7 +72,7 @@ async def node() -> AsyncIterator[Node]:
     made = Node()
     running = asyncio.create_task(made.keeper.run(made.session.wait))
     yield made
-    await cancelled(running)
+    await cancel_and_wait(running)
 
 
 async def test_a_new_holder_fetches_reports_and_is_silent_once_confirmed(node: Node) -> None:

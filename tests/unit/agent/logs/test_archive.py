@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from swarm.clock import timestamp
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1.node_pb2 import ArchivedLog
 
 from agent.logs import compressed
@@ -87,4 +87,4 @@ async def test_old_logs_and_leftovers_of_crashes_are_deleted(tmp_path: Path) -> 
     assert len(await archive.all()) == 1
     running = asyncio.create_task(archive.run())
     await until(lambda: not any((tmp_path / "archive").iterdir()))
-    await cancelled(running)
+    await cancel_and_wait(running)

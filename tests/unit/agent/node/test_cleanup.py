@@ -14,7 +14,7 @@ import pytest
 from swarm.clock import timestamp
 from swarm.errors import InUse, ResourceExhausted
 from swarm.feature_levels import LIMITED_GARBAGE
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalContainer
 from swarm.v1.dispatcher_pb2 import SessionSettings
@@ -93,7 +93,7 @@ async def host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator
     running = asyncio.create_task(made.cleanup.run())
     await asyncio.sleep(1)
     yield made
-    await cancelled(running)
+    await cancel_and_wait(running)
 
 
 @pytest.mark.parametrize("measure", ["bytes", "inodes"])

@@ -11,7 +11,7 @@ from contextlib import closing
 from unittest.mock import AsyncMock, Mock
 
 import pytest
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1.dispatcher_pb2 import NodePeer
 from swarm.v1.types_pb2 import HostFault
 
@@ -116,7 +116,7 @@ async def test_only_the_disk_with_the_assignments_holds_them_back(place, holds_b
     running = asyncio.create_task(fitness.run(tmp_path, str))
     await until(lambda: fitness.fault)
     assigned.set_disk_hung.assert_called_once_with(holds_back)
-    await cancelled(running)
+    await cancel_and_wait(running)
 
 
 async def test_the_verdict_lapses_without_managers(tmp_path, monkeypatch) -> None:
@@ -129,7 +129,7 @@ async def test_the_verdict_lapses_without_managers(tmp_path, monkeypatch) -> Non
     proxy.set_unfit.assert_awaited_with(True)
     session.connected_to = ""
     await until(lambda: proxy.set_unfit.await_args.args == (False,))
-    await cancelled(running)
+    await cancel_and_wait(running)
 
 
 def test_rounds_whose_answers_may_be_lost_are_no_silence() -> None:

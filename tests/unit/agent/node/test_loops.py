@@ -11,7 +11,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 from swarm.errors import FailedPrecondition, InternalError
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1.types_pb2 import TASK_STATE_SHUTDOWN, Network
 
 from agent.network.host.addresses import HostAddresses
@@ -93,7 +93,7 @@ async def test_dockers_socket_is_served_again_after_a_shortage(
         assert supervisor.problems()
         assert (await asyncio.wait_for(answer(options), TIMEOUT)).isdigit()
     finally:
-        await cancelled(running)
+        await cancel_and_wait(running)
 
 
 async def test_probes_are_answered_again_after_a_shortage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -178,4 +178,4 @@ async def test_a_join_that_fails_is_undone_instead(tmp_path: Path, monkeypatch: 
             await node.membership.until_ready(node.begin()[0])
     await asyncio.wait({failed}, timeout=0.05)
     assert not failed.done()
-    await cancelled(failed)
+    await cancel_and_wait(failed)

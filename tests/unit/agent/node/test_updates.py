@@ -9,7 +9,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 from swarm.errors import DeadlineExceeded
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1.dispatcher_pb2 import SessionSettings
 
 from agent.host import kernel_limits, processes
@@ -36,7 +36,7 @@ async def test_it_restarts_only_if_that_harms_nothing(
     restart = Mock()
     loop = asyncio.create_task(updates.restart_after_updates(lambda: member, [tmp_path], restart, random.Random(1)))
     await until(lambda: replaced.call_count > 2)
-    await cancelled(loop)
+    await cancel_and_wait(loop)
     assert restart.called == (not obstacle)
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from swarm.errors import NotFound
 from swarm.monitoring.usage import KEPT, WHOLE_HOST
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1.inside_pb2 import HostUsage
 from swarm.v1.traffic_pb2 import Responses
 
@@ -62,7 +62,7 @@ async def test_each_minute_has_its_own_usage_and_old_minutes_are_dropped(tmp_pat
 
     await asyncio.sleep(8 * HOUR)
     assert len(recorder.history("web", 1e9).points) == KEPT
-    await cancelled(running)
+    await cancel_and_wait(running)
 
 
 @pytest.mark.virtual_time
@@ -73,7 +73,7 @@ async def test_the_history_survives_a_restart_but_a_damaged_one_is_dropped(tmp_p
         recorder = UsageRecorder(host.running, host.stats, host.take_responses, host.usage, host, file=file)
         running = asyncio.create_task(recorder.run())
         await asyncio.sleep(seconds)
-        await cancelled(running)
+        await cancel_and_wait(running)
         return [each.at for each in recorder.history("web", 0).points]
 
     assert await run_for(180) == [60, 120]

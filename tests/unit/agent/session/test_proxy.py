@@ -10,7 +10,7 @@ from pathlib import Path
 
 from google.protobuf.message import Message
 from swarm.packing import packed
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 from swarm.v1.proxy_pb2 import ProxySettings, RoutedService
@@ -86,7 +86,7 @@ async def running(path: Path) -> AsyncIterator[Node]:
     try:
         yield node
     finally:
-        await cancelled(*tasks)
+        await cancel_and_wait(*tasks)
 
 
 async def test_the_proxy_skips_the_tasks_of_a_node_that_cannot_encrypt(tmp_path: Path) -> None:
@@ -151,4 +151,4 @@ async def test_a_proxy_that_hangs_holds_acknowledgements_back_only_for_a_while(t
     task = asyncio.create_task(applier.run())
     await progress.wait()
     assert applier.confirmed(7) == 7
-    await cancelled(task)
+    await cancel_and_wait(task)

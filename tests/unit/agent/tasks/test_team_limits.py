@@ -7,7 +7,7 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 
 from agent.tasks import team_limits
 from tests.unit.agent.fakes import make_revision, make_task, mirror_of
@@ -38,4 +38,4 @@ async def test_a_slow_count_is_rare_and_delays_no_new_limit(monkeypatch: pytest.
     mirror.tasks["t1"].team_limits.volume_bytes = 0
     await asyncio.sleep(team_limits.INTERVAL + 1)
     assert applied[-1] == 0 and not limits.reports
-    await cancelled(running)
+    await cancel_and_wait(running)

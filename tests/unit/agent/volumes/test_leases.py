@@ -16,7 +16,7 @@ from swarm.clock import duration
 from swarm.errors import InternalError, Unavailable
 from swarm.host.python import python
 from swarm.leases import LEASE, STOPPING
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
@@ -194,7 +194,7 @@ async def test_without_a_guard_the_agent_kills_the_container(
         await asyncio.sleep(STOPPING)
         host.kill.assert_called_with(host.hierarchies(), "/parent", "c1")
     finally:
-        await cancelled(running)
+        await cancel_and_wait(running)
 
 
 @pytest.mark.virtual_time

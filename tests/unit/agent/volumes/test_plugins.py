@@ -17,7 +17,7 @@ import pytest
 from swarm.errors import FailedPrecondition
 from swarm.escaping import is_word
 from swarm.host.process import run
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1 import types_pb2 as types
 from swarm.v1.types_pb2 import VolumeSpec
 
@@ -126,10 +126,10 @@ async def test_a_hanging_mount_delays_no_other_volume_and_the_next_agent_undoes_
     await until(lambda: plugin.volumes.get("data"))
     await store.provide("two", VolumeSpec(name="plain"), None)
     assert len(await store.listed(sizes=True)) == 2
-    await cancelled(hanging)
+    await cancel_and_wait(hanging)
     loop = asyncio.create_task(plugin.store().plugins.run())
     await until(lambda: not plugin.volumes["data"])
-    await cancelled(loop)
+    await cancel_and_wait(loop)
 
 
 @pytest.mark.parametrize(
@@ -267,7 +267,7 @@ async def test_a_volume_is_unmounted_when_its_plugin_is_back(plugin: Plugin, cap
     (plugin.root / "fake.sock").unlink()
     loop = asyncio.create_task(store.plugins.run())
     await until(lambda: not plugin.volumes["data"])
-    await cancelled(loop)
+    await cancel_and_wait(loop)
     assert not plugin.killed
 
 

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 from swarm.rpc import reads
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1.dispatcher_pb2 import VolumeReport
 from swarm.v1.node_pb2 import ListNodeVolumesResponse
 from swarm.v1.types_pb2 import VolumeSpec
@@ -49,7 +49,7 @@ async def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator
     running = asyncio.create_task(made.reporter.run())
     await made.check()
     yield made
-    await cancelled(running)
+    await cancel_and_wait(running)
     assert made.reported() is None
 
 

@@ -14,7 +14,7 @@ import grpc
 from swarm.audit.queue import AuditQueue
 from swarm.errors import Unavailable
 from swarm.ids import id_source
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import node_pb2, types_pb2
 from swarm.v1.inside_pb2_grpc import add_InsideServicer_to_server
@@ -228,7 +228,7 @@ class ServedApi:
 
     def __exit__(self, *_: object) -> None:
         self.session.close()
-        self.run(cancelled(self._releases))
+        self.run(cancel_and_wait(self._releases))
         self.run(self._server.stop(0))
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join(20)

@@ -7,7 +7,7 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.api.health_history import KEPT, PERIOD, Health, HealthHistory, HealthSeries
@@ -80,7 +80,7 @@ async def test_the_history_outlives_a_restart(tmp_path: Path) -> None:
     before.observe(api.snapshot, START)
     keeping = asyncio.create_task(before.keep())
     await idle()
-    await cancelled(keeping)
+    await cancel_and_wait(keeping)
     after = HealthHistory(file)
     after.observe(empty, START + 3 * PERIOD)
     after.observe(api.snapshot, START + 4 * PERIOD)
@@ -99,5 +99,5 @@ async def test_the_file_is_written_only_if_the_history_has_changed(tmp_path: Pat
     await api.service.CreateService(control_pb2.CreateServiceRequest(spec=web()), CONTEXT)
     history.observe(api.snapshot, START)
     await asyncio.sleep(5 * PERIOD)
-    await cancelled(keeping)
+    await cancel_and_wait(keeping)
     assert write.call_count == 2

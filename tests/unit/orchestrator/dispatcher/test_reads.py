@@ -13,7 +13,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from swarm.errors import DeadlineExceeded, FailedPrecondition
 from swarm.rpc import reads
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.channels import open_channel, open_local
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import dispatcher_pb2 as dispatcher
@@ -108,7 +108,7 @@ async def asking(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterat
         leader, tls = swarm.managers["m1"], swarm.certificate("m1", types.NODE_ROLE_MANAGER)
         leader.others.append(await stack.enter_async_context(open_channel(swarm.managers["m2"].address, tls, "m2")))
         made = Asking(swarm, AgentReader(world.store, lambda _: to_port, leader.reads.ask))
-        stack.push_async_callback(cancelled, *(host.task for host in made.hosts.values()))
+        stack.push_async_callback(cancel_and_wait, *(host.task for host in made.hosts.values()))
         await until(lambda: all(host.client.connected_to for host in made.hosts.values()))
         yield made
 
@@ -236,7 +236,7 @@ async def test_the_port_takes_over_if_a_session_ends(asking: Asking) -> None:
 async def test_the_agents_stop_reading_if_the_caller_leaves(asking: Asking) -> None:
     reading = asyncio.create_task(asking.ask("wait", timeout=3600))
     await asking.until_waiting(1)
-    await cancelled(reading)
+    await cancel_and_wait(reading)
     await asking.until_waiting(0)
     assert not any(each.reads for manager in asking.swarm.managers.values() for each in manager.service.hub.sessions())
 

@@ -26,7 +26,7 @@ from swarm.buildkit.session_pb2_grpc import (
     add_FileSyncServicer_to_server,
 )
 from swarm.http.messages import RawStream
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 
 from orchestrator.docker_api.buildkit import tunnels
 
@@ -177,7 +177,9 @@ class Client:
             header = f"X-Docker-Expose-Session-Uuid: s-{ref}\r\n"
             back = await sessions.enter_async_context(upgraded(self._socket, "/session", header))
             for each in (back, Messages(channel, f"context-{ref}")):
-                sessions.push_async_callback(cancelled, asyncio.create_task(tunnels.serve(each, self._add_services)))
+                sessions.push_async_callback(
+                    cancel_and_wait, asyncio.create_task(tunnels.serve(each, self._add_services))
+                )
             return await self._solved(channel, ref, control.Exporter(Type=exporter, Attrs={"name": names}), attributes)
 
     async def build_as_before(self, **query: str) -> list[dict[str, Any]]:
@@ -189,7 +191,7 @@ class Client:
             writer.write(f"POST /build?{asked} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n".encode())
             answer = await reader.read()
             writer.close()
-            await cancelled(answering)
+            await cancel_and_wait(answering)
         return [json.loads(line) for line in answer.splitlines() if line.startswith(b"{")]
 
     async def _solved(

@@ -16,7 +16,7 @@ import pytest
 from swarm.buildkit.control_pb2 import StatusResponse
 from swarm.errors import FailedPrecondition, InternalError, from_rpc
 from swarm.http.server import HttpServer
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1.builds_pb2 import (
     BuildInput,
     BuildOptions,
@@ -207,7 +207,7 @@ async def test_a_build_ends_when_its_client_goes(images: Images, tmp_path: Path)
     building = asyncio.create_task(client(tmp_path, {}).build(target="endless"))
     async with asyncio.timeout(30):
         await images.waiting.wait()
-        await cancelled(building)
+        await cancel_and_wait(building)
         await images.ended.wait()
     assert building.cancelled()
 

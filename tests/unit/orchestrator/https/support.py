@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from swarm.clock import SystemClock
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.specs.https.routes import parse_route
 from swarm.v1 import types_pb2 as types
 from swarm.v1.site_certificates_pb2 import SiteCertificate
@@ -39,7 +39,7 @@ class Sites:
         async with asyncio.TaskGroup() as group:
             task = group.create_task(keeper.run())
             yield
-            await cancelled(task)
+            await cancel_and_wait(task)
 
     async def route(self, name: str, *routes: str) -> None:
         spec = types.ServiceSpec(name=name, routes=[parse_route(text, "route") for text in routes])

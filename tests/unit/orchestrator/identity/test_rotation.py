@@ -21,7 +21,7 @@ from swarm.errors import CertificateOutdated, FailedPrecondition, InvalidArgumen
 from swarm.identity.keys import check_issued, ders_of, new_key_and_request, pem_of
 from swarm.identity.peers import Role, TlsMaterial, check_authority
 from swarm.identity.tokens import new_secret, parse_token
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.channels import open_channel
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import control_pb2, types_pb2
@@ -240,4 +240,4 @@ async def test_the_leader_ends_the_rotation_after_a_failed_write(
     keeping = asyncio.create_task(keeper.run())
     await until(lambda: keeping.done() or not rotating(api.snapshot.cluster))
     assert not keeping.done() and commit.await_count == 2
-    await cancelled(keeping)
+    await cancel_and_wait(keeping)

@@ -8,7 +8,7 @@ import random
 import pytest
 from swarm.clock import Clock, SystemClock
 from swarm.errors import Unavailable
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.supervision import Supervisor
 
 from orchestrator.manager.bootstrap import ClusterLost
@@ -121,4 +121,4 @@ async def test_the_work_restarts_if_the_clock_is_set(step: float, restarts: bool
     clock.wall = lambda: clock.now + step
     await asyncio.sleep(10)
     assert recorder.events == ["prepare", "begin", *["end", "prepare", "begin"] * restarts]
-    await cancelled(running)
+    await cancel_and_wait(running)

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from itertools import dropwhile
 
 import pytest
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.channels import open_local
 from swarm.v1.control_pb2 import CreateNetworkRequest
 from swarm.v1.overview_pb2 import GetStatusRequest
@@ -59,7 +59,7 @@ async def test_each_loop_restarts_alone_and_is_reported(
             await stub.CreateNetwork(CreateNetworkRequest(spec=NetworkSpec(name="later")), timeout=TIMEOUT)
         await until(lambda: manager.store.snapshot().networks.by_name("later").subnet)
     finally:
-        await cancelled(running, grace_period=TIMEOUT)
+        await cancel_and_wait(running, grace_period=TIMEOUT)
     assert not seen_by_agent.failed_loops()
     supervisor.assert_failed_all_of("orchestrator/dispatcher/dispatcher.py")
     supervisor.assert_failed_all_of("orchestrator/manager/leadership.py")

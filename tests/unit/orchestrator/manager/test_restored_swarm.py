@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 from swarm.errors import FailedPrecondition
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1 import types_pb2 as types
 from swarm.v1.site_certificates_pb2 import SiteCertificate
 
@@ -94,7 +94,7 @@ async def test_backups_do_not_count_as_checked_while_no_node_is_ready() -> None:
     )
     await asyncio.sleep(60)
     assert not running.done()
-    await cancelled(running)
+    await cancel_and_wait(running)
     assert not world.store.snapshot().table(kinds.VOLUME)["v"].backup.checked_epoch
 
 

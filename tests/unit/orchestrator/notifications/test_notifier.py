@@ -19,7 +19,7 @@ from orchestrator.identity.membership import require_cluster
 from orchestrator.notifications.notifier import LEADERLESS_DELAY, Notifier
 from orchestrator.notifications.settling import DEBOUNCE_DELAY
 from orchestrator.store import Create, Update, copy_of, features
-from orchestrator.store.hidden import shown
+from orchestrator.store.hidden import without_hidden
 from tests.unit.orchestrator.api.support import CONTEXT, Api
 from tests.unit.orchestrator.findings.test_findings import service
 
@@ -161,7 +161,7 @@ async def test_a_team_hears_only_of_its_own_problems_whatever_other_receivers_do
     assert heard == [(URL, ["blog", "shop"]), ("https://shop.example/secret", ["shop"])]
     findings = (await api.overview.GetStatus(GetStatusRequest(), CONTEXT)).findings
     assert [(each.type, each.name) for each in findings if each.kind == "notifications"] == [("team", "blog")]
-    assert "secret" not in str(shown(api.snapshot.teams["shop"]))
+    assert "secret" not in str(without_hidden(api.snapshot.teams["shop"]))
 
     api.notifier = another_leader(api)
     assert await run_for(api, 200) == []

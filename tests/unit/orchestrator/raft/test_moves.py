@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 from swarm.errors import SwarmError
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 
 from orchestrator.manager.joining import Joining
 from tests.support.waiting import until
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.slow
 async def loops(lab: Lab) -> AsyncIterator[list[asyncio.Task[None]]]:
     running: list[asyncio.Task[None]] = []
     yield running
-    await cancelled(*running)
+    await cancel_and_wait(*running)
 
 
 async def start_all(lab: Lab, loops: list[asyncio.Task[None]], addresses: list[str], *, tell_first: bool) -> None:

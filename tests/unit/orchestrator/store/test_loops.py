@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Iterator
 
 import pytest
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1.stacks_pb2 import Stack, StackSpec
 from swarm.v1.store_pb2 import Command
 
@@ -42,6 +42,6 @@ async def test_an_error_a_change_or_a_removal_touches_only_its_own_job() -> None
     await until(lambda: list(supervisor.running) == ["blog"])
     assert supervisor.starts["blog"] == 1 and not supervisor.problems()
 
-    await cancelled(running)
+    await cancel_and_wait(running)
     assert not supervisor.running
     supervisor.assert_failed_all_of("orchestrator/store/jobs.py")

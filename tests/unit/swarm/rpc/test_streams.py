@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 import grpc
 import pytest
 from swarm.errors import Unavailable
-from swarm.rpc.streams import Pumped, start_call
+from swarm.rpc.streams import CancellableStream, start_call
 
 from tests.support.waiting import idle, until
 
@@ -16,7 +16,7 @@ async def test_values_then_the_end_again_and_again() -> None:
         yield 1
         yield 2
 
-    async with Pumped(numbers()) as pumped:
+    async with CancellableStream(numbers()) as pumped:
         assert [number async for number in pumped] == [1, 2]
         with pytest.raises(StopAsyncIteration):
             await anext(pumped)
@@ -27,7 +27,7 @@ async def test_a_failure_comes_after_the_values_before_it() -> None:
         yield 1
         raise ValueError("no more")
 
-    async with Pumped(failing()) as pumped:
+    async with CancellableStream(failing()) as pumped:
         assert await anext(pumped) == 1
         with pytest.raises(ValueError, match="no more"):
             await anext(pumped)
@@ -40,7 +40,7 @@ async def test_a_cancelled_wait_loses_nothing() -> None:
         await ready.wait()
         yield 1
 
-    async with Pumped(late()) as pumped:
+    async with CancellableStream(late()) as pumped:
         waiting = asyncio.ensure_future(pumped.__anext__())
         await idle()
         waiting.cancel()
@@ -62,7 +62,7 @@ async def test_closing_runs_the_clean_up_in_the_generators_own_task() -> None:
         finally:
             tasks.append(asyncio.current_task())
 
-    pumped = Pumped(careful())
+    pumped = CancellableStream(careful())
     assert await anext(pumped) == 1
     await pumped.close()
     assert len(tasks) == 2
@@ -77,7 +77,7 @@ async def test_the_next_step_begins_when_the_next_value_is_asked_for() -> None:
             yield number
             dealt_with.append(number)
 
-    async with Pumped(outbox()) as pumped:
+    async with CancellableStream(outbox()) as pumped:
         assert await anext(pumped) == 0
         await idle()
         assert dealt_with == []
@@ -92,7 +92,7 @@ async def test_closing_before_the_first_value_never_begins() -> None:
         begun.append(1)
         yield 1
 
-    async with Pumped(numbers()):
+    async with CancellableStream(numbers()):
         await idle()
     assert begun == []
 
@@ -105,7 +105,7 @@ async def test_a_generator_that_is_cancelled_by_what_it_waits_for_is_no_endless_
         yield 1
         raise asyncio.CancelledError
 
-    async with Pumped(cut_off()) as pumped:
+    async with CancellableStream(cut_off()) as pumped:
         assert await anext(pumped) == 1
         async with asyncio.timeout(20):
             with pytest.raises(Unavailable, match="was interrupted"):

@@ -19,7 +19,7 @@ import pytest
 from swarm.clock import SystemClock
 from swarm.errors import DeadlineExceeded, SwarmError
 from swarm.host.process import run
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1.copies_pb2 import CopyTransfer
 
 from agent.host import processes
@@ -138,7 +138,7 @@ async def test_a_copy_shows_the_moment_of_the_freeze(copying: Copying, disk: Pat
             assert not list((disk / "scratch").iterdir())
         assert not writing.done()
     finally:
-        await cancelled(writing)
+        await cancel_and_wait(writing)
 
 
 @pytest.fixture
@@ -161,7 +161,7 @@ async def test_busy_files_that_are_sent_after_the_thaw_show_the_same_moment(
             assert described(copying.copied) == writer.frozen
         assert not writing.done()
     finally:
-        await cancelled(writing)
+        await cancel_and_wait(writing)
 
 
 async def test_a_busy_file_may_have_become_anything_when_the_freeze_begins(copying: Copying, large: int) -> None:
@@ -278,7 +278,7 @@ async def test_a_backup_shows_the_moment_of_the_freeze(copying: Copying, disk: P
                 )
                 assert described(directory / "content") == writer.frozen
     finally:
-        await cancelled(writing)
+        await cancel_and_wait(writing)
 
 
 async def test_an_older_agent_gets_a_whole_capture(

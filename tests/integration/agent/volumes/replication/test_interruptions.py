@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 from swarm.errors import Unavailable
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1.copies_pb2 import CopyTransfer
 
 from agent.volumes import unfinished
@@ -51,7 +51,7 @@ async def stalled(copying: Copying, after: int, **target) -> AsyncIterator[async
             await until(lambda: sent > after)
             yield sending
         finally:
-            await cancelled(sending)
+            await cancel_and_wait(sending)
 
 
 async def interrupt(copying: Copying, after: int, kept: int, directory: str = "") -> Path:

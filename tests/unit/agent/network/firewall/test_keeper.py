@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from swarm.errors import FailedPrecondition
 from swarm.host.firewalls import BaseChain, base_chains
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1.types_pb2 import FirewallSettings
 
 from agent.network.firewall import firewalld, host, keeper
@@ -80,7 +80,7 @@ async def running(
         await firewall.restore()
         yield firewall
     finally:
-        await cancelled(task)
+        await cancel_and_wait(task)
 
 
 async def test_after_a_reboot_the_rules_return_without_a_manager(kernel: Kernel, tmp_path: Path) -> None:

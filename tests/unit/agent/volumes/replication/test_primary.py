@@ -12,7 +12,7 @@ import pytest
 from swarm.clock import SystemClock
 from swarm.errors import DeadlineExceeded, FailedPrecondition, Unavailable
 from swarm.names import superseded_volume
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import Backup, BackupRepository
@@ -75,7 +75,7 @@ async def test_a_volume_is_not_copied_any_more_once_its_removal_returns(
         await primaries.store.remove("data")
         assert ended.is_set() and not running.done()
     finally:
-        await cancelled(running)
+        await cancel_and_wait(running)
 
 
 @pytest.mark.parametrize("is_primary", [True, False])
@@ -99,7 +99,7 @@ async def test_both_ends_of_a_first_copy_are_measured(
     try:
         await until(lambda: reported() == [("data", (2 << 30) * is_primary)])
     finally:
-        await cancelled(running)
+        await cancel_and_wait(running)
 
 
 async def test_a_description_that_shows_a_passing_state_is_sent_again(tmp_path: Path) -> None:
@@ -116,7 +116,7 @@ async def test_a_description_that_shows_a_passing_state_is_sent_again(tmp_path: 
         primaries.changed()
         await until(lambda: primaries.report.called)
     finally:
-        await cancelled(running)
+        await cancel_and_wait(running)
 
 
 def test_a_volume_in_use_is_reported_ahead_of_its_copies_while_a_round_begins(tmp_path: Path) -> None:
@@ -142,7 +142,7 @@ async def test_a_freeze_counts_even_if_it_fails(tmp_path: Path, monkeypatch: pyt
         await asyncio.wait_for(failed.wait(), 10)
         assert primaries.held()[0].HasField("froze")
     finally:
-        await cancelled(running)
+        await cancel_and_wait(running)
 
 
 @pytest.mark.parametrize(
@@ -177,7 +177,7 @@ async def test_a_backup_is_not_ahead_of_a_copy_that_may_take_over(
         await asyncio.wait_for(volumes.BackUp(BackupRepository(volume="data"), None), 10)
         assert events == ["copy"] * expected + ["backup"]
     finally:
-        await cancelled(running)
+        await cancel_and_wait(running)
 
 
 async def test_a_missing_volume_does_not_stop_the_backups_of_its_set(
@@ -214,7 +214,7 @@ async def test_a_shutdown_makes_one_more_copy_whatever_came_of_the_last(
         await asyncio.wait_for(began.wait(), 10)
         assert await primaries.make_last_copies(30) == behind and not results
     finally:
-        await cancelled(running)
+        await cancel_and_wait(running)
 
 
 async def test_a_shutdown_needs_no_copy_after_the_last_round_of_a_move(
@@ -237,7 +237,7 @@ async def test_a_shutdown_needs_no_copy_after_the_last_round_of_a_move(
         may_end.set()
         assert await primaries.make_last_copies(10) == []
     finally:
-        await cancelled(running)
+        await cancel_and_wait(running)
 
 
 @pytest.mark.virtual_time
@@ -257,7 +257,7 @@ async def test_a_failed_activation_is_repeated_only_after_a_pause(
         assert caplog.text.count("the volume data cannot be copied yet") == 1
         await until(primaries.mine)
     finally:
-        await cancelled(running)
+        await cancel_and_wait(running)
 
 
 @pytest.mark.virtual_time
@@ -276,7 +276,7 @@ async def test_a_move_that_was_given_up_sends_no_more(tmp_path: Path, monkeypatc
             await pace(10)
         assert primaries.held()[0].moved_bytes == 10
     finally:
-        await cancelled(running)
+        await cancel_and_wait(running)
 
 
 @pytest.mark.virtual_time
@@ -290,7 +290,7 @@ async def test_all_replaced_contents_are_reported_with_their_size(tmp_path: Path
             await asyncio.sleep(CHECK_INTERVAL)
             assert sum(each.size_bytes for each in primaries.used) == 100 * count
     finally:
-        await cancelled(running)
+        await cancel_and_wait(running)
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 from swarm.errors import ResourceExhausted, Unavailable
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
@@ -90,7 +90,7 @@ async def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator
     assert await node.during(30) == [BOTH]
     yield node
     assert not running.done()
-    await cancelled(running)
+    await cancel_and_wait(running)
 
 
 async def test_a_set_is_frozen_once_at_its_shortest_interval(node: Node) -> None:

@@ -13,7 +13,7 @@ import pytest
 from swarm.clock import timestamp
 from swarm.errors import InvalidArgument, NotFound
 from swarm.log_lines import lines_of
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.channels import open_local
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import control_pb2, node_pb2, types_pb2
@@ -416,7 +416,7 @@ async def test_lines_from_sessions_and_from_ports_are_merged_and_followed_withou
 
         following = asyncio.create_task(collect(made.stream(follow=True), lambda found: len(found) > 6))
         await until(lambda: made.agents["n1"].requests)
-        await cancelled(following)
+        await cancel_and_wait(following)
         (request,) = made.agents["n1"].requests
         assert request.follow
         assert request.since.ToNanoseconds() == 1001 * 10**9 + 1

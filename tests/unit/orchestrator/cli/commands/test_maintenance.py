@@ -94,7 +94,7 @@ def test_a_reboot_says_which_node_a_destination_is(
 ) -> None:
     reached: list[str] = []
     monkeypatch.setattr(rollout, "connected", lambda _: nullcontext({}))
-    monkeypatch.setattr(host, "look", lambda server: Mock(node_id=f"id-{server.name}"))
+    monkeypatch.setattr(host, "read_host", lambda server: Mock(node_id=f"id-{server.name}"))
     monkeypatch.setattr(rollout, "require_node", lambda *_: None)
     monkeypatch.setattr(reboot, "_run", lambda _context, _swarm, found, *_: reached.extend(found.servers))
     code = main.run(["--host", managers.host, "node", "reboot", "w1", "--ssh", ssh])
@@ -106,7 +106,7 @@ def test_a_given_host_must_prove_that_it_is_the_manager(
     managers: ServedApi, run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(rollout, "connected", lambda _: nullcontext({}))
-    monkeypatch.setattr(host, "look", lambda _: Mock(node_id="m1"))
+    monkeypatch.setattr(host, "read_host", lambda _: Mock(node_id="m1"))
     monkeypatch.setattr(rollout, "require_node", proof := Mock(side_effect=FailedPrecondition("it cannot prove that")))
     monkeypatch.setattr(reboot, "_run", rebooted := Mock())
     assert run("node", "reboot", "m1", "--ssh", "w1")[0] == 10 and not rebooted.called

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 from swarm.errors import InvalidArgument, PermissionDenied, Unavailable
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.specs.images.trust import rule_for, signer_of_key
 from swarm.v1 import control_pb2 as control
 from swarm.v1.trust_pb2 import TrustRuleSpec, Verification
@@ -150,7 +150,7 @@ def test_status_follows_the_rules_and_their_signers(swarm: Swarm, agent: Agent) 
     eventually(lambda: problems() == ["app:1 is not signed", "app:2 has the wrong signer"])
     swarm.run("trust rm app")
     eventually(lambda: not len(swarm.api.snapshot.table(kinds.VERIFIED_IMAGE)))
-    swarm.served.run(cancelled(verifying))
+    swarm.served.run(cancel_and_wait(verifying))
 
 
 def test_a_bad_rule_gets_one_sentence(swarm: Swarm, agent: Agent, tmp_path: Path) -> None:

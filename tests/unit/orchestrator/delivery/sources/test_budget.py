@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1.sources_pb2 import Source
 
 from orchestrator.delivery.sources import budget
@@ -31,7 +31,7 @@ async def leading(kept: Workspaces) -> AsyncIterator[asyncio.Task[None]]:
     task = asyncio.create_task(kept.run())
     await idle()
     yield task
-    await cancelled(task)
+    await cancel_and_wait(task)
 
 
 def write(workspace: Workspace, text: str) -> None:
@@ -60,7 +60,7 @@ async def test_existing_sources_with_the_newest_commits_keep_their_workspaces(ke
 async def test_nothing_stays_after_a_lost_leadership(kept: Workspaces, leading, tmp_path: Path) -> None:
     fill(kept, "ab")
     with kept.lent("a"):
-        await cancelled(leading)
+        await cancel_and_wait(leading)
     assert [contents(kept, name) for name in "ab"] == ["", ""] and not any(tmp_path.iterdir())
 
 

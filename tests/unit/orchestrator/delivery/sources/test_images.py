@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 from swarm.errors import DeadlineExceeded, Unavailable
 from swarm.feature_levels import RESTORED_LABEL
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import RELEASE_STATE_WAITING
 
@@ -52,7 +52,7 @@ def following(swarm: Swarm, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     loop = swarm.served.run(start())
     yield
     assert not loop.done()
-    swarm.served.run(cancelled(loop))
+    swarm.served.run(cancel_and_wait(loop))
 
 
 def digests(swarm: Swarm) -> list[str]:

@@ -79,4 +79,4 @@ async def test_who_does_not_notice_is_cancelled_again() -> None:
     tasks = [asyncio.create_task(deaf(times)) for times in (1, 3)]
     await idle()
     async with asyncio.timeout(20):
-        assert await cancellation.cancelled(*tasks, grace_period=0.05) == ["over", "over"]
+        assert await cancellation.cancel_and_wait(*tasks, grace_period=0.05) == ["over", "over"]

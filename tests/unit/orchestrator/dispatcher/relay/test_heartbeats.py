@@ -10,7 +10,7 @@ from typing import Any
 from unittest.mock import MagicMock, Mock
 
 import pytest
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
 from orchestrator.dispatcher.liveness import relay_interval
@@ -57,4 +57,4 @@ async def test_a_follower_relays_nodes_soon_and_is_otherwise_quiet(is_quiet, gap
     relay.alive("n1")
     await asyncio.sleep(INTERVAL)
     assert beats[-1][1] == ["n1"]
-    await cancelled(running)
+    await cancel_and_wait(running)

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 from swarm.names import NO_PROXY
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1 import types_pb2 as types
 from swarm.v1.system_pb2 import Running
 
@@ -74,4 +74,4 @@ async def test_a_manager_is_lost_since_this_one_last_reached_it() -> None:
     await asyncio.sleep(30)
     found = all_findings(swarm(*three()), observer.observed(), clock.wall())
     assert {each.name: each.since.seconds for each in found} == {"m2": NOW, "m3": 0}
-    await cancelled(watching)
+    await cancel_and_wait(watching)

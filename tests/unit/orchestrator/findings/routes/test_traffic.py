@@ -8,7 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 from swarm.clock import timestamp
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.traffic import WINDOW
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
@@ -72,7 +72,7 @@ async def test_a_busy_service_is_judged_by_its_newest_responses(per_second: floa
     assert not any(each.is_mostly for each in observer.observed().failing.values())
     await asyncio.sleep(2)
     assert observer.observed().failing["db"].is_mostly
-    await cancelled(watching)
+    await cancel_and_wait(watching)
 
 
 @pytest.mark.virtual_time
@@ -87,7 +87,7 @@ async def test_a_follower_asks_rarely_while_all_is_well(leader_id: str, bad: int
 
     watching = asyncio.create_task(observer.watch_traffic(read))
     await asyncio.sleep(59)
-    await cancelled(watching)
+    await cancel_and_wait(watching)
     assert windows.count(WINDOW) == rounds
 
 
@@ -109,7 +109,7 @@ async def reports(share: float, seconds: float, *, closes: bool = False, default
         await asyncio.sleep(1)
         for each in traffic_findings(snapshot, observer.observed().failing):
             found[second] = each
-    await cancelled(watching)
+    await cancel_and_wait(watching)
     return found
 
 

@@ -11,7 +11,7 @@ from swarm.v1.users_pb2 import Credential, IdentityProvider, JobTrust, Rights, U
 
 from orchestrator.identity.users import credentials, logins
 from orchestrator.identity.users.credentials import DAY, HOUR, MAX_PER_TYPE
-from orchestrator.identity.users.rights import MAX_BEHIND, check_informed, with_rights
+from orchestrator.identity.users.rights import MAX_BEHIND, check_rights_are_current, with_rights
 from orchestrator.identity.users.specs import check_user_name
 from orchestrator.store import Create, Remove, kinds
 from orchestrator.wording.users import standing_of
@@ -119,8 +119,8 @@ async def test_a_manager_that_is_behind_sends_users_elsewhere(api: Api) -> None:
     with pytest.raises(Unauthenticated):
         with_rights(api.snapshot, replace(peer, session_index=api.snapshot.index), 0)
     with pytest.raises(Unavailable):
-        check_informed(peer, MAX_BEHIND + 1)
-    check_informed(LOCAL_PEER, DAY)
+        check_rights_are_current(peer, MAX_BEHIND + 1)
+    check_rights_are_current(LOCAL_PEER, DAY)
 
 
 async def test_a_name_from_a_provider_never_leads_to_another_user(api: Api) -> None:

@@ -37,7 +37,7 @@ def is_required(root: Path) -> bool:
             script = script.replace(f" {path}", f" {root}{path}")
         return Mock(out=subprocess.run(["sh", "-ec", script], capture_output=True, text=True, check=True).stdout)
 
-    return boots.look(Mock(run=run)).is_required
+    return boots.read_boot(Mock(run=run)).is_required
 
 
 def test_a_new_kernel_needs_no_marker(tmp_path: Path) -> None:

@@ -34,7 +34,7 @@ class Site:
     def _unready(self) -> list[str]:
         return [name for name in self.rebooted if self._age(name) < self.serving_after]
 
-    def look(self, name: str) -> Boot:
+    def read_boot(self, name: str) -> Boot:
         if OFF <= self._age(name) < BOOTED:
             raise Unavailable("no route")
         has_booted = name in self.rebooted and self._age(name) >= BOOTED
@@ -63,7 +63,7 @@ class Site:
             raise KeyboardInterrupt
 
     def run(self, *accepted: str, force: bool = False) -> None:
-        found, servers = {name: self.look(name) for name in "abc"}, {name: name for name in "abc"}
+        found, servers = {name: self.read_boot(name) for name in "abc"}, {name: name for name in "abc"}
         waiter = Waiter(lambda *_: None, 100, lambda: self.now, self.sleep)
         work = Reboots(servers, found, self.state, lambda _: self.forecast, accepted, waiter, "key", force)
         work.run(in_order(NODES, found, if_required=False))
@@ -74,7 +74,7 @@ def site(monkeypatch: pytest.MonkeyPatch) -> Site:
     made = Site()
     monkeypatch.setattr(reboots, "boots", made)
     monkeypatch.setattr(reboots.host, "unlock", lambda name, key: made.locked.discard(name))
-    monkeypatch.setattr(reboots.host, "look", lambda name: Host(name, "1", "1"))
+    monkeypatch.setattr(reboots.host, "read_host", lambda name: Host(name, "1", "1"))
     return made
 
 

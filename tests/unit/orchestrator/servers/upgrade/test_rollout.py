@@ -26,7 +26,7 @@ class Site:
         self.upgraded: list[str] = []
         self.down: list[str] = []
         monkeypatch.setattr(
-            host, "look", lambda server: state(NAMES, upgraded=self.upgraded, down=self.down)[1][server.name]
+            host, "read_host", lambda server: state(NAMES, upgraded=self.upgraded, down=self.down)[1][server.name]
         )
 
     def read(self) -> Swarm:

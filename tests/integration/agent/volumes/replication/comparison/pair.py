@@ -13,7 +13,7 @@ from unittest.mock import Mock
 
 from swarm.clock import SystemClock
 from swarm.names import is_superseded_volume
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.channels import open_channel
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import dispatcher_pb2 as dispatcher
@@ -74,7 +74,7 @@ class Agent:
         self.running = asyncio.create_task(self.primaries.run())
 
     async def stop(self) -> None:
-        (outcome,) = await cancelled(self.running)
+        (outcome,) = await cancel_and_wait(self.running)
         await self._server.stop()
         assert isinstance(outcome, asyncio.CancelledError), outcome
 

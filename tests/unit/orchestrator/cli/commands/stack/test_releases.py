@@ -16,7 +16,7 @@ import pytest
 from swarm.errors import Conflict, InvalidArgument, NotFound, ResourceExhausted
 from swarm.feature_levels import known_to_nodes
 from swarm.names import STACK_LABEL
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.builds_pb2 import BuildResult
@@ -122,7 +122,7 @@ def swarm(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Iterator[Swarm]
         made = Swarm(served, tmp_path, capsys)
         work = served.run(made.start())
         yield made
-        served.run(cancelled(work))
+        served.run(cancel_and_wait(work))
 
 
 def test_a_failed_release_names_its_cause_and_changes_nothing(swarm: Swarm) -> None:

@@ -10,7 +10,7 @@ import pytest
 from swarm.clock import timestamp
 from swarm.errors import AlreadyExists, NotFound, PermissionDenied, SwarmError
 from swarm.names import STACK_LABEL
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.specs.storage.backup_sets import as_tags
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import Backup, RestoreStackRequest, VolumeTransfer
@@ -177,7 +177,7 @@ def test_the_leader_checks_again_when_the_backups_have_arrived(swarm: Swarm, mon
     try:
         eventually(lambda: stack_named(swarm.api.snapshot, "s").restore.error)
     finally:
-        swarm.served.run(cancelled(leading))
+        swarm.served.run(cancel_and_wait(leading))
     restore = stack_named(swarm.api.snapshot, "s").restore
     assert restore.stage == StackRestore.STAGE_FETCHING and "port 8080/tcp" in restore.error
     assert not any(service.stopped for service in swarm.api.snapshot.services)

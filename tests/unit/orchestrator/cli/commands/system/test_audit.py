@@ -15,7 +15,7 @@ from swarm.errors import FailedPrecondition, InvalidArgument, Unavailable
 from swarm.identity.authorization import ALLOWED
 from swarm.identity.peers import Role
 from swarm.packing import packed
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1.audit_pb2 import Actor, AuditRecord
 from swarm.v1.console_pb2 import CreateSiteCodeRequest
 from swarm.v1.control_pb2 import CheckImagesRequest, CreateObjectRequest
@@ -133,7 +133,7 @@ async def test_a_flood_of_refusals_is_counted_in_few_entries_also_through_an_ele
         queue.add(AuditRecord(type="refusal", target=str(number)))
         await asyncio.sleep(2 * LONG_PAUSE / 1000)
     queue.add(AuditRecord(type="access", action="exec"))
-    await cancelled(running)
+    await cancel_and_wait(running)
     await queue.flush()
     batches = [call.args[0] for call in send.call_args_list[1:]]
     assert max(map(len, batches)) <= MAX_REFUSALS + 2 and batches[-1][-1].action == "exec"
