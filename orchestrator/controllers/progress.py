@@ -10,6 +10,7 @@ The managers decide this, so that clients need no copy of the rules for restarts
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -69,6 +70,7 @@ from orchestrator.store.states import is_ended, is_healthy, is_live, is_unplacea
 from orchestrator.store.task_table import slot_key
 
 MAX_EXAMINED = 100  # slots with the newest troubled tasks; one reason is enough
+_CLAUSE_END = re.compile(r"[.;] ")
 MAX_PROBLEM = 300  # characters; short because lists show a problem for each service
 _FAILED_UPDATES = {
     UPDATE_STATE_PAUSED: (OUTCOME_PAUSED, "the update of service {} is paused"),
@@ -148,8 +150,15 @@ class TaskCounts:
                 continue
             replaced = task is not current and current.consecutive_failures > 0
             if text := _problem_of(task) if task is current or replaced else "":
-                return text[:MAX_PROBLEM]
+                return _shortened(text)
         return ""
+
+
+def _shortened(problem: str) -> str:
+    """Leaves out the advice of a long problem, because half of a command or of its warning could do harm. `status` has it."""
+    if len(problem) > MAX_PROBLEM and "swarmctl " in problem:
+        problem = _CLAUSE_END.split(problem.partition("swarmctl ")[0])[0]
+    return problem[:MAX_PROBLEM]
 
 
 def _age(task: Task) -> int:

@@ -13,6 +13,7 @@ from swarm.v1.control_pb2 import RestoreStackRequest
 
 from orchestrator.api.restores.plan import plan_restore
 from orchestrator.cli import main as program
+from orchestrator.controllers.progress import MAX_PROBLEM, TaskCounts
 from orchestrator.controllers.volumes.backup_sets import groups
 from orchestrator.store import kinds
 from tests.simulation.advice.cases import Advice, advised, change, follows, found, lose, opened
@@ -150,6 +151,14 @@ def test_a_lost_member_is_replaced_by_an_empty_one(user: User, finding: str, fil
     Advice(user.terminal, waits.advice).enter(command, NODE=spare)
     user.world.run(60)
     assert len(user.hosts()) == 3 and not found(user.terminal, finding)
+
+
+def test_a_list_shows_no_half_of_long_advice(user: User) -> None:
+    user.deploy(with_slots())
+    lose(user.world, max(user.hosts()))
+    (service,) = user.world.snapshot.services
+    problem = TaskCounts(user.world.snapshot).problem(service)
+    assert 0 < len(problem) < MAX_PROBLEM and "swarmctl" not in problem
 
 
 @follows("service:no-majority")
