@@ -35,7 +35,7 @@ def watched_progress(
     # Clients of the first release do not send `before`. They determine by themselves how earlier updates ended.
     before = request.before if request.HasField("before") else service.update_status
     if request.version:
-        return measure_own(snapshot, change_at(service, request.version), before, now)
+        return measure_own(snapshot, change_at(service, request.version, request.revision_id), before, now)
     release = snapshot.releases.numbered(service.spec.labels.get(STACK_LABEL, ""), request.release)
     if release is None:
         return measure(snapshot, service, before, now)

@@ -54,9 +54,13 @@ class OwnChange:
         return bool(differing & self.settings - settings_of(self.later))
 
 
-def change_at(service: Service, version: int) -> OwnChange:
-    """The change of the command that left the service at `version`. If that wrote nothing, it joins the change before."""
-    own = _last_before(service, version) or Edit()
+def change_at(service: Service, version: int, revision_id: str = "") -> OwnChange:
+    """The change of the command that left the service at `version`, and at `revision_id` if that is known.
+
+    A command that changed no setting joins the change before it, unless a rollback had replaced that one's revision."""
+    own = _last_before(service, version)
+    if own is None or revision_id not in ("", own.revision_id):
+        own = Edit()
     later = [edit for edit in service.edits if edit.index >= version]
     return OwnChange(service, own.revision_id, frozenset(own.settings), later)
 

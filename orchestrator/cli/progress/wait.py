@@ -94,7 +94,12 @@ def wait(
     tracker, name = Tracker(canary=canary), service.spec.name
     shown = display(quiet)
     request = control.WatchServiceRequest(
-        reference=service.id, before=service.update_status, canary=canary, version=version, release=release
+        reference=service.id,
+        before=service.update_status,
+        canary=canary,
+        version=version,
+        revision_id=service.revision_id if version else "",
+        release=release,
     )
 
     def explain() -> None:

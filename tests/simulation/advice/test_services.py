@@ -22,6 +22,7 @@ from tests.simulation.advice.cases import (
     cases_of,
     change,
     check,
+    follows,
     lose,
     opened,
     start,
@@ -162,11 +163,18 @@ def the_update_of_a_stack_is_paused() -> World:
     return world
 
 
-@case("service:rolled-back", "service update")
-def an_update_was_rolled_back() -> World:
+@follows("service:rolled-back")
+def test_staying_with_the_version_that_runs_replaces_no_task(finding: str) -> None:
     world = swarm()
-    world.update_service(start(world, routed_spec(2)), image("crashing"))
-    return world
+    web = start(world, routed_spec(2))
+    with opened(world) as terminal:
+        terminal.enter("swarmctl service update web")  # pins the image, or else the advice would be a real update
+        world.update_service(web, image("crashing"))
+        world.run(30)
+        tasks = {task.id for task in world.serving(web)}
+        with advised(terminal, finding) as advice:
+            advice.enter("service update")
+        assert {task.id for task in world.serving(web)} == tasks
 
 
 class Registry(World):

@@ -76,3 +76,15 @@ def test_if_failed_takes_no_release(swarm: Swarm) -> None:
     swarm.deploy(COMPOSE)
     assert "no failed deployment" in swarm.run("stack rollback --if-failed s")
     assert "without --to" in swarm.run("stack rollback --if-failed --to 1 s", 2)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("by_release", [False, True])
+def test_a_command_that_changes_nothing_does_not_answer_for_an_undone_change(swarm: Swarm, by_release: bool) -> None:
+    swarm.deploy(COMPOSE)
+    if by_release:
+        swarm.deploy(COMPOSE.replace("web:1", "bad"), code=7)
+    else:
+        swarm.run("service update -q --update-failure-action rollback --image bad s_web", 7)
+    for command in ("update s_web", "update --image web:1 s_web", "scale s_web=1"):
+        assert "converged" in swarm.run(f"service {command}")
