@@ -89,8 +89,9 @@ class Field(Setting):
             getattr(owner, name).CopyFrom(value)
         elif isinstance(value, list):
             held = getattr(owner, name)
-            del held[:]
-            held.extend(value)
+            if list(held) != value:  # any write creates the message around the list, and that would replace the tasks
+                del held[:]
+                held.extend(value)
         else:
             setattr(owner, name, value)
 

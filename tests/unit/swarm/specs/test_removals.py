@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 
 import pytest
-from swarm.errors import FailedPrecondition
+from swarm.errors import FailedPrecondition, SwarmError
 from swarm.specs.services import changed_spec, flags, new_spec
 from swarm.specs.syntax.setting import SettingContext
 
@@ -47,6 +47,20 @@ def test_the_warning_ends_with_the_form_that_matches(flag, added, word):
     assert same == spec and warning.startswith(f"--{flag}-rm {word} matches nothing; ")
     changed, warnings = removed(spec, flag, shlex.split(warning.removesuffix("?"))[-1])
     assert changed != spec and not warnings
+
+
+@pytest.mark.parametrize(
+    ("flag", "word"),
+    [*((flag, word) for flag, _, word in MISTAKES), ("publish", "80"), ("network", "net"), ("domain", "a.test")],
+)
+def test_a_removal_leaves_a_service_without_such_settings_equal(flag, word):
+    spec = new_spec("web", (), {}, SettingContext())
+    try:
+        same, warnings = removed(spec, flag, word)
+    except SwarmError as error:
+        assert flag in ("publish", "network", "domain"), error
+    else:
+        assert same == spec and warnings
 
 
 def test_each_flag_warns_or_refuses():
