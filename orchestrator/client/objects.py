@@ -153,10 +153,14 @@ def spec_to_change(managers: Caller[ControlStub], service: types.Service, *, can
     return spec
 
 
-def roll_back(managers: Caller[ControlStub], reference: str, *, revision: int = 0, dry_run: bool = False) -> Changed:
-    """Returns a service to its previous revision, or to the given one."""
+def roll_back(
+    managers: Caller[ControlStub], reference: str, *, revision: int = 0, dry_run: bool = False, if_failed: bool = False
+) -> Changed:
+    """Returns a service to its previous revision, or to the given one. `if_failed`: only after the user's failed change."""
     read = get_service(managers, reference) if dry_run else types.Service()
-    request = control.UpdateServiceRequest(reference=reference, rollback=True, revision=revision, dry_run=dry_run)
+    request = control.UpdateServiceRequest(
+        reference=reference, rollback=True, revision=revision, dry_run=dry_run, if_failed=if_failed
+    )
     return Changed(read, managers.call(lambda stub: stub.UpdateService, request))
 
 

@@ -22,6 +22,7 @@ from orchestrator.services.edits import (
     OwnChange,
     change_at,
     forget_failures,
+    is_failure_undone,
     own_failure,
     settings_of,
     settings_of_others,
@@ -180,6 +181,16 @@ def undo_own_failure(
         undone = update_service(snapshot, service, spec, service.meta.version, ids=ids)
     kept = [f"service {name} keeps the changes of other commands"] if spec != restored else []
     return Admitted(undone.changes, [*undone.warnings, *kept])
+
+
+def without_failure(snapshot: Snapshot, service: types_pb2.Service, user: str, now: float) -> Admitted | None:
+    """The result of `rollback --if-failed`, if the user has no failed change to undo. None otherwise."""
+    name, failed = service.spec.name, own_failure(service, user, now)
+    if failed is None:
+        return Admitted([], [f"you have no failed change of service {name} to undo, so it stays as it is"])
+    if is_failure_undone(snapshot, service, failed):
+        return Admitted([], [f"your last change of service {name} was rolled back already"])
+    return None
 
 
 def _why_nothing_is_left(snapshot: Snapshot, own: OwnChange, failed: types_pb2.Edit) -> str:

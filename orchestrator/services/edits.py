@@ -166,6 +166,20 @@ def own_failure(service: Service, user: str, now: float) -> Edit | None:
     return next((edit for edit in failed if now < seconds_of(edit.failed_at) + FAILURE_MEMORY), None)
 
 
+def is_failure_undone(snapshot: Snapshot, service: Service, failed: Edit) -> bool:
+    return change_at(service, failed.index + 1).is_undone(snapshot)
+
+
+def forget_undone_failure(snapshot: Snapshot, service: Service, user: str, now: float) -> list[Change]:
+    """After a rollback of the user that was refused or had nothing to do. Their next one is an ordinary rollback."""
+    failed = own_failure(service, user, now)
+    if failed is None or not is_failure_undone(snapshot, service, failed):
+        return []
+    changed = copy_of(service)
+    forget_failures(changed, user)
+    return [Update(changed)]
+
+
 def forget_failures(service: Service, user: str) -> None:
     """Changes `service`, which must be a copy."""
     for edit in service.edits:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
 from functools import partial
 
 from swarm.audit.calls import acting_for, current_call
@@ -49,7 +50,7 @@ from orchestrator.objects.networks import create_network
 from orchestrator.queries.lookup import find_service
 from orchestrator.services import changes as services
 from orchestrator.services.canaries import as_promoted
-from orchestrator.services.edits import note_failure
+from orchestrator.services.edits import forget_undone_failure, note_failure
 from orchestrator.services.gate import Admitted
 from orchestrator.services.guard_warnings import removal_warnings
 from orchestrator.services.routes import check_routes, check_secrets, release_routes
@@ -141,6 +142,15 @@ class ServiceCalls(TrustCalls):
         user = (current_call().actor or Actor()).user
         if request.failed_version:
             return await self._note_failure(request, user)
+        try:
+            return await self._update_service(request, user)
+        finally:
+            if request.rollback and not request.dry_run:
+                await self._forget_undone_failure(request.reference, user)
+
+    async def _update_service(
+        self, request: control_pb2.UpdateServiceRequest, user: str
+    ) -> control_pb2.UpdateServiceResponse:
         warnings = self._check_login(request)
         if request.take_routes and (request.rollback or request.promote or not request.version):
             raise InvalidArgument("take_routes: only an update with a spec and a version can take routes")
@@ -180,6 +190,14 @@ class ServiceCalls(TrustCalls):
             with acting_for(Actor()):  # it changes no setting, so the audit log must not show an update
                 await self._write(types_pb2.Service, request.request_id, decide)
         return control_pb2.UpdateServiceResponse(service=find_service(self.store.snapshot(), request.reference))
+
+    async def _forget_undone_failure(self, reference: str, user: str) -> None:
+        def decide(snapshot: Snapshot) -> list[Change]:
+            return forget_undone_failure(snapshot, find_service(snapshot, reference), user, self.clock.wall())
+
+        with suppress(SwarmError), acting_for(Actor()):  # the caller needs the result of the rollback
+            if decide(self.store.snapshot()):
+                await self._write(types_pb2.Service, self.ids(), decide)
 
     async def SetServiceStopped(
         self, request: control_pb2.SetServiceStoppedRequest, context: Context

@@ -26,6 +26,7 @@ from orchestrator.services.changes import (
     scale_sidecars,
     undo_own_failure,
     update_service,
+    without_failure,
 )
 from orchestrator.services.edits import with_edits
 from orchestrator.services.gate import Admitted
@@ -55,10 +56,12 @@ def change_service(
 ) -> Admitted:
     """The changes for an UpdateService request. It asks for a rollback, a promotion, a new spec, or only other replicas."""
     service = find(snapshot, kinds.SERVICE, request.reference)
-    undone = None
+    if request.if_failed and (request.revision or not request.rollback):
+        raise InvalidArgument("--if-failed rolls back to what ran before your failed change; give it without --to")
+    undone = without_failure(snapshot, service, user, now) if request.if_failed else None
     if request.rollback and not request.revision:
         check_updatable(service, request.version or service.meta.version)
-        undone = undo_own_failure(snapshot, service, user, now, ids=ids)
+        undone = undone or undo_own_failure(snapshot, service, user, now, ids=ids)
     changes, warnings = undone or _change(snapshot, service, request, now, ids)
     written = (each.object for each in changes if isinstance(each, Update) and each.object.id == service.id)
     changed = next((each for each in written if isinstance(each, types_pb2.Service)), service)

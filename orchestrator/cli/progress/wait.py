@@ -65,11 +65,17 @@ def wait_for_own(managers: Caller[ControlStub], service: types.Service, *, quiet
     try:
         wait(managers, service, quiet=quiet, timeout=timeout, version=service.meta.version)
     except (NotConverged, Overtaken):
-        if service.edits:
+        if service.edits and not _repeats_finished_update(service):
             request = control.UpdateServiceRequest(reference=service.id, failed_version=service.meta.version)
             with contextlib.suppress(SwarmError):  # the user needs the first error
                 managers.call(lambda stub: stub.UpdateService, request, timeout=REPORT_TIMEOUT)
         raise
+
+
+def _repeats_finished_update(service: types.Service) -> bool:
+    """Whether the last change had replaced all tasks before this command. That change is not what has failed."""
+    last = service.edits[-1]
+    return service.update_status.state == types.UPDATE_STATE_COMPLETED and last.revision_id != last.served_revision_id
 
 
 def wait(

@@ -67,6 +67,9 @@ class RollbackFlags(WaitFlags):
     to: Annotated[
         int | None, typer.Option("--to", metavar="REVISION", min=1, help="As in `service history` (default: previous)")
     ] = None
+    if_failed: Annotated[
+        bool, typer.Option("--if-failed", help="Undo only your last change, and only if it has failed")
+    ] = False
     dry_run: Annotated[bool, typer.Option("--dry-run", help=DRY_RUN)] = False
 
 
@@ -76,11 +79,13 @@ def rollback(context: typer.Context, service: Service, *, options: RollbackFlags
     wait_seconds(options)  # reports an invalid --wait-timeout before anything changes
     managers = session(context).control()
     before = get_service(managers, service)
-    changed = roll_back(managers, service, revision=options.to or 0, dry_run=options.dry_run)
+    changed = roll_back(
+        managers, service, revision=options.to or 0, dry_run=options.dry_run, if_failed=options.if_failed
+    )
     show_warnings(changed.response.warnings)
     after = changed.response.service
     is_unchanged = (after.revision_id, after.canary) == (before.revision_id, before.canary)
-    if is_unchanged and after.update_status.state not in _OF_ROLLBACK:
+    if is_unchanged and (options.if_failed or after.update_status.state not in _OF_ROLLBACK):
         options = replace(options, detach=True)  # it must not answer for the update of another command
     finish(managers, service, changed, options, dry_run=options.dry_run)
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 
 from orchestrator.cli.progress import wait
@@ -88,3 +90,42 @@ def test_a_command_that_changes_nothing_does_not_answer_for_an_undone_change(swa
         swarm.run("service update -q --update-failure-action rollback --image bad s_web", 7)
     for command in ("update s_web", "update --image web:1 s_web", "scale s_web=1"):
         assert "converged" in swarm.run(f"service {command}")
+
+
+def test_if_failed_keeps_a_good_version_after_a_refused_update(swarm: Swarm) -> None:
+    swarm.deploy(COMPOSE)
+    swarm.run("service update -q --image web:2 s_web")
+    swarm.run("service update --limit-memory lots s_web", 2)
+    assert "no failed change" in swarm.run("service rollback --if-failed s_web")
+    assert "without --to" in swarm.run("service rollback --if-failed --to 1 s_web", 2)
+    assert container(swarm).image == "web:2"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("action", ["pause", "rollback"])
+def test_if_failed_undoes_a_failed_update_once(swarm: Swarm, action: str) -> None:
+    swarm.deploy(COMPOSE)
+    swarm.run(f"service update -q --update-failure-action {action} --image web:2 s_web")
+    swarm.run("service update -q --image bad s_web", 7)
+    for _ in range(2):
+        swarm.run("service rollback -q --if-failed s_web")
+        assert container(swarm).image == "web:2"
+
+
+@pytest.mark.slow
+def test_if_failed_keeps_a_good_version_after_a_failed_command_that_changed_nothing(swarm: Swarm, monkeypatch) -> None:
+    swarm.deploy(COMPOSE)
+    swarm.run("service update -q --image web:2 s_web")
+    with monkeypatch.context() as patched:
+        patched.setattr(wait, "wait", Mock(side_effect=wait.NotConverged("a node is lost")))
+        swarm.run("service update -q --image web:2 s_web", 7)
+    swarm.run("service rollback -q --if-failed s_web")
+    assert container(swarm).image == "web:2"
+
+
+@pytest.mark.slow
+def test_a_refused_rollback_does_not_disarm_the_next_one(swarm: Swarm) -> None:
+    swarm.deploy(COMPOSE)
+    swarm.run("service update -q --update-failure-action rollback --image bad s_web", 7)
+    swarm.run("service rollback -q s_web", 10)
+    assert not any(edit.HasField("failed_at") for edit in swarm.api.snapshot.services.by_name("s_web").edits)
