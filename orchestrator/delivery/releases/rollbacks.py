@@ -17,7 +17,7 @@ from swarm.v1.stacks_pb2 import Release
 from orchestrator.delivery.releases.contents import by_name, captured, current_objects, differences, stack_of
 from orchestrator.delivery.releases.data import downgrade_warnings, fallback_of, with_version
 from orchestrator.delivery.releases.history import History, end
-from orchestrator.delivery.releases.later_edits import kept_since
+from orchestrator.delivery.releases.later_edits import LaterEdits, kept_since
 from orchestrator.delivery.releases.left_data import left_data
 from orchestrator.delivery.releases.options import ReleaseOptions
 from orchestrator.delivery.releases.scope import keep_objects, named_by, spare, taken_from
@@ -190,7 +190,7 @@ def _add(history: History, release: Release, stack: Stack, spared: Collection[st
     if release.source == stacks.RELEASE_SOURCE_ROLLBACK:
         for each in left_data(snapshot, stack, prune=True):
             release.warnings.append(f"the rollback changes which data is live: {each}")
-    release.warnings.extend(_password_warnings(stack, running))
+    release.warnings.extend(_password_warnings(LaterEdits(snapshot, release, stack).kept(), running))
     return history.add(release, stack)
 
 

@@ -99,6 +99,8 @@ def test_the_rollback_of_a_failed_release_keeps_what_a_colleague_has_changed(wor
     assert (world.service("worker").spec, world.task_ids("worker")) == (spec, tasks)
     assert world.snapshot.table(kinds.SECRET).by_name("shop_key").spec.data == b"fresh"
     assert "bob changed replicas, variable FIX of service shop_worker" in "".join(world.releases[-1].warnings)
+    warnings = "".join(warning for release in world.releases for warning in release.warnings)
+    assert "keeps the newer content of shop_key" in warnings and "brings back" not in warnings
     drifted = drift(stack_of(world.snapshot, world.releases[-1]), captured(world.snapshot, "shop"))
     assert {"worker", "secret key"} <= set(drifted)
     world.ask(roll_back)
