@@ -130,8 +130,17 @@ class Follower:
             self._print_error(release.failed_service, error)
         if release.state == stacks.RELEASE_STATE_ROLLED_BACK:
             self._follow_rollback()
+        elif self._errors and has_served(release):
+            self._note_what_stays()
         if first := next(iter(self._errors.values()), None):
             raise typer.Exit(first.exit_code)
+
+    def _note_what_stays(self) -> None:
+        """The command fails because of services that the release did not change."""
+        release = self._release
+        if changed := [each.name for each in release.services if each.decides and each.name not in self._errors]:
+            output.note(f"Release {release.number} has updated {some_of(changed)}, and that stays.")
+            output.note(f"Nothing rolls back, because the release did not change {some_of(list(self._errors))}.")
 
     def _follow_rollback(self) -> None:
         """Also follows the next one, if the rollback breaks a service."""

@@ -514,3 +514,14 @@ def test_a_deployment_ends_with_the_forecast_of_its_stack(swarm: Swarm) -> None:
     swarm.run("service create --quiet --update-monitor 1ms --name other web:1")
     assert "Forecast: without host1, s_web" in swarm.deploy(COMPOSE, "")
     assert "Forecast" not in swarm.deploy(SECOND, "--quiet")
+
+
+@pytest.mark.slow
+def test_a_deployment_that_fails_for_an_unchanged_service_says_what_stays(swarm: Swarm) -> None:
+    files = COMPOSE.replace("&quick {", "&quick {restart_policy: {condition: none}, ")
+    swarm.deploy(files)
+    (task,) = (each for each in swarm.api.snapshot.tasks if each.service_name == "s_worker")
+    swarm.served.commit([SetTaskStatus(task.id, types.TaskStatus(state=types.TASK_STATE_FAILED))])
+    printed = swarm.deploy(files.replace("web:1", "web:2"), code=7)
+    assert "Release 2 has updated s_web, and that stays" in printed and "did not change s_worker" in printed
+    assert swarm.images() == {"web:2"}
