@@ -38,7 +38,8 @@ def _waiting_for(snapshot: Snapshot, release: Release, now: float) -> str:
     for entry in release.services:
         service = snapshot.services.get(entry.id)
         if service and entry.decides and measure(snapshot, service, entry.before, now).outcome != OUTCOME_CONVERGED:
-            return f"waits for {stall_reason(snapshot, service, now) or entry.name}"
+            reason = stall_reason(snapshot, service, now)
+            return f"waits for {entry.name}" + (reason and f" ({reason})")
     return ""
 
 

@@ -21,6 +21,7 @@ from orchestrator.cli.progress import wait as progress
 from orchestrator.cli.progress.flags import WaitFlags, show_warnings, wait_seconds
 from orchestrator.client.failover import Outage
 from orchestrator.stacks.states import has_failed, has_served, is_finished
+from orchestrator.wording import words
 
 DATA_STAYS = "No job ran again and no volume changed, so migrations stay applied."
 _JOBS_STAY = "No job ran again, so the migrations that jobs have made stay applied."  # a snapshot may have returned
@@ -30,15 +31,16 @@ class Deadline:
     """--wait-timeout, for all services of a stack together."""
 
     def __init__(self, flags: WaitFlags) -> None:
-        seconds = None if flags.detach else wait_seconds(flags)
-        self._at = None if seconds is None else time.monotonic() + seconds
+        self._seconds = None if flags.detach else wait_seconds(flags)
+        self._at = None if self._seconds is None else time.monotonic() + self._seconds
 
     def left(self, awaited: str) -> float | None:
         """Seconds. Raises DeadlineExceeded."""
         left = None if self._at is None else math.ceil(self._at - time.monotonic())
         if left is not None and left <= 0:
             raise DeadlineExceeded(
-                f"timed out before waiting for {awaited}; its deployment continues in the background"
+                f"timed out after {words.duration(self._seconds or 0)} while waiting for {awaited}; "
+                "it continues in the background"
             )
         return left
 

@@ -525,3 +525,12 @@ def test_a_deployment_that_fails_for_an_unchanged_service_says_what_stays(swarm:
     printed = swarm.deploy(files.replace("web:1", "web:2"), code=7)
     assert "Release 2 has updated s_web, and that stays" in printed and "did not change s_worker" in printed
     assert swarm.images() == {"web:2"}
+
+
+@pytest.mark.slow
+def test_a_timeout_and_the_history_say_what_is_awaited(swarm: Swarm) -> None:
+    swarm.deploy(COMPOSE)
+    nowhere = "deploy: {placement: {constraints: [node.labels.zoen==a]}}"
+    printed = swarm.deploy(COMPOSE.replace("deploy: *quick", nowhere), "-q --wait-timeout 1s", code=7)
+    assert "timed out after 1s while waiting for " in printed
+    assert "waits for s_web (" in " ".join(swarm.run("stack history s").split())
