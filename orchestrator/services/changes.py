@@ -166,7 +166,7 @@ def undo_own_failure(
     if served is None:
         return None
     restored = restored_spec(snapshot, service, served)[0]
-    spec = with_settings(restored, service.spec, settings_of(own.later) | settings_of_others(service, user))
+    spec = with_settings(restored, service.spec, settings_of(own.later) | settings_of_others(snapshot, service, user))
     if spec.task == service.spec.task:
         return None if own.is_undone(snapshot) else staying(f"nothing is left of your last change of service {name}")
     is_last_change = (service.revision_id, service.previous_revision_id) == (failed.revision_id, served.id)

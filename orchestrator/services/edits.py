@@ -19,7 +19,7 @@ from swarm.clock import seconds_of, timestamp
 from swarm.feature_levels import OWN_CHANGES
 from swarm.names import some_of
 from swarm.specs.comparison import RESTART, changed_settings
-from swarm.v1.stacks_pb2 import Release
+from swarm.v1.stacks_pb2 import RELEASE_STATE_SUPERSEDED, Release
 from swarm.v1.types_pb2 import Edit, Service, ServiceSpec
 
 from orchestrator.stacks.states import has_run
@@ -98,10 +98,14 @@ def settings_of(edits: Iterable[Edit]) -> set[str]:
     return {name for edit in edits for name in edit.settings}
 
 
-def settings_of_others(service: Service, user: str) -> set[str]:
-    """The settings that another user has changed last."""
-    authors = {name: edit.user for edit in service.edits for name in edit.settings}
-    return {name for name, author in authors.items() if author != user}
+def settings_of_others(snapshot: Snapshot, service: Service, user: str) -> set[str]:
+    """The settings that another user has changed last, and still answers for.
+
+    Nobody answers for those of a release that a command has superseded: its own rollback changes nothing."""
+    last = snapshot.releases.last_of(service)
+    abandoned = last.number if last and last.state == RELEASE_STATE_SUPERSEDED else None
+    edits = {name: edit for edit in service.edits for name in edit.settings}
+    return {name for name, edit in edits.items() if edit.user != user and edit.release != abandoned}
 
 
 def described(edit: Edit, settings: Iterable[str], service: Service) -> str:

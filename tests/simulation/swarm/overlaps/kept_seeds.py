@@ -19,4 +19,5 @@ KEPT_SEEDS = {
     169: "`secret rotate` exited with 4 because of an image that it had not set",
     412: "`secret rotate` exited with 0 at once, because a deployment had begun to roll out its content",
     2022: "a rollback that changed nothing waited for a paused update, and counted as overtaken when that was undone",
+    10465: "the bad image of a superseded release stayed, although both operators had rolled back",
 }
