@@ -347,7 +347,7 @@ def test_a_proof_restores_one_set_or_says_that_it_mixes_moments(world: CloneWorl
     world.submit(stack, scheduled=stacks.ScheduledRehearsal(cron="* * * * *", spec=REHEARSE))
     for _ in range(30):
         world.run(5)
-        if world.fetched:
+        if "shop_files" in world.fetched:  # a proof during the release still tries the one before
             break
     assert world.fetched == {"shop_data": "10" if has_set else "20", "shop_files": "10"}
     steps = world.snapshot.releases.rehearsals_of("shop")[-1].steps

@@ -135,9 +135,9 @@ def test_a_long_migration_that_makes_the_old_worker_crash_fails(world: World, is
 
 def test_the_cure_of_a_release_that_keeps_crashing_is_rehearsed() -> None:
     world = World()
-    world.crashing_images["flaky"] = 12.0
+    world.crashing_images["flaky"] = 40.0  # after its release has ended
     world.deploy(with_database("B", worker="flaky"))
-    world.run(150)
+    world.run(240)
     assert world.releases[-1].is_crashing
     report = world.rehearse(with_database("C"), RehearsalSpec())
     assert "  a rollback: release 2 failed before the update" in report.steps and world.production() == {"C"}, report

@@ -146,7 +146,7 @@ def test_a_successor_that_needs_its_predecessors_place_starts_second(
     web = world.create_service("web", spec)
     world.run(10)
     world.update_service(web, image("better"))
-    assert fewest(world, web, 30) == 2
+    assert fewest(world, web, 60) == 2
     assert current_images(world, web) == {"better": 3}
     assert status(world, web).state == UPDATE_STATE_COMPLETED
     assert {task.stop_first_reason for task in world.serving(web)} == {f"n{number} {reason}" for number in (1, 2, 3)}
