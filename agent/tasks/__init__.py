@@ -1,6 +1,6 @@
 """The tasks that the managers assign to this node.
 
-Begin with `machine` and `worker`.
+Begin with `machine`, which has the lifecycle of one task. Then read `worker`, which runs it.
 
 * `machine` decides, from the events and with the commands of `events`. It is pure.
 * `worker` carries out the commands for one task, and `supervisor` keeps one worker for each assigned task.
@@ -11,6 +11,11 @@ Begin with `machine` and `worker`.
 * `closed_ports` finds running tasks that do not listen on their ports.
 * `launch`: what a task adds to the engine's start sequence, with `files` (secrets) and `sidecars`.
 * `pods`: a task and its sidecars as one unit: their readiness, and how long their shared volumes last.
+* `pre_start` runs a task's steps before its start. `pre_stop` runs its hook and drains its connections before the stop signal.
+* `one_off` holds back the start of a one-off task until its client has attached.
+* `data` finds out what a task does to its data, for example the new version of a database.
+* `team_limits` keeps the size limits of teams on their volumes, and reports which limits their services have met.
+* `views`: how a task appears to the node's clients and in the archive of logs.
 * `records`: what a restarted agent must know. `host`: the dependencies.
 
 It starts and stops containers only through `agent.containers`, and does not import `agent.standalone`.

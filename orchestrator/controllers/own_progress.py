@@ -12,7 +12,9 @@ from orchestrator.store import Snapshot
 
 
 def measure_own(snapshot: Snapshot, own: OwnChange, before: UpdateStatus, now: float) -> RolloutProgress:
-    """Like `measure`. The change has not converged if the service has converged without it."""
+    """Measures the progress of one command's or release's change, as `measure` does for the service.
+
+    The change has not converged if the service has converged without it."""
     service = own.service
     if sentence := own.overtaken():
         return RolloutProgress(OUTCOME_OVERTAKEN, sentence)

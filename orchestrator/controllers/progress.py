@@ -155,7 +155,9 @@ class TaskCounts:
 
 
 def _shortened(problem: str) -> str:
-    """Leaves out the advice of a long problem, because half of a command or of its warning could do harm. `status` has it."""
+    """Shortens a problem to at most `MAX_PROBLEM` characters.
+
+    It leaves out the advice of a long problem, because half of a command or of its warning could do harm. `status` has it."""
     if len(problem) > MAX_PROBLEM and "swarmctl " in problem:
         problem = _CLAUSE_END.split(problem.partition("swarmctl ")[0])[0]
     return problem[:MAX_PROBLEM]
@@ -185,7 +187,9 @@ class RolloutProgress:
 
 
 def measure(snapshot: Snapshot, service: Service, before: UpdateStatus, now: float) -> RolloutProgress:
-    """`before` is the service's update status right after the change. `now` is the wall-clock time.
+    """Measures the progress of a service and the outcome of its last change.
+
+    `before` is the service's update status right after the change. `now` is the wall-clock time.
 
     A service that waits for the rest of its pod fails with that."""
     progress = _measure(snapshot, service, before, now)
@@ -359,7 +363,7 @@ def _outcome_of_waiting(state: ServiceState) -> tuple[Outcome.ValueType, str]:
 
 
 def _ended(tasks: Sequence[Task]) -> str:
-    """`2 tasks ran to the end, 1 task running`; empty if none ended."""
+    """Says how many tasks have ended, for example `2 tasks ran to the end, 1 task running`. Empty if none ended."""
     completed = sum(map(is_ended, tasks))
     running = len(tasks) - completed
     if not completed:

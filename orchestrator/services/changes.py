@@ -39,7 +39,10 @@ from orchestrator.store import Change, Create, Snapshot, Update, copy_of
 def create_service(
     snapshot: Snapshot, spec: types_pb2.ServiceSpec, *, ids: IdSource, take_routes: bool = False
 ) -> Admitted:
-    """Expects a valid `spec`. `take_routes`: from other services of its stack. Raises NotFound, and what the gate raises."""
+    """Returns the changes that create a service and its first revision.
+
+    `spec` must be valid. With `take_routes`, the service takes its routes from other services of its stack.
+    Raises NotFound, and what the gate raises."""
     stored = with_object_ids(snapshot, spec)
     service = types_pb2.Service(id=ids(), spec=stored, revision_id=ids(), waiting=bool(stored.depends_on))
     service.keeps_hostnames = has_defaults(snapshot.cluster, DATA_UPGRADES)
@@ -57,8 +60,10 @@ def update_service(
     ids: IdSource,
     take_routes: bool = False,
 ) -> Admitted:
-    """Like `create_service`. Also raises Conflict (the service changed since it was read), FailedPrecondition (it is being
-    removed), InvalidArgument (name or mode changed)."""
+    """Returns the changes that give a service a new spec, and a new revision if its task spec changes.
+
+    `spec`, `take_routes` and the errors are as in `create_service`. Also raises Conflict (the service changed since it was
+    read), FailedPrecondition (it is being removed), InvalidArgument (name or mode changed)."""
     check_updatable(service, version)
     if service.spec.task.HasField("one_off"):
         raise FailedPrecondition(
@@ -146,9 +151,9 @@ def roll_back_service(
 def undo_own_failure(
     snapshot: Snapshot, service: types_pb2.Service, user: str, now: float, *, ids: IdSource
 ) -> Admitted | None:
-    """The second half of `update || rollback`: undoes only what the user's failed command has changed.
+    """Undoes only what the user's failed command has changed. This is the second half of `update || rollback`.
 
-    None if no command has failed, or if `roll_back_service` does just that. Raises what that raises."""
+    Returns None if no command has failed, or if `roll_back_service` does just that. Raises what that raises."""
     if (failed := own_failure(service, user, now)) is None:
         return None
     own, name = change_at(service, failed.index + 1), service.spec.name
@@ -194,7 +199,7 @@ def without_failure(snapshot: Snapshot, service: types_pb2.Service, user: str, n
 
 
 def _why_nothing_is_left(snapshot: Snapshot, own: OwnChange, failed: types_pb2.Edit) -> str:
-    """Of a failed command. Empty if a rollback may have something to undo."""
+    """Says why a failed command has left nothing to undo. Empty if a rollback may have something to undo."""
     change = f"your last change of service {own.service.spec.name}"
     if sentence := own.overtaken():
         return f"your last change was overtaken when {sentence}"

@@ -32,7 +32,9 @@ MAX_NAMED = 3  # settings in a message
 
 @dataclass(frozen=True)
 class OwnChange:
-    """`revision_id` is the revision that the service had right after the change."""
+    """The change that one command or release made to a service, with the edits that came after it.
+
+    `revision_id` is the revision that the service had right after the change."""
 
     service: Service
     revision_id: str = ""
@@ -82,7 +84,9 @@ def commands_since(service: Service, index: int) -> list[Edit]:
 
 
 def after_first_change(service: Service, served: ServiceSpec) -> set[str]:
-    """Of the edits by which the tasks differ from `served`: the settings of those after the first, and after any release."""
+    """Returns the settings of the later edits among those that make the tasks differ from `served`.
+
+    An edit counts if it came after the first of those edits, and after any of them that a release made."""
     differing = changed_settings(ServiceSpec(task=served.task), ServiceSpec(task=service.spec.task)) - {RESTART}
     later: set[str] = set()
     for edit in reversed(service.edits):
@@ -109,7 +113,7 @@ def settings_of_others(snapshot: Snapshot, service: Service, user: str) -> set[s
 
 
 def described(edit: Edit, settings: Iterable[str], service: Service) -> str:
-    """For example: `bob changed variable MODE of service web`."""
+    """Says who changed which settings, for example `bob changed variable MODE of service web`."""
     who = edit.user or "another command"
     if edit.release:
         who = f"release {edit.release}" + (f" by {edit.user}" if edit.user else "")
@@ -175,7 +179,9 @@ def is_failure_undone(snapshot: Snapshot, service: Service, failed: Edit) -> boo
 
 
 def forget_undone_failure(snapshot: Snapshot, service: Service, user: str, now: float) -> list[Change]:
-    """After a rollback of the user that was refused or had nothing to do. Their next one is an ordinary rollback."""
+    """Returns the changes that forget the user's failed command, if that is undone already.
+
+    Call it after a rollback that was refused or had nothing to do. The user's next rollback is then an ordinary one."""
     failed = own_failure(service, user, now)
     if failed is None or not is_failure_undone(snapshot, service, failed):
         return []
@@ -185,7 +191,7 @@ def forget_undone_failure(snapshot: Snapshot, service: Service, user: str, now: 
 
 
 def forget_failures(service: Service, user: str) -> None:
-    """Changes `service`, which must be a copy."""
+    """Clears the failure marks from the user's edits. Changes `service`, which must be a copy."""
     for edit in service.edits:
         if edit.user == user:
             edit.ClearField("failed_at")

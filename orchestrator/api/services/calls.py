@@ -72,7 +72,7 @@ def _released(snapshot: Snapshot, request: SpecRequest) -> Snapshot:
 
 
 class ServiceCalls(TrustCalls):
-    """A part of `ControlService`."""
+    """The part of `ControlService` that handles the calls about services."""
 
     async def CheckImages(
         self, request: control_pb2.CheckImagesRequest, context: Context
@@ -260,7 +260,7 @@ class ServiceCalls(TrustCalls):
         return await self._shown(request, lambda snapshot: requests.list_revisions(snapshot, request.reference))
 
     async def _add_team_network(self, spec: types_pb2.ServiceSpec) -> None:
-        """A team's default network is created at its first use."""
+        """Creates a team's default network at its first use, if `spec` names it."""
         team = self.store.snapshot().teams.owner_of(spec.name)
         if team is None or (name := default_network_of(team.spec)) not in (each.network for each in spec.task.networks):
             return
@@ -272,7 +272,9 @@ class ServiceCalls(TrustCalls):
         await self._write(types_pb2.Network, "", decide)
 
     async def _check_spec(self, spec: types_pb2.ServiceSpec) -> None:
-        """Older clients send routes as labels, so the check of the request's feature level has not seen them."""
+        """Turns the spec's route labels into routes, and validates the spec.
+
+        Older clients send routes as labels, so the check of the request's feature level has not seen them."""
         take_labels(spec)
         if spec.routes:
             await off_loop_if_large(spec, partial(check_managers, spec, self.forwarder.level()))
@@ -281,7 +283,9 @@ class ServiceCalls(TrustCalls):
     async def _write_spec(
         self, request: SpecRequest, service_id: str, change: Callable[[Snapshot], Admitted], warnings: list[str]
     ) -> types_pb2.Service | None:
-        """Like `_write`, with the request's login. Adds the gate's warnings. `service_id` is empty for a new service."""
+        """Commits the change of a spec like `_write`, with the request's login, and returns the service.
+
+        Adds the gate's warnings to `warnings`. `service_id` is empty for a new service."""
         latest: list[str] = []
 
         def decide(snapshot: Snapshot) -> list[Change]:
@@ -294,7 +298,7 @@ class ServiceCalls(TrustCalls):
         return self.store.snapshot().services.by_name(request.spec.name) if request.take_routes else written
 
     async def _check_routes(self, request: SpecRequest, before: types_pb2.ServiceSpec) -> list[str]:
-        """Returns warnings."""
+        """Checks the spec's routes for conflicts, and checks their secrets. Returns warnings about the proxies."""
         snapshot, spec = _released(self.store.snapshot(), request), request.spec
         check_routes(snapshot, spec, before)
         if any(route_secrets(spec.routes)):
@@ -368,7 +372,9 @@ class ServiceCalls(TrustCalls):
         return similar_name(self._seen(), image)
 
     def _own_resolver(self, found: list[OwnImage], *, for_team: bool) -> OwnResolver | None:
-        """None if the swarm takes no images of its own. The resolver adds what it finds to `found`."""
+        """Returns a resolver for the swarm's own images, or None if the swarm takes no images of its own.
+
+        The resolver adds what it finds to `found`."""
 
         async def resolve(image: str, digest: str) -> ResolveImageResponse | None:
             snapshot = self.store.snapshot()

@@ -122,7 +122,9 @@ def set_stopped(service: types_pb2.Service, stopped: bool) -> list[Change]:
 def stop_or_start(
     snapshot: Snapshot, service: types_pb2.Service, request: control_pb2.SetServiceStoppedRequest, now: float
 ) -> list[Change]:
-    """Like `set_stopped`, but also for a restore. Raises FailedPrecondition, InvalidArgument."""
+    """Stops or starts a service like `set_stopped`, and also handles a stop for a restore.
+
+    Raises FailedPrecondition, InvalidArgument."""
     is_for_restore = request.stopped and request.restored_volume
     if not is_for_restore or features.level_of(snapshot.cluster) < features.RESTORE_STOPS:
         return set_stopped(service, request.stopped)

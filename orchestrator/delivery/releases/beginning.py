@@ -30,7 +30,9 @@ from orchestrator.store import Snapshot, copy_of
 
 
 class Submitted(NamedTuple):
-    """If the request changes nothing, `release` is the stack's last one, with the lines and services of this request."""
+    """The result of a request: the transactions to commit, and the release to show to the caller.
+
+    If the request changes nothing, `release` is the stack's last one, with the lines and services of this request."""
 
     commits: Commits
     release: Release
@@ -71,13 +73,13 @@ def roll_back(
 
 
 def check_size(snapshot: Snapshot, stack: Stack) -> None:
-    """Raises ResourceExhausted."""
+    """Checks that the stack is not too large for a release. Raises ResourceExhausted."""
     if problem := size_problem(stack, current_objects(snapshot)):
         raise ResourceExhausted(problem)
 
 
 def _with_retries(snapshot: Snapshot, stack: Stack) -> Stack:
-    """A job whose last run failed runs again, also if its spec is the same."""
+    """Returns a copy of `stack` in which a job whose last run failed runs again, even if its spec is the same."""
     stack = deepcopy(stack)
     for spec in stack.services:
         job = service_named(snapshot, spec.name)
@@ -87,7 +89,9 @@ def _with_retries(snapshot: Snapshot, stack: Stack) -> Stack:
 
 
 def _with_hooks(history: History, stack: Stack, options: ReleaseOptions, now: float) -> Stack:
-    """A deployment that replaces no tasks runs no hooks, and leaves their order as it is."""
+    """Returns a copy of `stack` with its Helm hooks prepared for this deployment.
+
+    A deployment that replaces no tasks runs no hooks, and leaves their order as it is."""
     snapshot, same = history.snapshot, deepcopy(stack)
     keep_order(same, current_objects(snapshot))
     trial = _try(snapshot, same, options.new_release(), now, history.ids)
@@ -103,7 +107,7 @@ class _Trial(NamedTuple):
 
 
 def _try(snapshot: Snapshot, stack: Stack, release: Release, now: float, ids: IdSource) -> _Trial:
-    """Raises what the steps would raise."""
+    """Plans the release and tries its steps on a draft, without committing them. Raises what the steps would raise."""
     planned = plan(stack, current_objects(snapshot), prune=bool(release.pruning))
     closing = "Nothing was rolled back." if release.source else NOTHING_DEPLOYED
     refuse(planned.refusals, closing)

@@ -31,7 +31,7 @@ def added(snapshot: Snapshot, rehearsal: Release) -> list[Change]:
 
 
 def options_of(rehearsal: Release) -> ReleaseOptions:
-    """Returns what its request has asked for."""
+    """Returns the release options that the rehearsal's request has asked for."""
     return ReleaseOptions(
         commit=rehearsal.commit,
         logins=rehearsal.logins,

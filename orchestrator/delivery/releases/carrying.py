@@ -38,7 +38,9 @@ NODE_RETRIES = Backoff(first=2.0, maximum=30.0, attempts=6)  # 30 to 60 s, which
 
 @dataclass(eq=False)
 class Carrier:
-    """`writing` is the API's lock, so the writes of releases queue with those of its calls."""
+    """Carries out releases on the leader, and commits their transactions.
+
+    `writing` is the API's lock, so the writes of releases queue with those of its calls."""
 
     store: Store
     transactions: Transactions
@@ -48,7 +50,7 @@ class Carrier:
     rng: random.Random
 
     async def run(self, supervisor: Supervisor) -> None:
-        """Runs until cancelled."""
+        """Runs one job for each release that needs the leader, until cancelled."""
         await run_jobs(self.store, [kinds.RELEASE], self._jobs, supervisor)
 
     def _jobs(self, snapshot: Snapshot) -> Iterator[Job]:
@@ -97,25 +99,25 @@ class Carrier:
             return Advance([])
 
     async def retry(self, work: Callable[[], Awaitable[T]], on: Errors = ROUTINE, backoff: Backoff = NODE_RETRIES) -> T:
-        """Raises the last error."""
+        """Calls `work`, and retries it with backoff after the errors in `on`. Raises the last error if all attempts fail."""
         report = partial(log.debug, "a step has failed, and is repeated: %s")
         # Each attempt gets a task: before Python 3.13, a task group that fails can leave its task marked as cancelled.
         return await retry(lambda: asyncio.ensure_future(work()), backoff=backoff, rng=self.rng, on=on, report=report)
 
     async def write(self, decide: Callable[[Snapshot], Commits]) -> bool:
-        """Returns whether it wrote something."""
+        """Takes the write lock, and commits the transactions that `decide` returns. Returns whether it wrote something."""
         async with self.writing:
             commits = list(filter(None, await in_thread(self.store.snapshot(), decide)))
             await run_shielded(self.commit(commits))  # the first transaction may end the caller's job
             return bool(commits)
 
     async def commit(self, commits: Commits, request_id: str = "") -> None:
-        """The caller holds `writing`."""
+        """Commits the transactions in order. The caller must hold `writing`."""
         for changes in commits:
             await self.transactions.commit(changes, request_id=request_id if changes is commits[-1] else "")
 
     async def reap(self) -> None:
-        """Runs until cancelled."""
+        """Removes unused release files and empty stacks. Runs until cancelled."""
         watched = (kinds.RELEASE, kinds.RELEASE_FILE, kinds.SERVICE, kinds.NETWORK, kinds.SECRET, kinds.CONFIG)
         with self.store.changes(*watched) as watch:
             while True:

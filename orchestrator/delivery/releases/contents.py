@@ -36,12 +36,14 @@ def current_objects(snapshot: Snapshot) -> CurrentObjects:
 
 
 def service_named(snapshot: Snapshot, name: str) -> Service | None:
-    """A service that is being removed has given up its name."""
+    """Returns the service with this name, or None. A service that is being removed has given up its name."""
     return next((service for service in snapshot.services.named(name) if not service.removing), None)
 
 
 def captured(snapshot: Snapshot, name: str, *, without: Collection[str] = ()) -> Stack:
-    """Copies of the specs that have the stack's label now. `without`: ids of objects."""
+    """Returns the stack as it is now, with copies of the specs that have its label.
+
+    `without` has the ids of objects to leave out."""
     current = current_objects(snapshot)
 
     def owned(kind: Kind) -> list[Any]:
@@ -56,7 +58,9 @@ def captured(snapshot: Snapshot, name: str, *, without: Collection[str] = ()) ->
 
 
 def loaded(snapshot: Snapshot, name: str, contents: StackContents) -> Stack:
-    """Raises NotFound if a request names a file that was not staged for this stack."""
+    """Builds a stack from `contents`, with the data of its stored files.
+
+    Raises NotFound if a request names a file that was not staged for this stack."""
 
     def load(file_id: str) -> bytes:
         file = snapshot.get(kinds.RELEASE_FILE, file_id)
@@ -72,7 +76,9 @@ def stack_of(snapshot: Snapshot, release: Release) -> Stack:
 
 
 def differences(old: Stack, new: Stack, *, ignored: Collection[str] = ()) -> Iterator[str]:
-    """As in `Release.changes`. `ignored`: names of services."""
+    """Yields the names of the objects that differ between two stacks, in the format of `Release.changes`.
+
+    `ignored` has the names of services to leave out."""
     old, new = deepcopy(old), deepcopy(new)
     for spec in (*old.services, *new.services):
         spec.maintenance = False  # releases leave it as it is

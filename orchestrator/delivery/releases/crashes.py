@@ -62,7 +62,9 @@ def _began_later(history: History, release: stacks.Release, service: Service) ->
 
 
 def _running(snapshot: Snapshot, release: stacks.Release) -> Iterator[tuple[stacks.ReleasedService, Service]]:
-    """The services that have had the release's revisions ever since. A rollback to them answers for them itself."""
+    """Yields the services that have kept the release's revisions ever since, each with its entry in the release.
+
+    If a later rollback has returned a service to that revision, the rollback is responsible for it instead."""
     later = (each for each in snapshot.releases.named(release.stack) if each.number > release.number)
     replaced = {entry.name for each in later for entry in each.services if entry.decides}
     for entry in release.services:

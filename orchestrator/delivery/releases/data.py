@@ -76,7 +76,9 @@ def former_writer(snapshot: Snapshot, old: types.ServiceSpec, new: types.Service
 
 
 def last_opened(snapshot: Snapshot, service: types.Service) -> types.ServiceSpec | None:
-    """If it is a database: the version that has last opened its data, as far as the service itself knows."""
+    """Returns the spec of the version that last opened a database's data, as far as the service itself knows.
+
+    Returns None if the service is not a database."""
     if not _is_database(snapshot, service):
         return None
     revision = opened_revision(snapshot, service) or snapshot.revisions.get(last_served(snapshot, service))
@@ -84,7 +86,7 @@ def last_opened(snapshot: Snapshot, service: types.Service) -> types.ServiceSpec
 
 
 def _is_database(snapshot: Snapshot, service: types.Service) -> bool:
-    """A renamed one is known by its data, before it has opened a port."""
+    """Whether the service is a database. A renamed database is recognized by its data, before it has opened a port."""
     stack = Stack(service.spec.labels.get(STACK_LABEL, ""), services=[service.spec])
     return is_database(snapshot, service) or any(
         _heir(snapshot, stack, each) for each in removed_databases(snapshot, stack.name)

@@ -44,16 +44,18 @@ from orchestrator.store.hidden import values_at
 
 
 class TransactionFull(Exception):
-    """The step needs a transaction of its own."""
+    """Raised if a step does not fit into the draft's transaction. The step needs a transaction of its own."""
 
 
 class StillHeld(InUse):
-    """Old tasks still hold a network or a volume, or the allocator a port. The step may work soon."""
+    """Raised if old tasks still hold a network or a volume, or the allocator still holds a port. The step may work soon."""
 
 
 @dataclass
 class Draft:
-    """Writes the lines, warnings and services of the steps into `release`. The images of services must be pinned."""
+    """Applies the steps of a release to a copy of the state, and collects their changes as one transaction.
+
+    It writes the lines, warnings and services of the steps into `release`. The images of services must be pinned."""
 
     base: Snapshot
     release: Release
@@ -68,7 +70,9 @@ class Draft:
         self._entries: dict[str, ReleasedService] = {each.name: each for each in self.release.services}
 
     def run(self, steps: Sequence[plan.Step]) -> None:
-        """Raises SwarmError or TransactionFull. The steps before that one stay in the draft."""
+        """Applies the steps to the draft, and checks the resulting transaction.
+
+        Raises SwarmError or TransactionFull. The steps before the one that failed stay in the draft."""
         try:
             self._run(steps)
         finally:
@@ -91,7 +95,9 @@ class Draft:
             self._check()
 
     def _check(self) -> None:
-        """Empties the draft if its transaction is refused. A rollback has its images verified after the trial."""
+        """Checks the draft's transaction. If that is refused, empties the draft and raises the error.
+
+        A rollback has its images verified after the trial."""
         teams = [self.release.team] if self.release.team else None
         try:
             check_transaction(self.base, self.changes, teams, has_signatures=not self.is_trial)
@@ -160,7 +166,9 @@ class Draft:
             self._add(plain.remove_object(self.snapshot, kinds.KINDS[step.kind], step.stored))
 
     def _as_version(self, new: Any) -> Change:
-        """An earlier version with the same content becomes the newest again, so the tasks that still have it stay."""
+        """Returns the change that stores `new` as the newest version of its object.
+
+        An earlier version with the same content becomes the newest again, so the tasks that still have it stay."""
         kind = kinds.kind_of(new)
         for old in reversed(self.snapshot.table(kind).versions(new.spec.name)):
             is_same = values_at(old, kind.versioned) == values_at(new, kind.versioned)

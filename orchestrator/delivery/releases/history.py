@@ -117,7 +117,9 @@ class History:
         return stack
 
     def add(self, release: Release, stack: Stack) -> Release:
-        """Makes it the last release, and supersedes those that have nothing left of their own."""
+        """Adds `release` as the last one, with `stack` as its contents.
+
+        It supersedes the unfinished releases that have nothing left of their own."""
         release.id, release.stack, release.state = self.ids(), self.name, stacks.RELEASE_STATE_PENDING
         release.number = self.last.number + 1 if self.releases else 1
         touched = {spec.name for spec in stack.services}
@@ -157,7 +159,10 @@ class History:
             release.state = stacks.RELEASE_STATE_SERVED
 
     def commits(self, writes: Sequence[Change] = ()) -> Commits:
-        """`writes` change the stack's objects, and stay together, as do the releases. Usually all is one transaction."""
+        """Returns the transactions that store `writes` and the edited releases, and remove old releases.
+
+        `writes` change the stack's objects. They stay in one transaction, and so do the releases.
+        Usually everything fits into one transaction."""
         deployed = [each for each in self.releases if each.one_way or (has_served(each) and not each.restores)]
         kept = [*self.releases[-KEPT_RELEASES:], *deployed[-KEPT_SERVED:], *self.served[-1:], *self.unfinished]
         if len(self.releases) > KEPT_RELEASES:
@@ -176,7 +181,9 @@ class History:
         return list(filter(None, [*split_changes(self._new_files, TRANSACTION_BYTES), list(writes), records]))
 
     def _of_backups(self) -> Iterator[Release]:
-        """A restore needs the release of its set, or the next one if that has adopted the changes of other commands."""
+        """Yields the releases that must be kept for restoring backups.
+
+        A restore needs the release of its set, or the next one if that has adopted the changes of other commands."""
         ids = {each.release_id for volume in self.snapshot.table(kinds.VOLUME) for each in volume.backup.sets}
         restored = stack_named(self.snapshot, self.name).restore.release
         for before, release in pairwise([Release(), *self.releases]):
@@ -245,8 +252,9 @@ def stack_changes(snapshot: Snapshot, name: str, stack: stacks.Stack, ids: IdSou
 
 
 def preceded_by(changes: Sequence[Change], commits: Commits) -> Commits:
-    """For `commits` that were decided after `changes`. These join the first transaction that writes one of their objects, or
-    else the last one."""
+    """Merges `changes` into `commits`, which were decided after them.
+
+    The changes join the first transaction that writes one of their objects, or else the last one."""
     keys = set(map(key_of_change, changes))
     if not keys or not commits:
         return commits or list(filter(None, [list(changes)]))
@@ -256,7 +264,9 @@ def preceded_by(changes: Sequence[Change], commits: Commits) -> Commits:
 
 
 def forget_releases(snapshot: Snapshot, name: str) -> list[Change]:
-    """Also the source, which would make new ones."""
+    """Returns the changes that remove the stack's releases, their files and its rehearsals.
+
+    They also remove the stack's source, which would make new releases."""
     parts: Sequence[kinds.Kind[Any]] = (kinds.RELEASE, kinds.RELEASE_FILE, kinds.SOURCE)
     return [
         *(Remove(kind, obj.id) for kind in parts for obj in snapshot.table(kind).named(name)),

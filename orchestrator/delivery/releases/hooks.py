@@ -31,13 +31,15 @@ def event_of(snapshot: Snapshot, stack: str, releases: Iterable[Release]) -> str
 
 
 def replaces_tasks(before: Snapshot, after: Snapshot, name: str) -> bool:
-    """Also if the service is new."""
+    """Whether the service gets new tasks between the two snapshots. That is also true if the service is new."""
     old, new = service_named(before, name), service_named(after, name)
     return old is None or new is None or replaces(after.revisions[new.revision_id], before.revisions[old.revision_id])
 
 
 def with_hooks(stack: Stack, event: str) -> Stack:
-    """The hooks of the event get their order. Those of an upgrade run even if they have not changed."""
+    """Returns a copy of `stack` in which the hooks of the event are ordered.
+
+    The hooks of an upgrade run even if they have not changed."""
     stack = deepcopy(stack)
     order_hooks(stack, f"pre-{event}", f"post-{event}")
     for spec in filter(is_hook, stack.services):
@@ -47,7 +49,9 @@ def with_hooks(stack: Stack, event: str) -> Stack:
 
 
 def without_undue_run(snapshot: Snapshot, name: str, changes: list[Change], event: str, now: float) -> list[Change]:
-    """`changes` write the hook with this name."""
+    """Returns `changes`, amended to skip the hook's run if that is not due.
+
+    `changes` write the hook with this name."""
     after = snapshot.with_changes(changes)
     (new,) = map(copy_of, after.services.named(name))
     if not replaces_tasks(snapshot, after, name) or _is_due(new.spec, service_named(snapshot, name), event):
@@ -57,7 +61,9 @@ def without_undue_run(snapshot: Snapshot, name: str, changes: list[Change], even
 
 
 def _is_due(spec: types.ServiceSpec, old: types.Service | None, event: str) -> bool:
-    """A hook that only installs is tried until it has completed, and never runs after that."""
+    """Whether the hook must run at this event.
+
+    A hook that only installs is tried until it has completed, and never runs after that."""
     if old is None or _runs_at(spec, "upgrade"):
         return _runs_at(spec, event)
     run = last_run(old)

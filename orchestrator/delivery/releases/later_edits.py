@@ -33,7 +33,7 @@ def kept_since(release: Release) -> int:
 
 @dataclass
 class LaterEdits:
-    """`stack` is what the release wants."""
+    """The changes that commands have made to a release's services since it began. `stack` is what the release wants."""
 
     snapshot: Snapshot
     release: Release
@@ -116,7 +116,7 @@ class LaterEdits:
 
 
 def _unbound(spec: ServiceSpec) -> ServiceSpec:
-    """Without the ids that a spec gets when it is stored."""
+    """Returns a copy of `spec` without the ids that a spec gets when it is stored."""
     made = deepcopy(spec)
     for mount in made.task.container.mounts:
         mount.ClearField("declared")

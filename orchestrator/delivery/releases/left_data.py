@@ -45,14 +45,18 @@ def left_data(snapshot: Snapshot, stack: Stack, *, prune: bool) -> list[str]:
 
 
 def _changed_paths(old: ServiceSpec, new: ServiceSpec) -> set[str]:
-    """A new setting that names the mount itself only spells out the default."""
+    """Returns the data paths that `new` no longer names, or else those that it adds.
+
+    A new setting that names the mount itself only spells out the default."""
     targets = {target for _, _, target in data_mounts(old)}
     before, after = _named_paths(old, targets), _named_paths(new, targets)
     return before - after or after - before - targets
 
 
 def _named_paths(spec: ServiceSpec, targets: set[str]) -> set[str]:
-    """Those of variables and arguments that lead into one of the `targets`, or have a name such as PGDATA."""
+    """Returns the data paths in the container's variables, command and arguments.
+
+    A path counts if it leads into one of the `targets`, or if its setting has a name such as PGDATA."""
     container, found = spec.task.container, set()
     for word in (*container.env, *container.command, *container.args):
         setting, _, value = word.rpartition("=")

@@ -31,7 +31,7 @@ from orchestrator.store.states import is_unplaceable
 
 
 class Outcome(NamedTuple):
-    """ROLLED_BACK means that a rollback is due."""
+    """The state that a release has reached, judged by its services. ROLLED_BACK means that a rollback is due."""
 
     state: stacks.ReleaseState.ValueType = stacks.RELEASE_STATE_UPDATING
     error: SwarmError | None = None
@@ -67,7 +67,7 @@ def outcome_of(snapshot: Snapshot, release: stacks.Release, now: float) -> Outco
 
 
 def _measure(snapshot: Snapshot, release: stacks.Release, entry: stacks.ReleasedService, now: float) -> _Measured:
-    """Raises Conflict if the service is no longer that of the release."""
+    """Measures the progress of one service of the release. Raises Conflict if the service is no longer that of the release."""
     service = snapshot.services.get(entry.id)
     if service is None or service.removing:
         raise Conflict(f"another command removed service {entry.name}")
@@ -89,7 +89,9 @@ def _measure(snapshot: Snapshot, release: stacks.Release, entry: stacks.Released
 
 
 def _failure(snapshot: Snapshot, release: stacks.Release, measured: Sequence[_Measured]) -> Outcome | None:
-    """None if no service has failed, or if the others may continue first."""
+    """Returns the outcome of a release in which a service has failed.
+
+    Returns None if no service has failed, or if the others may continue first."""
     failed = sorted((each for each in measured if _has_failed(each.progress)), key=lambda each: each.service.waiting)
     if not failed:
         return None
@@ -125,6 +127,8 @@ def any_rolls_back(snapshot: Snapshot, specs: Iterable[types.ServiceSpec]) -> bo
 
 
 def _rolls_back(snapshot: Snapshot, release: stacks.Release, failed: types.ServiceSpec) -> bool:
-    """Jobs have no updates, so they follow the services of their stack."""
+    """Whether the failure of this service rolls the release back.
+
+    Jobs have no updates, so they follow the services of their stack."""
     follows = is_job(failed) and not failed.update.failure_action
     return any_rolls_back(snapshot, release.contents.services if follows else [failed])

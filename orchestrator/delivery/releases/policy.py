@@ -20,7 +20,7 @@ from orchestrator.store import Snapshot, copy_of
 def deploy_with_policy(
     snapshot: Snapshot, stack: Stack, options: ReleaseOptions, now: float, ids: IdSource
 ) -> Submitted:
-    """Like `beginning.deploy`. The stack also gets `options.policy`, if that is set."""
+    """Begins a release like `beginning.deploy`, and gives the stack `options.policy` if that is set."""
     stored = stack_named(snapshot, stack.name)
     new, steps = copy_of(stored), list(options.steps)
     if options.policy is not None and options.policy != stored.policy:
@@ -37,7 +37,7 @@ def deploy_with_policy(
 
 
 def rehearsal_spec(policy: stacks.ReleasePolicy, flags: stacks.RehearsalSpec | None = None) -> stacks.RehearsalSpec:
-    """The policy supplies what the flags leave open."""
+    """Builds the spec of a rehearsal from the flags. The policy supplies what the flags leave open."""
     spec = stacks.RehearsalSpec()
     spec.MergeFrom(flags or stacks.RehearsalSpec())
     if not (spec.check_service or spec.checks):
@@ -48,6 +48,8 @@ def rehearsal_spec(policy: stacks.ReleasePolicy, flags: stacks.RehearsalSpec | N
 
 
 def set_schedule(stack: stacks.Stack, asked: stacks.ScheduledRehearsal, team: str, now: float) -> None:
-    """The proof of backups gets the rights of the deployer's `team`."""
+    """Sets the stack's scheduled rehearsal, which proves its backups.
+
+    The proof of backups gets the rights of the deployer's `team`."""
     since = stack.scheduled.since if stack.scheduled.cron == asked.cron else timestamp(now)
     stack.scheduled.CopyFrom(stacks.ScheduledRehearsal(cron=asked.cron, spec=asked.spec, since=since, team=team))

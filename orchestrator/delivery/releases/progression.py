@@ -50,7 +50,9 @@ def needs_leader(snapshot: Snapshot, release: Release, now: float) -> bool:
 
 
 def advance(snapshot: Snapshot, release: Release, now: float, *, ids: IdSource) -> Advance:
-    """Call it again after the commits. `now` is the wall-clock time."""
+    """Decides the next step of a release: writing its objects, pruning, or judging its outcome.
+
+    Call it again after committing the result. `now` is the wall-clock time."""
     history = History(snapshot, release.stack, ids)
     if is_finished(release):
         if is_watched(snapshot, release, now):
@@ -93,7 +95,9 @@ def _conclude(history: History, release: Release, outcome: Outcome) -> None:
 
 
 def _write(history: History, release: Release, now: float) -> list[Change]:
-    """Plans again each time, and takes as many steps as fit into one transaction."""
+    """Returns the next changes that write the objects of a pending release.
+
+    It plans again each time, and takes as many steps as fit into one transaction."""
     snapshot = history.snapshot
     if not is_filled(stack_named(snapshot, release.stack).copy):
         return []
@@ -133,7 +137,7 @@ def _write(history: History, release: Release, now: float) -> list[Change]:
 
 
 def _is_overtaken(history: History, release: Release, stack: Stack) -> bool:
-    """Ends a deployment that has waited while a command gave one of its settings another value."""
+    """Whether a command gave one of a waiting deployment's settings another value. If so, this ends the deployment."""
     if release.restores or not (later := LaterEdits(history.snapshot, release, stack)).exist:
         return False
     if sentence := later.overtaken(history.ever_served_stack()):
@@ -169,12 +173,16 @@ def _is_queued(history: History, release: Release) -> bool:
 
 
 def _jobs_last(steps: Sequence[Step]) -> list[Step]:
-    """For a rollback. A restored job counts as done, so a service that waits for it would start the failed version."""
+    """Orders the steps of a rollback so that the updates of jobs come last.
+
+    A restored job counts as done, so a service that waits for it would otherwise start the failed version."""
     return sorted(steps, key=lambda step: isinstance(step, Update) and step.kind == "service" and is_job(step.spec))
 
 
 def _has_settled_databases(history: History, release: Release, stack: Stack, *, is_late: bool) -> bool:
-    """Makes the rollback of a deployment keep the versions that have opened their data. False while that is not known."""
+    """Makes the rollback of a deployment keep the database versions that have opened their data.
+
+    Returns False while those versions are not known."""
     failed = history.snapshot.releases.undone_by(release)
     if failed is None or failed.restores:
         return True

@@ -15,7 +15,9 @@ from orchestrator.store import Change, Create, Snapshot, Update, copy_of, merge_
 
 
 def as_rollback(snapshot: Snapshot, name: str, changes: list[Change], release: Release, now: float) -> list[Change]:
-    """The service returns to its earlier revision with its rollback settings, and waits for no other. A job does not run."""
+    """Turns the `changes` that write a service into its part of a rollback.
+
+    The service returns to its earlier revision with its rollback settings, and waits for no other. A job does not run."""
     old = service_named(snapshot, name)
     (new,) = map(copy_of, snapshot.with_changes(changes).services.named(name))
     if old is not None:
@@ -34,7 +36,9 @@ def as_rollback(snapshot: Snapshot, name: str, changes: list[Change], release: R
 def _return_to_revision(
     snapshot: Snapshot, new: types.Service, changes: list[Change], *, is_automatic: bool
 ) -> list[Change]:
-    """Uses the stored revision if there still is one, and then leaves the new revision out of the changes."""
+    """Points `new` at the earlier revision with its task spec, and returns the changes that remain.
+
+    It uses the stored revision if there still is one, and then leaves the new revision out of the changes."""
     if earlier := _revision_like(snapshot, new):
         new.revision_id = earlier.id
         changes = [change for change in changes if not isinstance(change, Create)]
@@ -44,7 +48,9 @@ def _return_to_revision(
 
 
 def _mark_as_rollback(snapshot: Snapshot, old: types.Service, new: types.Service, release: Release, now: float) -> None:
-    """A rollback starts if tasks must be replaced, or to end a paused update. Otherwise the status stays."""
+    """Sets the update status of `new` for a rollback.
+
+    A rollback starts if tasks must be replaced, or to end a paused update. Otherwise the status stays."""
     is_of_command = any(
         edit.served_revision_id != edit.revision_id for edit in commands_since(old, kept_since(release))
     )
@@ -63,7 +69,9 @@ def _revision_like(snapshot: Snapshot, service: types.Service) -> types.ServiceR
 
 
 def _cause(snapshot: Snapshot, name: str, rollback: Release) -> tuple[types.UpdateCause.ValueType, str]:
-    """If the service that failed goes back too, the others only refer to it. So `status` shows one problem."""
+    """Returns the cause and the reason for the update status of a service that rolls back.
+
+    If the service that failed goes back too, the others only refer to it. So `status` shows one problem."""
     failed = snapshot.releases.undone_by(rollback)
     if failed is None:
         return types.UPDATE_CAUSE_REQUEST, ""

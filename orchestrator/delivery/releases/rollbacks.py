@@ -72,14 +72,18 @@ def undo(history: History, failed: Release, error: SwarmError) -> None:
 
 
 def _has_written(snapshot: Snapshot, failed: Release, before: Release, since: int) -> bool:
-    """The releases that it has superseded count too. They began at the index `since`."""
+    """Whether the failed release has made new revisions, or differs from the release `before`.
+
+    The releases that it has superseded count too. They began at the index `since`."""
     revisions = filter(None, (snapshot.revisions.get(entry.revision_id) for entry in failed.services))
     has_new_tasks = any(revision.meta.created_index >= since for revision in revisions)
     return has_new_tasks or any(differences(stack_of(snapshot, before), stack_of(snapshot, failed)))
 
 
 def _keep_later_versions(history: History, stack: Stack, spared: Collection[str], since: int) -> Iterator[str]:
-    """Manual repairs, and the working parts of a release that was not undone, are in no release that has served."""
+    """Puts into `stack` the versions that services ran after the rollback's target. Yields the names of those services.
+
+    These are manual repairs, and the working parts of a release that was not undone. No release that has served has them."""
     snapshot, running = history.snapshot, by_name(captured(history.snapshot, history.name), "service")
     specs, gone = by_name(stack, "service"), [spec for spec in stack.services if spec.name not in running]
     for service in services_of(snapshot, history.name):
@@ -134,7 +138,9 @@ def _has_removed(release: Release, name: str) -> bool:
 
 
 def _keep_objects_of_others(history: History, failed: Release, stack: Stack) -> None:
-    """Those of releases that began before `failed` and still run."""
+    """Protects the networks, secrets and configs of releases that began before `failed` and still run.
+
+    It marks them as external in `stack`."""
     current = current_objects(history.snapshot)
     if any(each.number < failed.number for each in history.unfinished):
         for kind in ("network", "secret", "config"):

@@ -79,5 +79,5 @@ def _used_by(snapshot: Snapshot, spec: ServiceSpec) -> Iterator[tuple[Kind, str]
 
 
 def with_user(release: Release) -> str:
-    """For example: `release 7 by bob`."""
+    """Names a release and its user, for example `release 7 by bob`."""
     return f"release {release.number}" + (f" by {release.actor.user}" if release.actor.user else "")

@@ -32,7 +32,9 @@ from orchestrator.store import Snapshot, Update, copy_of
 
 
 def conclude(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) -> Commits:
-    """Edits a rehearsal that has taken its last stage. Its `error` says why there is no way back. Raises SwarmError."""
+    """Ends a rehearsal that has taken its last stage, or makes it wait for approval. Returns the transactions.
+
+    It edits `rehearsal`, whose `error` says why there is no way back. Raises SwarmError."""
     ledger, state = Ledger(snapshot, rehearsal.stack), rehearsal.rehearsal
     request, risk = ledger.get(rehearsal.request), rehearsal.error
     if request.trigger in UNATTENDED:
@@ -52,7 +54,9 @@ def conclude(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) 
 def approve(
     snapshot: Snapshot, name: str, number: int, now: float, *, ids: IdSource, options: ReleaseOptions
 ) -> Submitted:
-    """Accepts only what the request waits for, so it may wait again. The result is a rehearsal. Raises SwarmError."""
+    """Approves a waiting request, so that its rehearsal or its release can begin.
+
+    The approval covers only what the request waits for, so it may wait again. The result is a rehearsal. Raises SwarmError."""
     ledger = Ledger(snapshot, name)
     request = ledger.get(number)
     if request.stage != StackRequest.STAGE_WAITING:
@@ -92,7 +96,9 @@ def newer_changes(snapshot: Snapshot, request: StackRequest, changed: Sequence[s
 
 
 def hold(snapshot: Snapshot, request: StackRequest, record: Release, risks: list[str]) -> None:
-    """An approval then accepts these risks, and no change that comes after them."""
+    """Makes the request wait for approval, and records the risks as the reason.
+
+    An approval then accepts these risks, and no change that comes after them."""
     reason = "; ".join(risks)
     record.state, record.error = stacks.RELEASE_STATE_WAITING, reason[:MAX_ERROR]
     record.error_kind = DeadlineExceeded(reason).kind

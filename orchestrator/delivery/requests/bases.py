@@ -23,7 +23,9 @@ def rebase(snapshot: Snapshot, name: str, request: StackRequest) -> None:
 
 
 def changed_since(snapshot: Snapshot, request: StackRequest, stack: Stack, *, prune: bool) -> list[str]:
-    """Among the services of `stack`, or with `prune` among all. Earlier requests and automatic rollbacks do not count."""
+    """Returns the names of the services that users have changed since the request's base was recorded.
+
+    It checks the services of `stack`, or with `prune` all services. Earlier requests and automatic rollbacks do not count."""
     if not request.base:
         return []
     running = captured(snapshot, stack.name).services

@@ -66,7 +66,9 @@ def deploy(
 
 
 def _with_authors(snapshot: Snapshot, request: DeployStackRequest, author: Author) -> DeployStackRequest:
-    """Sets the author even if it is empty, which marks an administrator."""
+    """Returns a copy of the request in which each check has `author`.
+
+    It sets the author even if that is empty, which marks an administrator."""
     request = deepcopy(request)
     for check in (*request.policy.checks, *request.rehearse.checks, *request.scheduled.spec.checks):
         check.ClearField("author")
@@ -85,7 +87,7 @@ def _begin(
     request: DeployStackRequest,
     ids: IdSource,
 ) -> Submitted:
-    """The request waits for approval, or its rehearsal begins, or its release."""
+    """Takes the first step of a request: holds it for approval, begins its rehearsal, or begins its release."""
     name, prune, asks_rehearsal = stack.name, bool(options.pruning), request.HasField("rehearse")
     made = deploy_with_policy(snapshot, stack, options, now, ids)
     risks, may_wait = [], entry.trigger in UNATTENDED and keeps_requests(snapshot)

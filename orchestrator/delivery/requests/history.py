@@ -19,7 +19,9 @@ from orchestrator.store.audit import AuditLog
 
 
 def described(snapshot: Snapshot, name: str, now: float, audit: AuditLog) -> Iterator[StackRequest]:
-    """The newest first. One from before level 9 has no stage if its records are gone, and is left out."""
+    """Yields the stack's requests, the newest first, with details of what they wait for.
+
+    A request from before level 9 has no stage if its records are gone, and is left out."""
     for request in reversed(Ledger(snapshot, name).requests):
         record = record_of(snapshot, name, request)
         if record and request.stage == StackRequest.STAGE_REHEARSING:

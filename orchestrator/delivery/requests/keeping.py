@@ -14,7 +14,9 @@ from orchestrator.store import kinds
 
 
 async def keep_requests(carrier: Carrier) -> None:
-    """Runs until cancelled. Readers need not wait for it, because a ledger is always up to date."""
+    """Stores the current stage of each open request when releases, stacks or sources change.
+
+    Runs until cancelled. Readers need not wait for it, because a ledger is always up to date."""
     with carrier.store.changes(kinds.RELEASE, kinds.STACK, kinds.SOURCE) as watch:
         async for _ in watch:
             for stack in carrier.store.snapshot().table(kinds.STACK):

@@ -26,7 +26,9 @@ KEPT_REQUESTS = 20  # the newest of each stack, besides the open ones
 
 
 class Ledger:
-    """Callers `move` its `requests` and edit its `source`, and then store the result with `commits`.
+    """A working copy of one stack's requests and source, up to date with its releases.
+
+    Callers `move` its `requests` and edit its `source`, and then store the result with `commits`.
 
     `running`: the ids of the source's deployments whose processes run, if the caller knows them."""
 
@@ -44,7 +46,7 @@ class Ledger:
         return self.get(next((each.request for each in self.source.status.deployments), 0))
 
     def get(self, number: int) -> StackRequest:
-        """Empty if there is none."""
+        """Returns the request with this number, or an empty one if there is none."""
         return next((each for each in self.requests if each.number == number), StackRequest())
 
     def add(self, trigger: StackRequest.Trigger.ValueType, options: ReleaseOptions, now: float) -> StackRequest:
@@ -58,7 +60,7 @@ class Ledger:
         return made
 
     def began(self, request: StackRequest) -> str:
-        """The reason for the requests that it supersedes."""
+        """Returns the reason to give to the requests that `request` supersedes."""
         return f"request {request.number} began" if keeps_requests(self.snapshot) else "a later request began"
 
     def supersede(self, is_overtaken: Callable[[Release], bool], reason: str) -> None:

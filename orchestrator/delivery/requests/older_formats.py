@@ -25,7 +25,7 @@ _STAGES = {state: stage for stage, state in STATES.items()} | {Deployment.INTERR
 
 
 def complete(snapshot: Snapshot, name: str, requests: list[Request], source: Source) -> None:
-    """Edits what was read, so that it has the form of level 9."""
+    """Edits the requests and the source that were read, so that they have the form of level 9."""
     records = [*snapshot.releases.rehearsals_of(name), *snapshot.releases.of_stack(name)]
     for request in (each for each in requests if not each.attempts):
         own = [each for each in records if each.request == request.number]
@@ -80,7 +80,9 @@ def _take_over(snapshot: Snapshot, source: Source, index: int, request: Request,
 
 
 def changed_since(snapshot: Snapshot, request: Request, rehearsal: Release, now: float, ids: IdSource) -> list[str]:
-    """An image update has no base here. So the whole stack counts as changed if another release has served meanwhile."""
+    """Returns the stack's name if the stack has changed during an image update that has no base. Otherwise empty.
+
+    An image update has no base below level 9. So the whole stack counts as changed if another release has served meanwhile."""
     if request.trigger != Request.TRIGGER_IMAGE or request.base:
         return []
     (history := History(snapshot, rehearsal.stack, ids)).adopt(now)

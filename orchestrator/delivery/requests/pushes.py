@@ -37,7 +37,9 @@ def is_open(deployment: Deployment) -> bool:
 def derive(
     snapshot: Snapshot, source: Source, request_of: Callable[[int], Request], running: Collection[str] | None
 ) -> None:
-    """Edits the source. Only its newest deployment can change after it has had an outcome."""
+    """Updates the source's deployments in place from their requests.
+
+    Only the newest deployment can change after it has had an outcome."""
     releases = {each.number: each for each in snapshot.releases.of_stack(source.spec.name)}
     for index, deployment in enumerate(source.status.deployments):
         request, has_process = request_of(deployment.request), running is None or deployment.id in running
@@ -73,7 +75,9 @@ def _copy(snapshot: Snapshot, source: Source, deployment: Deployment, request: R
 
 
 def _report(rehearsal: stacks.Release, log: str) -> str:
-    """The log has the warnings from the rehearsal's start already."""
+    """Returns the lines that a rehearsal adds to the source's log.
+
+    It leaves out the warnings from the rehearsal's start, which `log` has already."""
     lines = [*rehearsal.steps, *(f"Warning: {each}" for each in rehearsal.warnings if each not in log)]
     if task_id := rehearsal.rehearsal.failed_task_id:
         lines.append("Log of the failed task: " + swarmctl("service logs --all {}", task_id))
@@ -81,7 +85,9 @@ def _report(rehearsal: stacks.Release, log: str) -> str:
 
 
 def _compare_with_current(source: Source, releases: Mapping[int, stacks.Release]) -> None:
-    """The newest commit is served for as long as its release runs, and again if a user returns to it."""
+    """Marks the source's newest deployment as served or superseded, depending on the release that runs now.
+
+    The newest commit is served for as long as its release runs, and again if a user returns to it."""
     newest = source.status.deployments[0]
     same = [each.release for each in source.status.deployments if each.release and each.inputs == newest.inputs]
     current = own = releases.get(same[0] if same and newest.state == Deployment.ROLLED_BACK else newest.release)
@@ -103,7 +109,9 @@ def _compare_with_current(source: Source, releases: Mapping[int, stacks.Release]
 
 
 def note_rollback(source: Source, restored: int) -> None:
-    """A user returns the stack to the release `restored`. That pauses its source, or the next push would undo it."""
+    """Records in the source that a user returns the stack to the release `restored`.
+
+    That pauses the source, or the next push would undo the rollback."""
     source.spec.paused = True
     kept = {each.inputs for each in source.status.deployments if each.release == restored}
     for each in source.status.deployments:
@@ -119,7 +127,9 @@ def _never_again(source: Source, deployment: Deployment) -> None:
 
 
 def may_release(snapshot: Snapshot, source: Source, names: Collection[str]) -> bool:
-    """For a commit whose files the managers have not seen. They assume the services of the source's last release."""
+    """Whether a commit whose files the managers have not seen may release one of the services in `names`.
+
+    The managers assume that it has the services of the source's last release."""
     own = [each for each in snapshot.releases.of_stack(source.spec.name) if each.actor.user == user_of(source)]
     named = {each.name for release in own[-1:] for each in release.services or release.contents.services}
     return source.spec.prune or not named or not named.isdisjoint(names)

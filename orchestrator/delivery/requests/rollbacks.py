@@ -102,7 +102,7 @@ def roll_back(
 
 
 def _own_request(ledger: Ledger, user: str) -> StackRequest:
-    """The user's last one."""
+    """Returns the user's last request, or an empty one if there is none."""
     return next((each for each in reversed(ledger.requests) if each.user == user), StackRequest())
 
 
@@ -113,7 +113,7 @@ def _is_last_deployer(ledger: Ledger, history: History, user: str) -> bool:
 
 
 def _is_own_unserved(ledger: Ledger, history: History, user: str) -> bool:
-    """Whether that deployment has failed, or has no outcome yet."""
+    """Whether the last release is the user's last deployment, and has failed or has no outcome yet."""
     last = history.last
     is_unserved = not has_outcome(last) or (last.state == stacks.RELEASE_STATE_FAILED and not has_run(last))
     return is_unserved and _is_last_deployer(ledger, history, user)
@@ -152,7 +152,9 @@ def _follows_own_failure(ledger: Ledger, history: History, user: str, now: float
 
 
 def _follows_any_failure(ledger: Ledger, history: History, user: str) -> bool:
-    """Without the defaults of level 9: whether the last request has left no release of its own, whoever made it."""
+    """Whether the last request has left no release of its own, whoever made it.
+
+    This rule applies without the defaults of level 9."""
     snapshot, last = ledger.snapshot, history.last
     if last.source == _AUTOMATIC or not has_served(last) or last.id not in snapshot.releases:
         return last.source == _AUTOMATIC and (has_served(last) or bool(last.kept))
@@ -204,7 +206,7 @@ def _unreached(history: History, rollback: Release) -> Release | None:
 
 
 def _previous(history: History, now: float) -> Release | None:
-    """None if the stack is going back already."""
+    """Chooses the target of a rollback that names no release. Returns None if the stack is going back already."""
     current, served = history.last, [each for each in history.served if each is not history.last]
     if current.restores and not has_outcome(current):
         kept = (each for each in services_of(history.snapshot, history.name) if each.spec.name in current.kept)
@@ -241,7 +243,9 @@ def _has_tasks_of(release: Release, specs: Iterable[ServiceSpec]) -> bool:
 
 
 def staying(snapshot: Snapshot, name: str) -> Submitted:
-    """A release that restores itself tells the client that nothing has gone back."""
+    """Returns the result of a rollback that changes nothing.
+
+    A release that restores itself tells the client that nothing has gone back."""
     last = copy_of(snapshot.releases.of_stack(name)[-1])
     del last.warnings[:]
     if last.source != _AUTOMATIC and (has_outcome(last) or not last.restores):

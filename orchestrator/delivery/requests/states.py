@@ -1,6 +1,13 @@
 """The stages of a request, and the one function that moves it. Pure.
 
 QUEUED → BUILDING → REHEARSING → RELEASING → SERVED        it may skip stages, and be WAITING before its release
+
+A request is one deployment, push, image update or rollback of a stack. Its *stage* says how far it has come, and a *cause* is
+an event that may change the stage. The table `RULES` has one rule for each cause, and `move` applies it. A rule's `stage` is
+where the request goes. `after` lists the stages in which the cause applies; by default these are the open ones, QUEUED to
+RELEASING. `attempts` limits the retries of unattended requests, which are pushes and image updates. Such a request gets a
+retry time until it has had that many attempts, and the delay doubles each time. If a rule has `attempts` and no retry follows,
+the request fails. `follow` finds the cause in the request's rehearsal or release.
 """
 
 from __future__ import annotations
@@ -61,7 +68,9 @@ RULES = {
 
 
 def move(request: Request, cause: Cause, detail: str = "", at: float = 0.0) -> None:
-    """Edits the request. A retry counts from the wall-clock time `at`. Repeating a cause changes only the detail."""
+    """Moves the request to the stage that `RULES` gives for `cause`, and schedules a retry if the rule allows one.
+
+    It edits the request in place. A retry counts from the wall-clock time `at`. Repeating a cause changes only the detail."""
     rule = RULES[cause]
     if cause != request.cause and request.stage in rule.after:
         request.stage, request.cause = rule.stage, cause
@@ -82,7 +91,7 @@ def is_unsubmitted(request: Request) -> bool:
 
 
 def record_of(snapshot: Snapshot, name: str, request: Request) -> Release | None:
-    """Its release, or before that its rehearsal."""
+    """Returns the request's release, or its rehearsal if it has no release yet."""
     if request.release:
         return snapshot.releases.numbered(name, request.release)
     return snapshot.releases.get(request.rehearsal_id)
@@ -99,7 +108,9 @@ def follow(snapshot: Snapshot, name: str, request: Request) -> None:
 
 
 def with_shared_outcome(snapshot: Snapshot, name: str, request: Request) -> Request:
-    """A copy. A request that changed nothing waits for the release that has its files, so it gets that release's stage."""
+    """Returns a copy of the request, with the stage of the release that it shares if it changed nothing.
+
+    A request that changed nothing waits for the release that has its files."""
     found = deepcopy(request)
     if found.stage == Request.STAGE_UNCHANGED:
         found.stage = Request.STAGE_RELEASING
