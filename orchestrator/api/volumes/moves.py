@@ -30,7 +30,7 @@ from orchestrator.scheduler.filters import Refusals, explain_one, whole_demand
 from orchestrator.scheduler.nodes import tally
 from orchestrator.scheduler.volumes.companions import linked_services
 from orchestrator.scheduler.volumes.contents import candidates, conflict_on, on_node
-from orchestrator.scheduler.volumes.members import caution
+from orchestrator.scheduler.volumes.members import caution, is_own_volume
 from orchestrator.scheduler.volumes.placement import (
     NEEDS,
     copies_of,
@@ -44,7 +44,7 @@ from orchestrator.scheduler.volumes.placement import (
     to_allow_users,
     where_lost,
 )
-from orchestrator.scheduler.volumes.primaries import command_to_move, local_volumes, primaries_of
+from orchestrator.scheduler.volumes.primaries import command_to_empty, command_to_move, local_volumes, primaries_of
 from orchestrator.scheduler.volumes.remedies import remedy_commands, volume_named
 from orchestrator.scheduler.volumes.sets import promoted_with
 from orchestrator.scheduler.volumes.waits import Way
@@ -94,7 +94,7 @@ def _to_promote(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest) -
     name = request.reference
     if not _has_primary(snapshot, name):
         volume = volume_named(snapshot, name)
-        if request.node and candidates(snapshot, name):
+        if request.node and (candidates(snapshot, name) or (request.empty and _is_of_member(snapshot, name))):
             return volume if volume.id else types_pb2.Volume(spec=types_pb2.VolumeSpec(name=name, driver=DRIVER))
         for service in snapshot.services:
             if mounts_volume(service.spec.task, name):
@@ -137,8 +137,9 @@ def _check_can_be_primary(snapshot: Snapshot, volume: types_pb2.Volume, node: ty
     """From now on, all tasks that use the volume run on `node`. Raises FailedPrecondition, InUse."""
     name = volume.spec.name
     _check_not_global(snapshot, name)
+    is_of_member = _is_of_member(snapshot, name)  # its task on a lost node can never confirm that it has stopped
     for other in snapshot.nodes.with_volume(name):
-        if other.id != node.id:
+        if other.id != node.id and not (is_of_member and other.status.state == types_pb2.NODE_STATE_DOWN):
             check_idle(snapshot, other, name)
 
 
@@ -275,10 +276,17 @@ def _has_primary(snapshot: Snapshot, name: str) -> bool:
     return has_primary(snapshot.table(kinds.VOLUME).by_name(name) or types_pb2.Volume())
 
 
+def _is_of_member(snapshot: Snapshot, name: str) -> bool:
+    return any(is_own_volume(snapshot, service.spec, name) for service in snapshot.services)
+
+
 def _advice_without_primary(snapshot: Snapshot, service: types_pb2.Service, name: str) -> str:
     """Like `remedy_commands`, for a volume that has no copies or backups and was never moved."""
     down = (node for node in snapshot.nodes.with_volume(name) if node.status.state == types_pb2.NODE_STATE_DOWN)
-    move = command_to_move(snapshot, service.spec, next(down, types_pb2.Node()))
+    source = next(down, types_pb2.Node())
+    if is_own_volume(snapshot, service.spec, name):
+        return caution(snapshot, service.spec) + command_to_empty(snapshot, service.spec, source, name)
+    move = command_to_move(snapshot, service.spec, source)
     restore = swarmctl("volume restore --node NODE {} < ARCHIVE", name)
     backup = "" if quorum_of(service.spec) else f" (if you have a backup, first: {restore})"
     return f"{caution(snapshot, service.spec) or 'without the data: '}{move}{backup}"

@@ -291,7 +291,8 @@ def _to_read(node: str, volume: str) -> str:
 def other_contents(snapshot: Snapshot, name: str, node_id: str) -> Iterator[Finding]:
     """Names the contents that other nodes have of a volume that is in use on this node.
 
-    Only older ones are safe to remove, once their node has compared them with the volume."""
+    Older ones are safe to remove, once their node has compared them with the volume. So are those that the member of a quorum
+    has given up, because it must never use them again."""
     found = candidates(snapshot, name)
     ours = on_node(found, node_id, own=True)
     shown: list[str] = []
@@ -299,11 +300,14 @@ def other_contents(snapshot: Snapshot, name: str, node_id: str) -> Iterator[Find
     unique: list[types.Node] = []
     for node, used in sorted(_elsewhere(snapshot, name, node_id), key=lambda pair: node_name(pair[0])):
         other = on_node(found, node.id, own=True)
-        is_older = ours is not None and other is not None and compare(ours.contents, other.contents) is Relation.OLDER
+        relation = None if ours is None or other is None else compare(ours.contents, other.contents)
+        is_older = relation is Relation.OLDER
         if not used.empty:
             what = "older" if is_older else "may have writes of its own"
             if is_older and other is not None and not other.contents.compared and _compares(snapshot, node):
                 is_older, what = False, "older, but not compared with the volume"
+            if relation is Relation.SUPERSEDED and quorum_using(snapshot, volume_named(snapshot, name)):
+                is_older, what = True, "given up when the member was replaced"
             shown.append(f"{node_name(node)} ({what}, {_last_use(node, used)}{_size(used, ', {}')})")
             if is_older:
                 older.append(reference(snapshot, node))

@@ -16,7 +16,14 @@ from swarm.v1.types_pb2 import Contents, ContentsVersion, Node, Task, TaskSpec
 from orchestrator.queries.standby import ON_STANDBY, is_on_standby
 from orchestrator.scheduler.filters import demand_of
 from orchestrator.scheduler.volumes.contents import Candidate, candidates, conflict_on, on_node
-from orchestrator.scheduler.volumes.primaries import has_single_slot, is_excluded_by_name, is_taken, local_volumes
+from orchestrator.scheduler.volumes.members import is_own_volume
+from orchestrator.scheduler.volumes.primaries import (
+    has_single_slot,
+    is_excluded_by_name,
+    is_taken,
+    local_volumes,
+    primary_of,
+)
 from orchestrator.scheduler.volumes.remedies import stayed_behind, volume_named, waits_for_choice
 from orchestrator.store import Snapshot
 from orchestrator.store.decisions import Waiting
@@ -51,11 +58,19 @@ def admit(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> Admissi
         for other in _elsewhere(snapshot, task, source, node, found):
             holder = snapshot.nodes[other.node_id]
             if not is_excluded_by_name(holder, demand_of(spec)):
-                if (own is None or own.is_empty) and (is_alone or holder.id in ran_on):
+                is_awaited = (is_alone or holder.id in ran_on) and not _has_left(snapshot, task, spec, name, holder)
+                if (own is None or own.is_empty) and is_awaited:
                     return Admission(stayed_behind(snapshot, task, name, holder, node))
             elif is_alone and holder.id in ran_on and versions.has_version(other.contents):
                 given_up.append(Contents(name=name, version=ContentsVersion(term=other.contents.version.term)))
     return Admission(supersedes=given_up[: versions.MAX_SUPERSEDED])
+
+
+def _has_left(snapshot: Snapshot, task: Task, spec: TaskSpec, name: str, holder: Node) -> bool:
+    """Whether the task is a member of a quorum that has used the volume on another node since. It must never go back."""
+    service, last = snapshot.services.get(task.service_id), primary_of(snapshot, task, spec)
+    is_elsewhere = last is not None and last.volume == name and last.node_id != holder.id
+    return is_elsewhere and service is not None and is_own_volume(snapshot, service.spec, name)
 
 
 def _written_on_server(snapshot: Snapshot, spec: TaskSpec) -> str:

@@ -14,6 +14,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from swarm.advice import node_constraint, swarmctl
+from swarm.specs.scheduling.constraints import parse_constraint
 from swarm.specs.scheduling.declarations import quorum_of
 from swarm.specs.scheduling.modes import most_replicas
 from swarm.specs.storage.volumes import binds, is_directory, volume_mounts
@@ -25,7 +26,7 @@ from orchestrator.queries.clones import clone_owning
 from orchestrator.queries.pods import pod_of_task
 from orchestrator.scheduler.filters import Demand, demand_of
 from orchestrator.scheduler.volumes.contents import conflict_on, ignored_nodes, nodes_with
-from orchestrator.scheduler.volumes.members import caution
+from orchestrator.scheduler.volumes.members import caution, is_own_volume
 from orchestrator.scheduler.volumes.placement import MISSING, copies_of, volume_sets, volumes_with_primary
 from orchestrator.scheduler.volumes.waits import Way, awaits_data
 from orchestrator.store import Snapshot, kinds
@@ -191,16 +192,20 @@ def is_excluded_by_name(node: Node, demand: Demand) -> bool:
     )
 
 
-def may_start_elsewhere(snapshot: Snapshot, reason: str, service: ServiceSpec, node: Node) -> Waiting:
+def may_start_elsewhere(snapshot: Snapshot, reason: str, service: ServiceSpec, node: Node, volume: str = "") -> Waiting:
     """The status of a task that only its data binds to `node`."""
-    command = origin_of(snapshot, service.labels).lasting(command_to_move(snapshot, service, node))
+    if is_own_volume(snapshot, service, volume):
+        command = command_to_empty(snapshot, service, node, volume)
+    else:
+        command = origin_of(snapshot, service.labels).lasting(command_to_move(snapshot, service, node))
     way = Way.CONTINUE_ELSEWHERE if quorum_of(service) else Way.START_ELSEWHERE  # the latter suggests a restore
     return awaits_data(reason, way, caution(snapshot, service) + command)
 
 
 def waits_for(snapshot: Snapshot, node: Node, why: str, volume: str, service: ServiceSpec) -> Waiting:
     """The status of a task that waits for its data. `why` completes a sentence that begins with the node."""
-    return may_start_elsewhere(snapshot, f"its volume {volume} is on {node_name(node)}, which {why}", service, node)
+    reason = f"its volume {volume} is on {node_name(node)}, which {why}"
+    return may_start_elsewhere(snapshot, reason, service, node, volume)
 
 
 def why_missing(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> Waiting | None:
@@ -220,9 +225,26 @@ def why_missing(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> W
     return awaits_data(problem, Way.START_EMPTY, caution(snapshot, service) + commands, lacks_files=True)
 
 
+def command_to_empty(snapshot: Snapshot, service: ServiceSpec, source: Node, volume: str) -> str:
+    """The command that starts a member empty on another node than `source`, and supersedes its old contents.
+
+    It adds no constraint, because that would keep all members off the node when it returns."""
+    promote = swarmctl("volume promote --empty --node NODE {}", volume)
+    pins = [text for text in _pins(service) if parse_constraint(text).allows(source)]
+    if not pins:
+        return promote
+    release = swarmctl("service update --detach --constraint-rm {} {}", pins, service.name)
+    return origin_of(snapshot, service.labels).lasting(f"{release} && {promote}")
+
+
+def _pins(service: ServiceSpec) -> list[str]:
+    """The constraints that name the only node where the service may run."""
+    return [text for text in service.task.placement.constraints if text.replace(" ", "").startswith(_NAMES_ONE)]
+
+
 def command_to_move(snapshot: Snapshot, service: ServiceSpec, source: Node) -> str:
     """The command that lets the tasks of a service leave `source`. It replaces a constraint that names the node."""
-    named = [text for text in service.task.placement.constraints if text.replace(" ", "").startswith(_NAMES_ONE)]
+    named = _pins(service)
     if not named and most_replicas(service) > 1:  # naming one node would take all slots from their data
         key, value = node_constraint(source, snapshot.nodes)
         if key == "node.id" and value:

@@ -130,15 +130,8 @@ def test_without_the_label_everything_says_that_it_guesses(user: User, files: di
 
 
 @follows("service:waits-for-data")
-@pytest.mark.parametrize(
-    ("files", "command"),
-    [
-        (with_slots(**BACKUPS), "promote --empty"),
-        (with_slots(), "--constraint-add"),
-        (three_services(), "--constraint-add"),
-    ],
-)
-def test_a_lost_member_is_replaced_by_an_empty_one(user: User, finding: str, files: dict, command: str) -> None:
+@pytest.mark.parametrize("files", [with_slots(**BACKUPS), with_slots(), three_services()])
+def test_a_lost_member_is_replaced_by_an_empty_one(user: User, finding: str, files: dict) -> None:
     user.deploy(files)
     spare = spare_of(user)
     lose(user.world, max(user.hosts()))
@@ -148,7 +141,8 @@ def test_a_lost_member_is_replaced_by_an_empty_one(user: User, finding: str, fil
     assert "critical" not in {each.severity for each in user.terminal.findings()}
     assert "loses its data" in waits.advice.partition("swarmctl")[0]
     assert not [each for each in HARMFUL if each in user.all_advice()]
-    Advice(user.terminal, waits.advice).enter(command, NODE=spare)
+    assert "--constraint-add" not in user.all_advice()
+    Advice(user.terminal, waits.advice).enter("promote --empty", NODE=spare)
     user.world.run(60)
     assert len(user.hosts()) == 3 and not found(user.terminal, finding)
 
@@ -170,7 +164,7 @@ def test_a_quorum_without_its_majority_is_down(user: User, finding: str) -> None
 
     (down,) = found(user.terminal, finding)
     assert down.severity == "critical" and "1 of 3 members is healthy" in down.problem
-    assert "--constraint-add" not in " ".join(each.advice for each in user.terminal.findings())
+    assert "promote --empty" not in " ".join(each.advice for each in user.terminal.findings())
     with advised(user.terminal, finding, "bring their nodes back"):
         for host in lost:
             user.world.heal(host)
