@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from swarm.advice import swarmctl
 from swarm.names import some_of
@@ -11,11 +11,17 @@ from swarm.specs.scheduling.declarations import Quorum
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.controllers.separation import separations
+from orchestrator.controllers.volumes.copies import can_receive
 from orchestrator.findings.finding import NOTE, WARNING, finding
+from orchestrator.queries.advice import origin_of
 from orchestrator.queries.clones import clone_owning
-from orchestrator.queries.quorums import all_quorums, majority_of, members_of
+from orchestrator.queries.quorums import Member, all_quorums, majority_of, members_of
+from orchestrator.scheduler.filters import demand_of
 from orchestrator.scheduler.members import destination_of
+from orchestrator.scheduler.volumes.placement import to_allow
+from orchestrator.scheduler.volumes.primaries import is_excluded_by_name
 from orchestrator.store import Snapshot
+from orchestrator.store.tables import node_name
 
 
 def quorum_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
@@ -36,7 +42,7 @@ def _gathered(snapshot: Snapshot, quorum: Quorum, now: float) -> Iterator[Findin
         if not all(member.is_healthy for member in members):
             advice = f"when all members are healthy: {advice}"
         elif not any(separations(snapshot, members, there, now)):
-            advice = f"they need another active node that meets their constraints, and no shared volume; then: {advice}"
+            advice = f"{_to_make_room(snapshot, there, places)}; then: {advice}"
         yield finding(
             "service",
             name,
@@ -46,3 +52,14 @@ def _gathered(snapshot: Snapshot, quorum: Quorum, now: float) -> Iterator[Findin
             advice,
             severity=WARNING if len(snapshot.nodes) > 1 else NOTE,
         )
+
+
+def _to_make_room(snapshot: Snapshot, members: Sequence[Member], places: Sequence[str]) -> str:
+    """The advice for members that no other node can take. `places` are the nodes that have members."""
+    free = sorted((node for node in snapshot.nodes if node.id not in places and can_receive(node)), key=node_name)
+    for node in free:
+        for service in (member.service for member in members):
+            if is_excluded_by_name(node, demand_of(service.spec.task)):
+                allow = origin_of(snapshot, service.spec.labels).lasting(to_allow(service, node))
+                return f"a constraint keeps them off {node_name(node)}. To remove it: {allow}"
+    return "they need another active node that meets their constraints, and no shared volume"

@@ -149,3 +149,19 @@ def test_files_that_a_constraint_has_given_up_hold_no_member(terminal: CommandLi
     terminal.enter(f"swarmctl service update --detach --constraint-add node.hostname!={host} db")
     world.run(60)
     assert world.places()[name] not in (host, "n3")
+
+
+def test_the_constraint_that_keeps_members_together_is_named(terminal: CommandLine) -> None:
+    world, name = terminal.world, terminal.world.volume_on("n3")
+    lose(world, "n3").give_up(name)
+    terminal.enter("swarmctl service update --detach --constraint-add node.hostname!=n3 db")
+    world.run(90)
+    world.heal("n3")
+    world.run(30)
+
+    (gathered,) = found(terminal, "service:majority-on-one-host")
+    Advice(terminal, gathered.advice).enter("--constraint-rm")
+    world.run(90)
+    Advice(terminal, gathered.advice).enter("rebalance", rebalance="rebalance --detach")
+    world.run(90)
+    assert sorted(world.places().values()) == ["n1", "n2", "n3"]
