@@ -12,12 +12,9 @@ services:
       ETCD_LISTEN_CLIENT_URLS: http://0.0.0.0:2379
     init: true
     volumes: ["data:/var/lib/etcd"]
-    # It passes only while this member is part of a working majority.
-    healthcheck:
-      test: [CMD, etcdctl, endpoint, health]
-      interval: 5s
-      start_period: 2m
-      start_interval: 1s
+    # It passes only while this member is part of a working majority. A health check would restart the member when it fails.
+    x-readiness: {command: etcdctl endpoint health, interval: 2s}
+    x-start-timeout: 2m
     deploy:
       replicas: 3
       labels:

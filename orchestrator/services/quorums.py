@@ -43,7 +43,8 @@ def health_warnings(old: ServiceSpec, new: ServiceSpec) -> Iterator[str]:
     if _is_unchecked(new) and (not _is_unchecked(old) or old.task != new.task):
         yield (
             f'service "{new.name}" has the label {QUORUM_LABEL}, but no health check. Unless its image has one, the next '
-            "member can stop before this one has caught up; add a check that passes only in a working cluster"
+            "member can stop before this one has caught up; add a readiness check (x-readiness, --ready-cmd) that passes "
+            "only in a working cluster. Unlike a health check, it restarts no member during an election"
         )
 
 

@@ -226,10 +226,11 @@ def test_every_way_to_failover_is_refused(user: User) -> None:
     assert "cannot have failover" in user.refusal("volume create --copies 1 --failover 1m shop_data-14")
 
 
-def test_members_without_a_health_check_get_a_warning(user: User) -> None:
+@pytest.mark.parametrize("check", [{"x-readiness": {"command": "true"}}, {"healthcheck": {"test": ["CMD", "true"]}}])
+def test_members_without_a_check_get_a_warning(user: User, check: dict) -> None:
     files = with_slots()
-    assert "no health check" in user.deploy(files)
-    files["services"]["db"]["healthcheck"] = {"test": ["CMD", "true"]}
+    assert "add a readiness check (x-readiness" in user.deploy(files)
+    files["services"]["db"] |= check
     assert "no health check" not in user.deploy(files)
 
 
