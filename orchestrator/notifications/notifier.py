@@ -235,5 +235,5 @@ def _leaderless(status: ConsensusStatus) -> str:
     left = sum(member.reachable for member in voters)
     return (
         f"🔴 the managers have no leader: {left} of {len(voters)} reach each other. Services run on, but nothing is replaced "
-        "or changed → start the other managers, or: swarmctl swarm recover"
+        "or changed → start the other managers. If they run, only these may be cut off; on each: swarmctl status"
     )

@@ -23,6 +23,11 @@ from orchestrator.store import Snapshot, kinds
 from orchestrator.store.tables import node_name
 
 JOIN_GRACE_PERIOD = 60.0  # seconds that a new manager may need to join the others and become a voter
+_MAY_BE_CUT_OFF = "this manager may be the one that is cut off, so first look at the status on another manager"
+_TO_RECOVER = (
+    "one manager can continue alone. That loses all changes that it has not received, and splits the swarm if the others "
+    f"still run. To accept that, on a manager that is left: {swarmctl('swarm recover')}"
+)
 
 
 def manager_findings(snapshot: Snapshot, observed: Observed, now: float) -> Iterator[Finding]:
@@ -104,15 +109,13 @@ def _lost(snapshot: Snapshot, observed: Observed, now: float) -> Iterator[Findin
             else:
                 advice = "see on that host why it does not run: /var/lib/swarm/logs/manager.log"
         else:
-            final = (
-                to_give_up(snapshot, node_id)
-                if left >= needed
-                else f"{swarmctl('swarm recover')}, on a manager that is left"
-            )
+            final = to_give_up(snapshot, node_id) if left >= needed else _TO_RECOVER
             moved = if_moved(snapshot, node) if node is not None and consensus.leader_id else ""
             advice = f"{way_back(node, now, silence)}{moved}. If the host is lost: {final}"
             if consensus.moved_to:
                 advice = f"{to_find_managers(snapshot, consensus.moved_to)}. Otherwise {advice}"
+            if left < needed:
+                advice = f"{_MAY_BE_CUT_OFF}. If that has no leader either, {advice}"
             if not since and node is not None and node.status.state == types.NODE_STATE_DOWN:
                 since = seconds_of(node.status.since)
         yield finding(

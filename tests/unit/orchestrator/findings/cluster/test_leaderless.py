@@ -50,6 +50,12 @@ def test_a_service_is_critical_exactly_if_no_task_or_no_proxy_is_left() -> None:
         assert bool(severities) == (not is_reachable or left < len(hosts)), seed
 
 
+def test_a_manager_that_may_be_cut_off_warns_before_it_advises_a_recovery() -> None:
+    (advice,) = {each.advice for each in all_findings(swarm(*three()), Observed(ALONE), NOW) if each.type == "manager"}
+    assert advice.startswith("this manager may be the one that is cut off")
+    assert advice.index("another manager") < advice.index("loses all changes") < advice.index("swarmctl swarm recover")
+
+
 def test_a_node_that_cannot_tell_counts_as_the_store_says() -> None:
     found = all_findings(site(["m1"]), Observed(ALONE, answers={"m2": None, "m3": None}), NOW)
     assert "db" not in {each.name for each in found}
