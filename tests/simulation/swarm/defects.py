@@ -53,7 +53,9 @@ _ENDLESS = {StackRequest.CAUSE_NO_VERDICT: states.RULES[StackRequest.CAUSE_NO_VE
 DEFECTS = {
     "dead-host-blocks-rollback": Defect(rules.GOES_OUT, 52, [(Disruptions, "_has_spare", _NEVER)]),
     "any-failure-disarms-rollback": Defect(
-        rules.GOES_OUT, 10, [(rollbacks, "_follows_own_failure", rollbacks._follows_any_failure)]
+        rules.GOES_OUT,
+        10,
+        [(rollbacks, "_follows_own_failure", lambda *given: rollbacks._follows_any_failure(*given[:3]))],
     ),
     "earlier-release-is-blamed": Defect(
         rules.UNDOES_EXACTLY, 48, [(crashes, "_began_later", _NEVER), (crashes, "_running", _still_has_revisions)]
