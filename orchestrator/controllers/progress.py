@@ -10,7 +10,6 @@ The managers decide this, so that clients need no copy of the rules for restarts
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -70,7 +69,6 @@ from orchestrator.store.states import is_ended, is_healthy, is_live, is_unplacea
 from orchestrator.store.task_table import slot_key
 
 MAX_EXAMINED = 100  # slots with the newest troubled tasks; one reason is enough
-_CLAUSE_END = re.compile(r"[.;] ")
 MAX_PROBLEM = 300  # characters; short because lists show a problem for each service
 _FAILED_UPDATES = {
     UPDATE_STATE_PAUSED: (OUTCOME_PAUSED, "the update of service {} is paused"),
@@ -155,12 +153,11 @@ class TaskCounts:
 
 
 def _shortened(problem: str) -> str:
-    """Shortens a problem to at most `MAX_PROBLEM` characters.
-
-    It leaves out the advice of a long problem, because half of a command or of its warning could do harm. `status` has it."""
-    if len(problem) > MAX_PROBLEM and "swarmctl " in problem:
-        problem = _CLAUSE_END.split(problem.partition("swarmctl ")[0])[0]
-    return problem[:MAX_PROBLEM]
+    """Cuts a long problem after a whole clause if it can, because half of an advised command could do harm."""
+    if len(problem) <= MAX_PROBLEM:
+        return problem
+    end = max(problem.rfind(mark, 0, MAX_PROBLEM) for mark in (". ", "; "))
+    return problem[: end if end > 0 else MAX_PROBLEM]
 
 
 def _age(task: Task) -> int:

@@ -152,7 +152,8 @@ def test_a_list_shows_no_half_of_long_advice(user: User) -> None:
     lose(user.world, max(user.hosts()))
     (service,) = user.world.snapshot.services
     problem = TaskCounts(user.world.snapshot).problem(service)
-    assert 0 < len(problem) < MAX_PROBLEM and "swarmctl" not in problem
+    whole = max((task.status.message for task in user.world.snapshot.tasks), key=len)
+    assert 0 < len(problem) < MAX_PROBLEM < len(whole) and whole.removeprefix(problem).startswith((". ", "; "))
 
 
 @follows("service:no-majority")
