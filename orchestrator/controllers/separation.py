@@ -12,11 +12,12 @@ from typing import NamedTuple
 from swarm.specs.networking.networks import partner_of
 from swarm.specs.scheduling.modes import current_replicas
 from swarm.specs.storage.volumes import keeps_data
+from swarm.specs.templates import is_for_slot
 from swarm.v1.types_pb2 import Node, Task
 
 from orchestrator.controllers.modes import mode_of
 from orchestrator.controllers.volumes.copies import can_receive
-from orchestrator.queries.quorums import Member, is_for_slot
+from orchestrator.queries.quorums import Member
 from orchestrator.scheduler.filters import Refusals, whole_demand
 from orchestrator.scheduler.members import Crowds, destination_of
 from orchestrator.scheduler.nodes import tally

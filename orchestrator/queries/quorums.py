@@ -17,6 +17,7 @@ from swarm.names import task_name
 from swarm.specs.scheduling.declarations import Quorum, quorum_of
 from swarm.specs.scheduling.modes import current_replicas, is_job, mode_name
 from swarm.specs.storage.volumes import volume_mounts
+from swarm.specs.templates import is_for_slot
 from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, NODE_STATE_DOWN, TASK_STATE_ASSIGNED, Service, Task
 
 from orchestrator.queries.pods import main_of
@@ -74,11 +75,6 @@ def member_id(task: Task) -> MemberId:
 def is_member(snapshot: Snapshot, service: Service) -> bool:
     """Whether the service's tasks are members of a quorum."""
     return quorum_of(service.spec) is not None and _has_members(snapshot, service)
-
-
-def is_for_slot(volume: str) -> bool:
-    """Whether a volume's name in a spec gives each slot a volume of its own."""
-    return ".Task.Slot" in volume
 
 
 def peers_of(snapshot: Snapshot, service: Service) -> list[Service]:

@@ -11,6 +11,7 @@ from swarm.specs.scheduling.autoscaling import keep_count
 from swarm.specs.scheduling.declarations import is_singleton
 from swarm.specs.scheduling.modes import MAX_REPLICAS, mode_name, most_replicas
 from swarm.specs.storage.volumes import volume_mounts
+from swarm.specs.templates import is_for_slot
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import UpdateServiceRequest
 
@@ -109,7 +110,7 @@ def _check_change(service: types.Service, updated: types.Service) -> None:
                 f'service "{name}": a canary shares the {what} of its service; change that in an update without --canary'
             )
     for mount in volume_mounts(new.task):
-        if ".Task.Slot" in mount.source:
+        if is_for_slot(mount.source):
             raise FailedPrecondition(
                 f'service "{name}" has a volume for each slot ({mount.source}), so a canary would start without data; '
                 "update it without --canary"

@@ -18,7 +18,7 @@ from swarm.specs.scheduling.modes import is_job, mode_name
 from swarm.specs.storage.replication import lookalikes
 from swarm.specs.storage.volumes import asks_to_spread, binds, plugin_of
 from swarm.specs.storage.writers import is_same_program
-from swarm.specs.templates import in_service
+from swarm.specs.templates import in_service, is_for_slot
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.stacks.handover import overlap, port_conflicts, taken_data
@@ -93,7 +93,7 @@ def _sidecar_refusals(stack: Stack, current: CurrentObjects) -> Iterator[SwarmEr
     if not stack.has_manifests or current.has_level(PODS):
         return
     for spec in stack.services:
-        has_own_volume = any(".Task.Slot" in mount.source for mount in spec.task.container.mounts)
+        has_own_volume = any(is_for_slot(mount.source) for mount in spec.task.container.mounts)
         if has_own_volume and partner_of(spec.task) and spec.mode.replicated.replicas > 1:
             yield FailedPrecondition(f"sidecar {spec.name} could get the volume of another replica; {FINISH_UPGRADE}")
 

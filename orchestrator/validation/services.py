@@ -8,6 +8,7 @@ from swarm.errors import FailedPrecondition, InvalidArgument
 from swarm.names import capability_name, is_capability, is_container_sysctl
 from swarm.specs.scheduling.modes import mode_name, most_replicas
 from swarm.specs.storage.volumes import is_directory, is_single_writer, volume_mounts
+from swarm.specs.templates import is_for_slot
 from swarm.v1 import types_pb2 as types
 
 
@@ -76,7 +77,7 @@ def why_two_writers(spec: types.ServiceSpec, mount: types.Mount, declared: types
         return "every node runs a task" if is_shared else ""
     job = spec.mode.replicated_job
     at_once = max(most_replicas(spec), min(job.max_concurrent, job.total_completions or job.max_concurrent))
-    return "there are several replicas" if at_once > 1 and ".Task.Slot" not in mount.source else ""
+    return "there are several replicas" if at_once > 1 and not is_for_slot(mount.source) else ""
 
 
 def starts_first(spec: types.ServiceSpec) -> bool:

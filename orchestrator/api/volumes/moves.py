@@ -16,7 +16,7 @@ from swarm.names import some_of
 from swarm.specs.scheduling.declarations import quorum_of
 from swarm.specs.scheduling.modes import mode_name
 from swarm.specs.storage.volumes import DRIVER, has_primary
-from swarm.specs.templates import in_slot
+from swarm.specs.templates import in_slot, is_for_slot
 from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.controllers.moves import begin_moves
@@ -305,7 +305,7 @@ def _moving(snapshot: Snapshot, service: types_pb2.Service, slot: int) -> dict[s
 def _names(snapshot: Snapshot, service: types_pb2.Service, slot: int) -> dict[str, str]:
     """The volumes that move with a slot, each with its name in the spec. All slots move if `slot` is 0 or they share one."""
     sources, slots = sorted(local_volumes(snapshot, service.spec.task, with_fresh=False)), [slot]
-    if sources and not (slot and all(".Task.Slot" in source for source in sources)):
+    if sources and not (slot and all(is_for_slot(source) for source in sources)):
         tasks = list(snapshot.tasks.of_service(service.id))
         slots = sorted({task.slot for task in list(filter(is_wanted, tasks)) or tasks}) or [1]
     return {in_slot(source, service.spec.name, each): source for each in slots for source in sources}

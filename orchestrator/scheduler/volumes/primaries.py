@@ -18,7 +18,7 @@ from swarm.specs.scheduling.constraints import parse_constraint
 from swarm.specs.scheduling.declarations import quorum_of
 from swarm.specs.scheduling.modes import most_replicas
 from swarm.specs.storage.volumes import binds, is_directory, volume_mounts
-from swarm.specs.templates import expanded, in_slot, values_of
+from swarm.specs.templates import expanded, in_slot, is_for_slot, values_of
 from swarm.v1.types_pb2 import Node, NodeDescription, Service, ServiceSpec, Task, TaskSpec
 
 from orchestrator.queries.advice import origin_of, reference
@@ -96,7 +96,7 @@ def _left_behind(snapshot: Snapshot, task: Task, spec: TaskSpec, source: str) ->
     volumes, empty ones, and those that no task has used. Of unrelated volumes, the one that was used last comes first."""
     service = snapshot.services.get(task.service_id)
     name = expanded(source, values_of(task, service.spec if service else ServiceSpec(), NodeDescription()))
-    place, holders = 0 if ".Task.Slot" in source else task.slot - 1, snapshot.nodes.with_volume(name)
+    place, holders = 0 if is_for_slot(source) else task.slot - 1, snapshot.nodes.with_volume(name)
     if place >= len(holders):
         return None
     constraints, ignored = demand_of(spec).constraints, ignored_nodes(snapshot, name)
@@ -135,7 +135,7 @@ def is_taken(snapshot: Snapshot, task: Task, source: str, node_id: str) -> bool:
 def has_single_slot(service: Service, name: str) -> bool:
     """Whether the service uses the volume of this name in a single slot."""
     mounts = service.spec.task.container.mounts
-    is_per_slot = any(".Task.Slot" in each.source for each in mounts) and all(each.source != name for each in mounts)
+    is_per_slot = any(is_for_slot(each.source) for each in mounts) and all(each.source != name for each in mounts)
     return service.spec.mode.HasField("replicated") and (is_per_slot or most_replicas(service.spec) <= 1)
 
 

@@ -70,6 +70,11 @@ def expanded(text: str, values: Values) -> str:
     return _ACTION.sub(lambda found: _value(found, values), text) if "{{" in text else text
 
 
+def is_for_slot(volume: str) -> bool:
+    """Whether a volume's name in a spec gives each slot a volume of its own."""
+    return ".Task.Slot" in volume
+
+
 def in_slot(text: str, service: str, slot: int) -> str:
     """Fills in what all tasks of a numbered slot have in common, on any node. Other placeholders stay."""
     known = {".Task.Slot": str(slot), ".Service.Name": service}

@@ -10,6 +10,7 @@ from swarm.specs.scheduling.declarations import quorum_of
 from swarm.specs.scheduling.modes import is_job, most_replicas
 from swarm.specs.storage.volumes import binds, volume_mounts
 from swarm.specs.storage.writers import is_same_program, source_of
+from swarm.specs.templates import is_for_slot
 from swarm.v1.types_pb2 import ServiceSpec
 
 
@@ -28,7 +29,7 @@ def lookalikes(spec: ServiceSpec, others: Iterable[ServiceSpec]) -> list[Service
         if stack and other.labels.get(STACK_LABEL) == stack and other.name != spec.name and is_same_program(spec, other)
         if (data := _undeclared_data(other)) and own.isdisjoint(data) and _names(spec, other) and _names(other, spec)
     ]
-    has_slots = most_replicas(spec) > 1 and any(".Task.Slot" in name for name in own)
+    has_slots = most_replicas(spec) > 1 and any(is_for_slot(name) for name in own)
     return sorted([spec, *peers], key=lambda each: each.name) if peers or has_slots else []
 
 
