@@ -5,7 +5,7 @@ the moment when it has to stop until its successor has served for a while. Meanw
 neither healthy nor changing is *broken*: it holds the others only if the majority needs it. A member that is not healthy may
 always stop.
 
-All this is read from the store, so a new leader continues where the old one was.
+The rule reads only the store, so a new leader continues the work of the old one.
 """
 
 from __future__ import annotations

@@ -445,8 +445,10 @@ def _nodes_of_siblings(snapshot: Snapshot, volume: Volume) -> set[str]:
 
 
 def drain_target(snapshot: Snapshot, volume: Volume) -> str:
-    """Where a volume goes from a drained node: with the other volumes of its tasks, away from their peers and other replicas,
-    to its newest copy, or else to any node that can run its tasks. Empty if there is none."""
+    """The node that gets a volume from a drained node. Empty if no node can run its tasks.
+
+    It prefers the node with the other volumes of these tasks, then one apart from their peers and other replicas, and then
+    the one with the newest copy."""
     together = [volume, *siblings(snapshot, volume)]
     demands = [demand for each in together for demand in demands_on(snapshot, each)]
     nodes = [copy.node for copy in copies_of(snapshot, volume)] + rank(snapshot, volume, {volume.home.node_id})

@@ -44,7 +44,7 @@ def test_the_work_for_each_task_does_not_grow_with_the_service() -> None:
 
 
 def targets(places: list[str], replicas: list[str], *, source: str = "data-{{.Task.Slot}}") -> Counter[str]:
-    """Where the volumes go if n1 is drained. `places` are those of the nodes, and `replicas` has the node of each task."""
+    """The nodes that get the volumes of a drained n1. `places` has the place of each node, `replicas` each task's node."""
     service, hosts = make.service(volume=source), nodes(*places)
     service.spec.mode.replicated.replicas = len(replicas)
     service.spec.task.placement.spread.append("node.labels.rack")
