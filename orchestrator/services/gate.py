@@ -17,16 +17,16 @@ from swarm.v1.types_pb2 import Service
 from orchestrator.images.trust import check_trust
 from orchestrator.services import checks
 from orchestrator.services.databases import downgrade_warning, endangers_data
+from orchestrator.services.declarations.labels import check_declarations, label_warnings
+from orchestrator.services.declarations.quorums import check_failover, health_warnings
+from orchestrator.services.declarations.singletons import check_no_canary, singleton_warnings
 from orchestrator.services.downtime import downtime_warnings
 from orchestrator.services.guard_warnings import guard_warnings
 from orchestrator.services.isolation import check_clones, yielded_domains
-from orchestrator.services.label_checks import check_declarations, label_warnings
 from orchestrator.services.placement_warnings import placement_warnings
-from orchestrator.services.quorums import check_failover, health_warnings
 from orchestrator.services.quotas import check_quotas
 from orchestrator.services.routes import check_routes
 from orchestrator.services.single_writers import check_regained_volumes, check_writers, writer_warnings
-from orchestrator.services.singletons import check_no_canary, singleton_warnings
 from orchestrator.services.slot_volumes import declare_slot_volumes
 from orchestrator.services.splits import split_warnings
 from orchestrator.services.upgrades import snapshot_warnings
