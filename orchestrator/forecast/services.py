@@ -20,7 +20,7 @@ from orchestrator.forecast.playing import Play, missing_image
 from orchestrator.forecast.quorums import doubt_volumes, judge_member
 from orchestrator.forecast.volumes import MORE_MANAGERS, lost_volumes
 from orchestrator.scheduler.filters import whole_demand
-from orchestrator.scheduler.volumes.members import peers_of
+from orchestrator.scheduler.volumes.members import group_of
 from orchestrator.services.update_defaults import clients_of, open_ports
 from orchestrator.store import Snapshot
 
@@ -36,7 +36,7 @@ def service_effects(play: Play, services: Sequence[types.Service]) -> list[Effec
         lost = lost_volumes(play, service)
         is_idle = service.stopped or not (service.spec.schedule.cron or before.required(service))
         quorum = quorum_of(service.spec)
-        peers = peers_of(play.before, service.spec) if lost or quorum else []
+        peers = group_of(play.before, service.spec) if lost or quorum else []
         if peers:
             stay = (each for peer in peers for each in play.after.services.named(peer.name) if after.of(each).healthy)
             doubt_volumes(peers, lost, others_stay=any(stay), is_declared=bool(quorum))

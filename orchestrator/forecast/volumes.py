@@ -13,7 +13,7 @@ from swarm.v1.overview_pb2 import Effect
 
 from orchestrator.forecast.playing import Play
 from orchestrator.queries.advice import origin_of, reference
-from orchestrator.scheduler.volumes.members import peers_of
+from orchestrator.scheduler.volumes.members import group_of
 from orchestrator.scheduler.volumes.placement import Copy, has_slot_volumes, is_lost, newest_copy, report_of, users_of
 from orchestrator.scheduler.volumes.primaries import local_volumes, primaries_of, primary_of
 from orchestrator.scheduler.volumes.remedies import to_set_copies, volume_named
@@ -90,7 +90,7 @@ def _to_go_back_together(play: Play, volume: types.Volume, ahead: types.Volume) 
     before, name = play.before, ahead.spec.name
     user = min(users_of(before, ahead), key=lambda each: each.spec.name)
     is_apart = primaries_of(before, user, name) != {volume.home.node_id}
-    if peers_of(before, user.spec) or (is_apart and has_slot_volumes(user.spec.task)):
+    if group_of(before, user.spec) or (is_apart and has_slot_volumes(user.spec.task)):
         return f"keep data that must match {name} in that service, or in an object store"
     if is_apart:
         node = reference(before, before.nodes[volume.home.node_id])

@@ -65,6 +65,7 @@ def _of_slot(snapshot: Snapshot, task: Task) -> Iterator[Task]:
 
 
 def _of_removed_services(snapshot: Snapshot, task: Task) -> Iterator[Task]:
+    """The tasks of earlier services with the same name. It looks at all services, so only waiting tasks should ask."""
     for service_id in snapshot.tasks.service_ids():
         service = snapshot.services.get(service_id)
         if service_id != task.service_id and (service is None or service.removing):

@@ -19,7 +19,7 @@ _BYTES_PER_OBJECT = 100  # besides its spec: an id and a line. Those of services
 
 
 def size_problem(stack: Stack, current: CurrentObjects) -> str:
-    """Empty unless the stack is too large for a release, before or after its deployment."""
+    """Says that the stack is too large for a release, before or after its deployment. Empty if it fits."""
     before = {
         (kind, name): _stored_size(each.spec)
         for kind in KINDS

@@ -23,7 +23,7 @@ from orchestrator.identity.revocation import revoke
 from orchestrator.images import catalog
 from orchestrator.queries.advice import reference
 from orchestrator.scheduler.volumes.contents import candidates
-from orchestrator.scheduler.volumes.members import peers_of, quorum_using
+from orchestrator.scheduler.volumes.members import group_of, quorum_using
 from orchestrator.scheduler.volumes.placement import copies_of
 from orchestrator.scheduler.volumes.primaries import data_on
 from orchestrator.scheduler.volumes.remedies import volume_named
@@ -112,7 +112,7 @@ def lost_with(snapshot: Snapshot, node: types_pb2.Node) -> Iterator[str]:
         elif is_kept and any(each.node_id != node.id for each in left):
             yield f'service "{service}" waits for its volume {name}: {waits}'
         else:
-            is_member = any(peers_of(snapshot, each.spec) for each in snapshot.services.named(service))
+            is_member = any(group_of(snapshot, each.spec) for each in snapshot.services.named(service))
             danger = "; if its tasks replicate each other, an empty one can destroy the data of the others" * is_member
             yield f'service "{service}" continues without its volume {name} of node "{node_name(node)}"{danger}'
     for volume in snapshot.table(kinds.VOLUME):

@@ -17,7 +17,7 @@ from swarm.v1.types_pb2 import Node, Service
 
 from orchestrator.findings.finding import NOTE, WARNING, finding
 from orchestrator.scheduler.volumes.contents import nodes_with
-from orchestrator.scheduler.volumes.members import peers_of
+from orchestrator.scheduler.volumes.members import group_of
 from orchestrator.services.databases import endangers_data
 from orchestrator.services.update_defaults import DATABASE_PORTS, serving_task
 from orchestrator.stacks.states import has_served
@@ -57,7 +57,7 @@ def way_back(snapshot: Snapshot, service: Service) -> str:
     rollback = swarmctl("service rollback --to {} {}", number, name)
     if quorum_of(service.spec):
         return f", or return, if the program's manual lets the earlier version open the data of this one: {rollback}"
-    other = _UNLESS_MEMBER if peers_of(snapshot, service.spec) else ", or"
+    other = _UNLESS_MEMBER if group_of(snapshot, service.spec) else ", or"
     if not (restores := _restore_commands(snapshot, service, number)):
         return f"{other} restore a backup of its data, which lacks all later writes, and return: {rollback}"
     commands = " && ".join((swarmctl("service stop {}", name), *restores, rollback, swarmctl("service start {}", name)))

@@ -14,7 +14,7 @@ from swarm.v1.types_pb2 import NODE_STATE_READY, Node, Service, Volume
 from orchestrator.findings.finding import NOTE, finding
 from orchestrator.queries.advice import origin_of, reference
 from orchestrator.scheduler.volumes.contents import ignored_nodes, nodes_with, reported_by
-from orchestrator.scheduler.volumes.members import MAY_REPLICATE, peers_of
+from orchestrator.scheduler.volumes.members import MAY_REPLICATE, group_of
 from orchestrator.scheduler.volumes.placement import users_of
 from orchestrator.scheduler.volumes.primaries import command_to_move
 from orchestrator.scheduler.volumes.remedies import volume_named
@@ -31,7 +31,7 @@ def ignored_contents(snapshot: Snapshot) -> Iterator[Finding]:
             shown, first = some_of(sorted(map(node_name, nodes))), min(nodes, key=node_name)
             use = _to_use(snapshot, volume, service, first)
             discard = f"to discard them: {swarmctl('volume rm --node {} {}', reference(snapshot, first), name)}"
-            guess = f"Note that {MAY_REPLICATE}" if peers_of(snapshot, service.spec) else ""
+            guess = f"Note that {MAY_REPLICATE}" if group_of(snapshot, service.spec) else ""
             advice = (
                 f"use them only if you trust their source. {guess}To replace the current contents with them: {use}; "
             )

@@ -25,7 +25,7 @@ from orchestrator.store.tables import node_name
 
 
 def quorum_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
-    """`now` is the wall-clock time."""
+    """Warns of each quorum that has a majority on one host. `now` is the wall-clock time."""
     for quorum in all_quorums(snapshot):
         yield from _gathered(snapshot, quorum, now)
 

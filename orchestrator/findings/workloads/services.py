@@ -31,7 +31,7 @@ from orchestrator.queries.advice import origin_of, reference
 from orchestrator.queries.quorums import is_member
 from orchestrator.queries.update_status import IN_PROGRESS, cause_of, is_paused, reason_of, was_rolled_back
 from orchestrator.scheduler.volumes import placement
-from orchestrator.scheduler.volumes.members import MAY_REPLICATE, peers_of
+from orchestrator.scheduler.volumes.members import MAY_REPLICATE, group_of
 from orchestrator.scheduler.volumes.primaries import local_volumes
 from orchestrator.scheduler.volumes.waits import remedy_of
 from orchestrator.services.crashes import crash_loop, has_steady_task, late_crashes, newest_failed
@@ -259,7 +259,7 @@ def _left_data(
             f"or if {old} is gone: {swarmctl('node rm {}', old)}"
         )
         advice = (
-            f"{f'{MAY_REPLICATE}To' if peers_of(snapshot, service.spec) else 'to'} continue with those older contents "
+            f"{f'{MAY_REPLICATE}To' if group_of(snapshot, service.spec) else 'to'} continue with those older contents "
             f"(the current ones become {volume}.before-TIME): "
             f"`{swarmctl('volume backup --node {} {}', old, volume)} | "
             f"{swarmctl('volume restore --restart --node {} {}', new, volume)}`. Afterwards, or {discard}"

@@ -39,8 +39,11 @@ class Seat(NamedTuple):
     slot: int
 
 
-def peers_of(snapshot: Snapshot, spec: ServiceSpec) -> list[ServiceSpec]:
-    """The services of its declared or guessed group, by name, and including it. Empty if it has none."""
+def group_of(snapshot: Snapshot, spec: ServiceSpec) -> list[ServiceSpec]:
+    """The services of its declared or guessed group, by name, and including it. Empty if it has none.
+
+    Advice, the forecast and backups follow this guess. Placement follows `queries.quorums.peers_of`, whose guess never
+    joins several services."""
     if quorum := quorum_of(spec):
         return [each.spec for each in services_of(snapshot, quorum)]
     return lookalikes(spec, (each.spec for each in snapshot.services if not each.removing))
@@ -72,7 +75,7 @@ def volumes_by_quorum(snapshot: Snapshot) -> dict[Quorum, set[str]]:
 def seat_of(snapshot: Snapshot, volume: Volume) -> Seat | None:
     """The member that writes to the volume. None unless a declared or guessed member does."""
     for spec, slot in _writers(snapshot, volume):
-        if peers := peers_of(snapshot, spec):
+        if peers := group_of(snapshot, spec):
             return Seat(peers[0].name, spec.name, slot)
     return None
 
@@ -91,4 +94,4 @@ def caution(snapshot: Snapshot, spec: ServiceSpec) -> str:
     """The text before a command that starts a task of the service with an empty volume. Empty unless it may be a member."""
     if quorum_of(spec):
         return STARTS_EMPTY
-    return f"{MAY_REPLICATE}To give up its data: " if peers_of(snapshot, spec) else ""
+    return f"{MAY_REPLICATE}To give up its data: " if group_of(snapshot, spec) else ""

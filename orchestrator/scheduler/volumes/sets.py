@@ -16,7 +16,7 @@ from swarm.specs.storage.volumes import binds, volume_mounts
 from swarm.specs.templates import in_slot
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, Mount, Rewind, Service, Volume
 
-from orchestrator.scheduler.volumes.members import peers_of, quorum_using
+from orchestrator.scheduler.volumes.members import group_of, quorum_using
 from orchestrator.scheduler.volumes.placement import others_in_set, report_of, slots_of
 from orchestrator.scheduler.volumes.remedies import volume_named
 from orchestrator.store import Snapshot, features, kinds
@@ -79,7 +79,7 @@ def ahead_of(snapshot: Snapshot, name: str, rewind: Rewind) -> Mapping[str, floa
     to, mounts = seconds_of(rewind.to), list(_mounts(snapshot))
     own = {(service.id, slot) for service, slot, used, _ in mounts if used == name}
     specs = [snapshot.services[service_id].spec for service_id, _ in own]
-    users = {each.name for spec in specs for each in (spec, *peers_of(snapshot, spec))}
+    users = {each.name for spec in specs for each in (spec, *group_of(snapshot, spec))}
     written = {
         used
         for service, slot, used, mount in mounts
