@@ -1,5 +1,5 @@
 """The manager's HTTP endpoints for Prometheus: metrics and service discovery.
 
 Begin with `server`, which serves the manager's `metrics` and the targets of `discovery`. `monitoring_port` serves the metrics
-of all nodes at one address. May import `findings` and the layers below it.
+of all nodes at one address. May import `api` and the layers below it.
 """

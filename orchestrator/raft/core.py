@@ -1,4 +1,7 @@
-"""One member of the log: the corrected library object, its state machine and its snapshots (fixes defects E, H, I, K).
+"""One member of the log: the corrected library object, its state machine and its snapshots.
+
+`Core` is the last of a chain of subclasses, each with one subject and one module: engine, elections, replication,
+configurations, compaction, handover, commands and quiet. This one fixes the defects E, H, I and K of docs/internals/raft.md.
 
 Everything here runs on one thread, in ticks. Each tick wraps the library's own (`SyncObj._onTick`):
 

@@ -3,5 +3,5 @@
 Begin with `rules`, which balances each virtual IP over the tasks of its service. `interfaces` programs one namespace, and
 `sandboxes` keeps all those of the host.
 
-It may import `host`, `dns` and `kernel`.
+Of the other directories of `agent.network`, it may import `host`, `dns` and `kernel`.
 """

@@ -1,7 +1,7 @@
 """Puts the swarm's networks into the host's kernel: overlay devices, published ports, and the tables for both.
 
 It remembers what it programmed and writes only differences. After a failed step, the next call reads the kernel again or
-rewrites the whole table. It has no locks: `plane` calls one step at a time. The steps raise OSError.
+rewrites the whole table. It has no locks: `agent.network.plane` calls one step at a time. The steps raise OSError.
 """
 
 from __future__ import annotations
