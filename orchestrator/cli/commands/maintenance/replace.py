@@ -112,8 +112,7 @@ def _agree(
     if old is not None:
         replacement.check_fits(old, new, swarm.nodes, list_services(session(context).control()))
         name, state = name_of(old), read_state(context, old.id)
-        role = MANAGER if old.role == types.NODE_ROLE_MANAGER else WORKER
-        show(f"{name_of(new)} gets the role ({role}) and labels of {name}, which is removed for good.")
+        show(f"{name_of(new)} {_what_it_gets(old, new)} of {name}, which is removed for good.")
         show(identity_of(old), "Old: ")
         show(identity_of(new) if new.id else f"the server {new.description.address}", "New: ")
         if is_down(old):
@@ -130,6 +129,14 @@ def _agree(
             show(note, "- ")
     if (old is not None or options.dry_run) and not options.is_confirmed():
         raise typer.Exit
+
+
+def _what_it_gets(old: types.Node, new: types.Node) -> str:
+    if old.role == types.NODE_ROLE_MANAGER:
+        return f"gets the role ({MANAGER}) and labels"
+    if new.role == types.NODE_ROLE_MANAGER:
+        return "stays a manager, and gets the labels"
+    return f"gets the role ({WORKER}) and labels"
 
 
 def _take_step(context: typer.Context, old_id: str, new_id: str, *, is_given_up: bool) -> str:

@@ -50,6 +50,11 @@ def test_a_dead_node_goes_only_after_its_losses_were_accepted(managers: ServedAp
     assert "id-w1" not in nodes and nodes["id-w2"].spec.labels["zone"] == "a"
 
 
+def test_the_plan_demotes_no_manager_that_replaces_a_worker(run: Run) -> None:
+    code, out = run("node", "replace", "w1", "m1", "--dry-run")
+    assert code == 0 and out.startswith("host1 stays a manager, and gets the labels of w1,")
+
+
 def test_a_live_node_is_not_drained_if_a_service_could_not_move(managers: ServedApi, run: Run) -> None:
     for _ in range(2):  # one step each; w1 is too old to send volumes
         assert run("node", "replace", "w1", "w2", "--yes", "--wait-timeout", "0s")[0] == 7
