@@ -25,6 +25,7 @@ from orchestrator.queries.lookup import name_of_task
 from orchestrator.scheduler.priority import has_low_priority
 from orchestrator.scheduler.volumes.placement import copies_of, is_lost, report_of
 from orchestrator.scheduler.volumes.primaries import data_on
+from orchestrator.scheduler.volumes.waits import remedy_of
 from orchestrator.store import Snapshot, kinds
 from orchestrator.store.states import is_ended
 from orchestrator.store.tables import node_name
@@ -49,6 +50,8 @@ def _missing_tasks(snapshot: Snapshot, node: types.Node) -> Iterator[Shortage]:
         ready, required = counts.of(service).healthy, counts.required(service)
         if (missing := required - ready) > 0 and not is_job(service.spec):
             problem = f"service {service.spec.name} has {ready} of {required} tasks ready"
+            if any(map(remedy_of, snapshot.tasks.troubled(service.id))):
+                problem += f", and waits for its data; `{swarmctl('status')}` says how it can continue"
             yield Shortage(id=service.id, missing=missing, problem=problem, involves_node=service.id in here)
 
 

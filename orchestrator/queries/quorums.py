@@ -63,6 +63,10 @@ def majority_of(members: int) -> int:
     return members // 2 + 1
 
 
+def has_majority(members: Sequence[Member]) -> bool:
+    return sum(each.is_healthy for each in members) >= majority_of(len(members))
+
+
 def keeps_majority(members: int, healthy: int) -> bool:
     """Whether planned work may leave so few members healthy. A quorum of one or two could never change otherwise."""
     return healthy >= min(majority_of(members), members - 1)

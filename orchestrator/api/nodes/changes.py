@@ -23,12 +23,14 @@ from orchestrator.identity.revocation import revoke
 from orchestrator.images import catalog
 from orchestrator.queries.advice import reference
 from orchestrator.scheduler.volumes.contents import candidates
-from orchestrator.scheduler.volumes.members import group_of, quorum_using
+from orchestrator.scheduler.volumes.members import group_of, quorum_using, why_needed
 from orchestrator.scheduler.volumes.placement import copies_of
 from orchestrator.scheduler.volumes.primaries import data_on
 from orchestrator.scheduler.volumes.remedies import volume_named
 from orchestrator.store import Change, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.store.tables import node_name
+
+_TO_REPLACE_MEMBER = "`swarmctl status` says how to replace that member"
 
 
 def update_node(
@@ -108,7 +110,8 @@ def lost_with(snapshot: Snapshot, node: types_pb2.Node) -> Iterator[str]:
         volume = snapshot.table(kinds.VOLUME).by_name(name) or types_pb2.Volume()
         is_kept = volume.home.node_id or name in dict(remember_volumes(snapshot, node, 0.0, given_up=True))
         if is_kept and quorum_using(snapshot, volume_named(snapshot, name)):
-            yield f'service "{service}" loses its volume {name}; `swarmctl status` says how to replace that member'
+            outlook = why_needed(snapshot, volume_named(snapshot, name))
+            yield f'service "{service}" loses its volume {name}; {outlook or _TO_REPLACE_MEMBER}'
         elif is_kept and any(each.node_id != node.id for each in left):
             yield f'service "{service}" waits for its volume {name}: {waits}'
         else:

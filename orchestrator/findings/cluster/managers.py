@@ -18,7 +18,9 @@ from orchestrator.findings.cluster.addresses import if_moved, to_find_managers, 
 from orchestrator.findings.cluster.silence import advice_for
 from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, Observed, finding
 from orchestrator.queries.advice import reference, references
+from orchestrator.scheduler.volumes.members import why_needed
 from orchestrator.scheduler.volumes.primaries import data_on
+from orchestrator.scheduler.volumes.remedies import volume_named
 from orchestrator.store import Snapshot, kinds
 from orchestrator.store.tables import node_name
 
@@ -85,6 +87,8 @@ def to_give_up(snapshot: Snapshot, node_id: str) -> str:
     names = {each.spec.name for each in snapshot.table(kinds.VOLUME) if each.home.node_id == node_id}
     names.update(data_on(snapshot, node_id).values())
     loss = f"give up the data that only it has in {some_of(sorted(names))}: " if names else ""
+    if need := next(filter(None, (why_needed(snapshot, volume_named(snapshot, name)) for name in sorted(names))), ""):
+        loss = f"{need}. To {loss}"
     return f"{loss}{swarmctl('node replace {} HOST', node)}; or: {swarmctl('node rm --force {}', node)}"
 
 

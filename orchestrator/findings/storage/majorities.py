@@ -8,10 +8,10 @@ from swarm.advice import swarmctl
 from swarm.names import some_of
 from swarm.specs.scheduling.declarations import Quorum, quorum_of
 from swarm.v1.overview_pb2 import Finding
-from swarm.v1.types_pb2 import Service
+from swarm.v1.types_pb2 import NODE_STATE_DOWN, Service
 
 from orchestrator.findings.finding import CRITICAL, WARNING, finding
-from orchestrator.queries.quorums import Member, all_quorums, majority_of, members_of
+from orchestrator.queries.quorums import Member, all_quorums, has_majority, majority_of, members_of
 from orchestrator.scheduler.volumes.members import volumes_of
 from orchestrator.scheduler.volumes.remedies import volume_named
 from orchestrator.scheduler.volumes.waits import remedy_of
@@ -48,13 +48,13 @@ def majority_findings(snapshot: Snapshot) -> Iterator[Finding]:
 
 def _is_down(members: Sequence[Member]) -> bool:
     """False for a quorum that starts for the first time, or that is stopped as a whole."""
-    if len(members) == 1 or _has_majority(members) or all(each.service.stopped for each in members):
+    if len(members) == 1 or has_majority(members) or all(each.service.stopped for each in members):
         return False
     return sum(any(map(has_run, each.tasks)) or _waits_for_data(each) for each in members) >= majority_of(len(members))
 
 
 def _to_regain(snapshot: Snapshot, quorum: Quorum, missing: Sequence[Member]) -> str:
-    if not any(map(_waits_for_data, missing)):
+    if not any(_waits_for_data(each) or _is_on_lost_node(snapshot, each) for each in missing):
         return swarmctl("service ps {}", sorted({each.service.spec.name for each in missing}))
     advice = "bring their nodes back, because an empty member cannot join without a majority. If their data is lost, "
     volumes = [volume_named(snapshot, name) for name in volumes_of(snapshot, quorum)]
@@ -69,11 +69,14 @@ def with_majority(snapshot: Snapshot, quorum: Quorum | None, found: Finding) -> 
     members = members_of(snapshot, quorum) if quorum else []
     if quorum is None or all(each.is_healthy for each in members):
         return found
-    if _has_majority(members):
+    if has_majority(members):
         found.problem += f"; its quorum {quorum.name} still has its majority: {_healthy(members)}"
         found.severity = WARNING if found.severity == CRITICAL else found.severity
     elif found.kind in _OF_LOST_DATA and _is_down(members):
-        found.advice = f"bring its data back, and start no member empty while its quorum {quorum.name} has no majority"
+        found.advice = (
+            "bring its data back: start its host, and let it join again if it was removed. "
+            f"Start no member empty while its quorum {quorum.name} has no majority"
+        )
     return found
 
 
@@ -86,8 +89,10 @@ def _waits_for_data(member: Member) -> bool:
     return any(remedy_of(task) for task in filter(is_live, member.tasks))
 
 
-def _has_majority(members: Sequence[Member]) -> bool:
-    return sum(each.is_healthy for each in members) >= majority_of(len(members))
+def _is_on_lost_node(snapshot: Snapshot, member: Member) -> bool:
+    """If several nodes fall silent together, their tasks have no successors yet that could wait for data."""
+    node = snapshot.nodes.get(member.node_id)
+    return node is not None and node.status.state == NODE_STATE_DOWN
 
 
 def _healthy(members: Sequence[Member]) -> str:

@@ -16,7 +16,7 @@ from swarm.specs.storage.writers import written_volumes
 from swarm.specs.templates import in_slot
 from swarm.v1.types_pb2 import ServiceSpec, Volume
 
-from orchestrator.queries.quorums import all_quorums, members_of, services_of
+from orchestrator.queries.quorums import all_quorums, has_majority, members_of, services_of
 from orchestrator.scheduler.volumes.placement import slots_of, users_of
 from orchestrator.store import Snapshot
 
@@ -53,6 +53,14 @@ def quorum_using(snapshot: Snapshot, volume: Volume) -> Quorum | None:
     """The declared quorum of the member that writes to the volume. None for a quorum of one, which is whole by itself."""
     quorums = (quorum_of(spec) for spec, _ in _writers(snapshot, volume))
     return next((each for each in quorums if each and len(members_of(snapshot, each)) > 1), None)
+
+
+def why_needed(snapshot: Snapshot, volume: Volume) -> str:
+    """Warns that a quorum without a majority may need the volume to regain one. Empty for other volumes."""
+    quorum = quorum_using(snapshot, volume)
+    if quorum is None or has_majority(members_of(snapshot, quorum)):
+        return ""
+    return f"the quorum {quorum.name} has no majority, and may never regain it without the volume {volume.spec.name}"
 
 
 def volumes_of(snapshot: Snapshot, quorum: Quorum) -> set[str]:

@@ -15,10 +15,12 @@ from orchestrator.api.restores.plan import plan_restore
 from orchestrator.cli import main as program
 from orchestrator.controllers.progress import MAX_PROBLEM, TaskCounts
 from orchestrator.controllers.volumes.backup_sets import groups
+from orchestrator.forecast.maintenance import maintenance_of
 from orchestrator.store import kinds
 from tests.simulation.advice.cases import Advice, advised, change, follows, found, lose, opened
 from tests.simulation.advice.command_line import CommandLine
 from tests.simulation.control_plane.stacks import StackWorld
+from tests.simulation.control_plane.test_forecast import managers
 
 BACKUPS = {"x-backups": {"to": "/backups", "secret": "vault"}}
 FAILOVER = {"x-copies": {"count": 1, "failover": "1m"}}
@@ -92,6 +94,13 @@ def user(capsys: pytest.CaptureFixture[str]) -> Iterator[User]:
     with opened(StackWorld(1, nodes=5)) as terminal:
         terminal.enter("swarmctl secret create vault password")
         yield User(terminal, capsys)
+
+
+def report_volumes(user: User) -> None:
+    """As real agents do."""
+    for task in user.world.serving(user.world.service("db").id):
+        name, node = f"shop_data-{task.slot}", user.world.snapshot.nodes[task.node_id]
+        change(user.world, node, description={"used_volumes": [{"name": name, "used_at": timestamp(user.world.now)}]})
 
 
 def spare_of(user: User) -> str:
@@ -171,6 +180,34 @@ def test_a_quorum_without_its_majority_is_down(user: User, finding: str) -> None
             user.world.heal(host)
 
 
+def test_a_host_that_a_quorum_needs_is_not_given_up_without_a_warning(user: User) -> None:
+    user.deploy(with_slots())
+    report_volumes(user)
+    _, second, third = sorted(user.hosts())
+    warning = "the quorum db has no majority, and may never regain it without the volume shop_data-"
+    user.world.crash(second)
+    user.world.crash(third)
+    user.world.run(10)
+
+    (down,) = found(user.terminal, "service:no-majority")
+    assert down.advice.startswith("bring their nodes back")
+    hosts = found(user.terminal, "node:down")
+    assert len(hosts) == 2 and all(warning in each.advice.partition("swarmctl")[0] for each in hosts)
+    assert warning in user.says(f"node rm {third}")
+
+
+def test_a_replacement_says_that_a_member_waits_for_its_data(user: User) -> None:
+    user.deploy(with_slots())
+    report_volumes(user)
+    spare, host = spare_of(user), max(user.hosts())
+    lose(user.world, host)
+    user.says(f"node rm {host}")
+    user.world.run(5)
+
+    (shortage,) = maintenance_of(user.world.snapshot, user.world.snapshot.nodes[spare], managers("n1"), 0).shortages
+    assert "and waits for its data; `swarmctl status`" in shortage.problem
+
+
 def test_only_a_lost_majority_is_restored_from_backups(user: User) -> None:
     user.deploy(with_slots(**BACKUPS))
     at = timestamp(user.world.now)
@@ -189,9 +226,7 @@ def test_only_a_lost_majority_is_restored_from_backups(user: User) -> None:
 @pytest.mark.parametrize("files", [with_slots(**{"x-copies": {"count": 1}}), with_slots()])
 def test_the_removal_of_its_node_neither_rewinds_nor_empties_a_member(user: User, files: dict) -> None:
     user.deploy(files)
-    for task in user.world.serving(user.world.service("db").id):
-        name, node = f"shop_data-{task.slot}", user.world.snapshot.nodes[task.node_id]
-        change(user.world, node, description={"used_volumes": [{"name": name, "used_at": timestamp(user.world.now)}]})
+    report_volumes(user)
     for name, volume in user.volumes().items():
         held = {"name": name, "generation": volume.home.generation, "contents_at": timestamp(user.world.now)}
         change(user.world, user.world.snapshot.nodes[volume.copies[0].node_id], description={"volumes": [held]})
