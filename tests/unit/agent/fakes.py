@@ -41,6 +41,7 @@ from agent.images.interface import (
 )
 from agent.images.registry.credentials import Logins, OwnLogins, no_logins
 from agent.images.signatures.verifier import Verifier
+from agent.images.storage.partial import PartialImages
 from agent.logs.archive import LogArchive
 from agent.logs.retention import Retention
 from agent.network.attachments import SwarmAttachments
@@ -184,6 +185,7 @@ class FakeImages:
     def __init__(self) -> None:
         self.builder = self
         self.directory = Path("/nonexistent/images")  # so its disk is never full
+        self.partial = PartialImages(self.directory)
         self.image = IMAGE
         self.error: SwarmError | None = None
         self.troubles: list[str] = []  # what `ensure` reports

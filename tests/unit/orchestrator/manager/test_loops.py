@@ -31,7 +31,7 @@ async def test_each_loop_restarts_alone_and_is_reported(
     hosts: Callable[[str], Host], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(collector, "exempt_store", lambda: None)  # it would outlast the test
-    brief = {"bootstrap", "leader event", "feature level", "stored times"}
+    brief = {"bootstrap", "leader event", "feature level", "stored times", "first reports"}
     host, supervisor = hosts("m1"), FaultySupervisor("manager", brief)
     host.init()
     host.run.mkdir(parents=True, exist_ok=True)
