@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import os
 import struct
@@ -54,8 +55,19 @@ class Disk:
             fcntl.ioctl(file, SHUTDOWN, WITHOUT_LOG_FLUSH)
         self.is_on = False
 
+    def _is_released(self) -> bool:
+        try:
+            os.close(os.open(self._device, os.O_RDONLY | os.O_EXCL))
+        except OSError as error:
+            if error.errno != errno.EBUSY:
+                raise
+            return False
+        return True
+
     async def boot(self) -> None:
         await until(lambda: subprocess.run(["umount", self.place], capture_output=True, check=False).returncode == 0)
+        self.place.rmdir()  # unmounts it also in mount namespaces that began meanwhile
+        await until(self._is_released)  # or the next mount would get the same dead file system
         self._mount()
         (self.place / "neighbour").touch()
         self.lossy_cuts += (self.place / "neighbour").stat().st_size < self._unsynced_size
