@@ -21,13 +21,13 @@ from pathlib import Path
 from typing import Protocol
 
 from swarm.audit.queue import LAST_SEND_TIMEOUT, AuditQueue
+from swarm.cancellation import cancel_and_wait
 from swarm.clock import Clock
 from swarm.errors import FailedPrecondition, InternalError
 from swarm.feature_levels import LIMITED_GARBAGE
 from swarm.host import footprint
 from swarm.monitoring.service import MetricsService
 from swarm.rpc import reads
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.retry import keep_trying
 from swarm.rpc.servers import RpcServer
 from swarm.supervision import Loop, Supervisor

@@ -21,9 +21,9 @@ from functools import partial
 from typing import Protocol, TypeVar
 
 from swarm import ids
+from swarm.cancellation import cancel_and_wait
 from swarm.errors import DeadlineExceeded, FailedPrecondition, NotFound, SwarmError
 from swarm.pulse import Pulse
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.retry import Backoff, keep_trying
 from swarm.specs.templates import Values
 from swarm.v1 import containers_pb2 as containers

@@ -12,10 +12,10 @@ from itertools import zip_longest
 from pathlib import Path
 from typing import Any, TypeVar
 
+from swarm.cancellation import run_shielded, stopped
 from swarm.errors import InternalError, ResourceExhausted, SwarmError, is_disk_full
 from swarm.host.process import CommandFailed, run
 from swarm.host.python import python
-from swarm.rpc.cancellation import run_shielded, stopped
 
 from agent.host.mount_calls import last_error, libc
 

@@ -13,11 +13,11 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from typing import NamedTuple
 
+from swarm.cancellation import raise_if_cancelled
 from swarm.clock import seconds_of
 from swarm.errors import SwarmError
 from swarm.names import UNNAMED_IMAGE
 from swarm.pulse import Pulse
-from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.rpc.retry import Backoff
 from swarm.v1 import types_pb2 as types
 

@@ -11,10 +11,10 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from swarm.cancellation import run_shielded
 from swarm.errors import NotFound
 from swarm.images import archive as tar
 from swarm.images.documents import INDEX, MANIFEST, blob_path, descriptor, digest_of, manifest_of
-from swarm.rpc.cancellation import run_shielded
 from swarm.specs.images.references import parse_image_reference
 
 from agent.images.reference import Reference, image_id

@@ -23,11 +23,11 @@ from functools import cache, cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from swarm.cancellation import run_shielded
 from swarm.errors import InvalidArgument, NotFound, PermissionDenied, SwarmError
 from swarm.host.process import run
 from swarm.identity.peers import TlsFiles
 from swarm.images.documents import digest_of
-from swarm.rpc.cancellation import run_shielded
 from swarm.specs.images.platforms import also_runs
 from swarm.v1 import system_pb2 as system
 from swarm.v1.types_pb2 import LoginSpec

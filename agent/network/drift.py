@@ -13,9 +13,9 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
 
+from swarm.cancellation import raise_if_cancelled
 from swarm.clock import Clock
 from swarm.errors import SwarmError
-from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.timers import sleep_about
 
 from agent.host.disk import text_or_empty

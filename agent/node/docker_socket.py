@@ -23,11 +23,11 @@ from contextlib import nullcontext, suppress
 from pathlib import Path
 
 from swarm.addresses import split_address
+from swarm.cancellation import cancel_and_wait
 from swarm.errors import FailedPrecondition, SwarmError
 from swarm.host.labs import give_to_owner
 from swarm.host.python import python
 from swarm.identity.peers import TlsFiles
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.retry import Backoff
 from swarm.rpc.task_groups import first_failure
 from swarm.timers import sleep_about

@@ -16,6 +16,7 @@ from functools import partial
 
 from swarm.addresses import join_address, split_address, with_default_port
 from swarm.advice import swarmctl
+from swarm.cancellation import run_shielded
 from swarm.clock import timestamp
 from swarm.errors import NodeRemoved, ResourceExhausted, SwarmError
 from swarm.feature_levels import PRODUCTION_FIRST
@@ -24,7 +25,6 @@ from swarm.identity.peers import TlsFiles
 from swarm.mesh import HOSTS, address_in, agent_host
 from swarm.names import AGENT_PORT, ENROLMENT_PORT
 from swarm.pulse import Pulse
-from swarm.rpc.cancellation import run_shielded
 from swarm.rpc.channels import SLOW_HANDSHAKE, open_channel
 from swarm.rpc.keepalive import DEAD_PEER_TIMEOUT
 from swarm.rpc.probe import answers

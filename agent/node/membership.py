@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine
 from dataclasses import replace
 from typing import Any
 
+from swarm.cancellation import cancel_and_wait, run_shielded
 from swarm.errors import (
     DeadlineExceeded,
     FailedPrecondition,
@@ -22,7 +23,6 @@ from swarm.errors import (
 )
 from swarm.identity.peers import Role, TlsFiles
 from swarm.names import ENROLMENT_PORT
-from swarm.rpc.cancellation import cancel_and_wait, run_shielded
 from swarm.rpc.retry import keep_trying
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import node_pb2 as node

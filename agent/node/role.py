@@ -13,12 +13,12 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeVar
 
 from swarm.addresses import join_address, split_address
+from swarm.cancellation import raise_if_cancelled
 from swarm.clock import timestamp
 from swarm.enrolment.renewal import Renewal
 from swarm.errors import SwarmError, Unauthenticated, Unavailable
 from swarm.identity.peers import Peer, Role, TlsFiles
 from swarm.names import CLUSTER_PORT, ENROLMENT_PORT
-from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.rpc.retry import Backoff, keep_trying
 from swarm.timers import sleep_about
 from swarm.v1 import dispatcher_pb2 as dispatcher

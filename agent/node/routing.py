@@ -7,7 +7,7 @@ import socket
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from swarm.rpc.cancellation import run_shielded
+from swarm.cancellation import run_shielded
 from swarm.subnets import is_summary
 from swarm.v1.types_pb2 import HostProblem
 

@@ -13,11 +13,11 @@ from contextlib import suppress
 from pathlib import Path
 
 from google.protobuf.message import DecodeError
+from swarm.cancellation import run_shielded
 from swarm.clock import Clock
 from swarm.errors import SwarmError
 from swarm.host.durable import write_atomically
 from swarm.monitoring.usage import KEPT, PERIOD, WHOLE_HOST
-from swarm.rpc.cancellation import run_shielded
 from swarm.v1.inside_pb2 import HostUsage
 from swarm.v1.monitoring_pb2 import SavedUsage, UsageHistory, UsagePoint
 from swarm.v1.traffic_pb2 import Responses

@@ -7,10 +7,10 @@ import logging
 import signal
 from contextlib import suppress
 
+from swarm.cancellation import cancel_and_wait
 from swarm.errors import NotFound, SwarmError
 from swarm.host import durable
 from swarm.host.process import run
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.retry import Backoff
 from swarm.specs.images.plugins import configured
 from swarm.specs.storage.volumes import driver_name

@@ -19,9 +19,9 @@ import signal
 from collections.abc import Callable
 from pathlib import Path
 
+from swarm.cancellation import run_shielded
 from swarm.errors import FailedPrecondition, NotFound, ResourceExhausted, SwarmError
 from swarm.host.process import kill_group, missing_program
-from swarm.rpc.cancellation import run_shielded
 
 from agent.host import processes
 from agent.runtime.interface import ExecResult, Program, TimedOut

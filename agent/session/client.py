@@ -27,13 +27,13 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 import grpc
+from swarm.cancellation import raise_if_cancelled
 from swarm.clock import Clock, seconds_of
 from swarm.errors import NodeRemoved, SwarmError, Unavailable, first_error, from_rpc
 from swarm.identity.peers import TlsMaterial
 from swarm.names import MANAGER_TLS_NAME
 from swarm.pulse import Pulse
 from swarm.reports import fit_description, fit_status
-from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.rpc.channels import open_session_channel
 from swarm.rpc.probe import Probe
 from swarm.rpc.retry import Backoff

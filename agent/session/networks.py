@@ -17,9 +17,9 @@ import logging
 import random
 from collections.abc import Callable
 
+from swarm.cancellation import raise_if_cancelled
 from swarm.errors import SwarmError
 from swarm.pulse import Pulse
-from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.rpc.retry import Backoff
 
 from agent.network.interface import DataPlane

@@ -16,6 +16,7 @@ from functools import partial
 from typing import Any
 
 from google.protobuf.message import Message
+from swarm.cancellation import cancel_and_wait, run_shielded
 from swarm.clock import seconds_of, timestamp
 from swarm.errors import (
     CommandNotExecutable,
@@ -28,7 +29,6 @@ from swarm.errors import (
     ResourceExhausted,
     SwarmError,
 )
-from swarm.rpc.cancellation import cancel_and_wait, run_shielded
 from swarm.specs.containers import stopping
 from swarm.supervision import Loop
 from swarm.v1 import containers_pb2 as containers

@@ -15,8 +15,8 @@ import logging
 import random
 from collections import Counter
 
+from swarm.cancellation import cancel_and_wait
 from swarm.errors import DeadlineExceeded, SwarmError
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.retry import Backoff
 from swarm.v1 import types_pb2 as types
 

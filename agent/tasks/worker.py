@@ -18,10 +18,10 @@ from dataclasses import replace
 from functools import partial
 from typing import Protocol
 
+from swarm.cancellation import cancel_and_wait, run_shielded
 from swarm.clock import seconds_of
 from swarm.errors import FailedPrecondition, InternalError, SwarmError
 from swarm.names import AWAITS_CLIENT, STACK_LABEL, task_name
-from swarm.rpc.cancellation import cancel_and_wait, run_shielded
 from swarm.specs.containers import stopping
 from swarm.specs.containers.health import has_check, start_timeout
 from swarm.specs.networking.networks import partner_of

@@ -28,12 +28,12 @@ from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
 
 from google.protobuf.message import DecodeError
+from swarm.cancellation import run_shielded
 from swarm.clock import seconds_of
 from swarm.errors import DeadlineExceeded, ResourceExhausted, SwarmError, Unavailable
 from swarm.host import durable
 from swarm.host.paths import exists
 from swarm.host.process import CommandFailed, run
-from swarm.rpc.cancellation import run_shielded
 from swarm.v1 import types_pb2 as types
 from swarm.v1.copies_pb2 import ComparisonRecord, CompleteCopiesRequest, CopyTransfer
 from swarm.v1.node_pb2 import StoredCopy

@@ -11,10 +11,10 @@ from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 
+from swarm.cancellation import run_shielded
 from swarm.errors import FailedPrecondition
 from swarm.host import durable
 from swarm.host.paths import exists
-from swarm.rpc.cancellation import run_shielded
 
 
 class ExpectedVolumes:

@@ -23,13 +23,13 @@ from typing import ParamSpec, TypeVar
 from weakref import WeakValueDictionary
 
 from google.protobuf.message import DecodeError
+from swarm.cancellation import run_shielded
 from swarm.clock import timestamp
 from swarm.errors import DeadlineExceeded, FailedPrecondition, InUse, NotFound, ResourceExhausted
 from swarm.host import durable
 from swarm.host.paths import exists
 from swarm.names import DIFFERING_LABEL, FRESH_LABEL, SINGLE_WRITER_LABEL
 from swarm.pulse import Pulse
-from swarm.rpc.cancellation import run_shielded
 from swarm.specs.storage.volumes import binds, bound_path, is_directory, is_single_writer, owner_of, plugin_of
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import control_pb2 as control

@@ -14,9 +14,9 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
+from swarm.cancellation import run_shielded
 from swarm.clock import Clock, timestamp
 from swarm.host.durable import write_atomically
-from swarm.rpc.cancellation import run_shielded
 from swarm.specs.scheduling.modes import is_job
 from swarm.v1 import control_pb2
 

@@ -14,12 +14,12 @@ from typing import Any
 import grpc
 from swarm.audit.methods import TYPES
 from swarm.audit.queue import AuditQueue
+from swarm.cancellation import raise_if_cancelled
 from swarm.clock import Clock
 from swarm.errors import NotLeader, PermissionDenied, from_rpc
 from swarm.identity.authorization import is_member
 from swarm.identity.peers import LOCAL_PEER, Peer
 from swarm.ids import IdSource
-from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.rpc.retry import Backoff, retry
 from swarm.rpc.servers import RpcServer, current_peer
 from swarm.v1 import dashboards_pb2, monitoring_pb2, overview_pb2, teams_pb2, traffic_pb2, types_pb2

@@ -16,9 +16,9 @@ from functools import partial
 from typing import TypeVar
 
 from swarm.audit.calls import acting_for
+from swarm.cancellation import raise_if_cancelled, run_shielded
 from swarm.errors import Conflict, DeadlineExceeded, OutcomeUnknown, SwarmError, Unavailable
 from swarm.host.restic import DATA_TIMEOUT
-from swarm.rpc.cancellation import raise_if_cancelled, run_shielded
 from swarm.rpc.retry import Backoff, retry
 from swarm.rpc.streams import converse
 from swarm.rpc.task_groups import first_failure

@@ -29,12 +29,12 @@ from swarm.volume_versions import of_latest
 from orchestrator.api.nodes.agents import AgentChannel, call_agent
 from orchestrator.backups.jobs import PERIOD, Job, run_jobs
 from orchestrator.backups.sets import Attempt, BackupSets
+from orchestrator.controllers.volumes.backup_dates import next_date
 from orchestrator.controllers.volumes.backup_sets import DueSet, due_sets
 from orchestrator.controllers.volumes.backups import (
     Subject,
     due_at,
     is_state_outdated,
-    next_date,
     obstacle,
     repository,
     repository_of,

@@ -19,8 +19,9 @@ from swarm.v1.node_pb2_grpc import NodeVolumesStub
 from swarm.v1.types_pb2 import BackupSet, Node, Volume
 
 from orchestrator.api.nodes.agents import AgentChannel, call_agent
+from orchestrator.controllers.volumes.backup_dates import next_date
 from orchestrator.controllers.volumes.backup_sets import DueSet, has_sets
-from orchestrator.controllers.volumes.backups import next_date, repository_of
+from orchestrator.controllers.volumes.backups import repository_of
 from orchestrator.delivery.releases.contents import captured, drift, stack_of
 from orchestrator.stacks.states import has_run
 from orchestrator.store import Snapshot, Store

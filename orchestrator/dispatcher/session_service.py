@@ -23,9 +23,9 @@ from functools import partial
 from typing import Any
 
 import grpc
+from swarm.cancellation import cancel_and_wait
 from swarm.clock import seconds_of
 from swarm.errors import InvalidArgument, ResourceExhausted, SwarmError, Unauthenticated, Unavailable
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.limits import RateLimit
 from swarm.rpc.servers import caller_address, current_peer
 from swarm.v1 import dispatcher_pb2 as dispatcher

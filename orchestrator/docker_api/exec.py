@@ -11,10 +11,10 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
 
+from swarm.cancellation import cancel_and_wait
 from swarm.errors import Conflict, FailedPrecondition, NotFound, SwarmError
 from swarm.http.messages import Document, RawStream
 from swarm.identity.authorization import Action, allowed
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1 import inside_pb2 as inside
 from swarm.v1.containers_pb2 import LocalContainer
 

@@ -20,6 +20,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
+from swarm.cancellation import cancel_and_wait, raise_if_cancelled
 from swarm.errors import PermissionDenied, SwarmError, Unauthenticated, Unavailable
 from swarm.http.messages import PIECE, Document, Request
 from swarm.http.server import HttpServer
@@ -34,7 +35,6 @@ from swarm.identity.peers import (
     peer_from_certificate,
 )
 from swarm.identity.users import holding
-from swarm.rpc.cancellation import cancel_and_wait, raise_if_cancelled
 from swarm.v1.control_pb2 import GetClusterRequest
 from swarm.v1.types_pb2 import Cluster
 from swarm.v1.users_pb2 import RightsRequest

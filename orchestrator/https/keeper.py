@@ -9,12 +9,12 @@ from dataclasses import KW_ONLY, dataclass
 from functools import partial
 from typing import TypeVar
 
+from swarm.cancellation import raise_if_cancelled
 from swarm.clock import Clock
 from swarm.errors import Conflict, SwarmError
 from swarm.host.process import run
 from swarm.host.python import python
 from swarm.ids import IdSource
-from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.v1.acme_pb2 import AcmeJob, AcmeResult, AcmeResults
 from swarm.v1.site_certificates_pb2 import SiteCertificate, SiteProblem
 

@@ -23,12 +23,12 @@ import logging
 from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass
 
+from swarm.cancellation import raise_if_cancelled
 from swarm.clock import Clock, seconds_of
 from swarm.errors import FailedPrecondition, SwarmError
 from swarm.identity.keys import ders_of, pem_of
 from swarm.identity.peers import authorities
 from swarm.names import some_of
-from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.identity.revocation import longest_validity

@@ -13,9 +13,9 @@ from dataclasses import dataclass
 from typing import Any
 
 import grpc
+from swarm.cancellation import raise_if_cancelled
 from swarm.clock import Clock, timestamp
 from swarm.errors import SwarmError, Unavailable, from_rpc
-from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.v1.raft_pb2 import HashStateRequest, ManagerTime, ManagerTimeRequest, StateHashes
 from swarm.v1.raft_pb2_grpc import ManagerStateServicer, ManagerStateStub
 

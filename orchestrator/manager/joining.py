@@ -19,10 +19,10 @@ from dataclasses import KW_ONLY, dataclass
 from pathlib import Path
 
 from swarm.addresses import join_address, split_address
+from swarm.cancellation import cancel_and_wait, raise_if_cancelled
 from swarm.errors import SwarmError
 from swarm.identity.peers import TlsMaterial
 from swarm.pulse import Pulse
-from swarm.rpc.cancellation import cancel_and_wait, raise_if_cancelled
 from swarm.rpc.retry import Backoff
 from swarm.rpc.task_groups import first_failure
 from swarm.v1.node_pb2 import LocalState

@@ -14,8 +14,8 @@ import logging
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 
+from swarm.cancellation import cancel_and_wait
 from swarm.clock import Clock
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.supervision import Loop, Supervisor
 from swarm.timers import until_clock_is_set
 

@@ -15,8 +15,8 @@ from __future__ import annotations
 import logging
 from dataclasses import dataclass
 
+from swarm.cancellation import raise_if_cancelled
 from swarm.errors import SwarmError
-from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.consensus import Consensus, ConsensusStatus

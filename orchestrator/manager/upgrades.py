@@ -14,9 +14,9 @@ import logging
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import KW_ONLY, dataclass
 
+from swarm.cancellation import raise_if_cancelled
 from swarm.errors import SwarmError
 from swarm.feature_levels import UPGRADE_LABEL
-from swarm.rpc.cancellation import raise_if_cancelled
 
 from orchestrator.consensus import Member
 from orchestrator.identity.membership import require_cluster

@@ -14,9 +14,9 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from functools import partial
 
+from swarm.cancellation import raise_if_cancelled
 from swarm.clock import Clock, timestamp
 from swarm.errors import FailedPrecondition, SwarmError, Unavailable
-from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.rpc.retry import Backoff
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding

@@ -23,7 +23,7 @@ from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.consensus import Consensus
 from orchestrator.controllers.progress import TaskCounts
-from orchestrator.controllers.volumes.backups import backed_up_at
+from orchestrator.controllers.volumes.backup_dates import backed_up_at
 from orchestrator.controllers.volumes.read_back import progress_of
 from orchestrator.https.state import certificate_states
 from orchestrator.prometheus.counters import TaskCounters

@@ -1,10 +1,9 @@
-"""Says which nodes must run a proxy, and which of them cannot."""
+"""Says which nodes must run a proxy."""
 
 from __future__ import annotations
 
 from swarm.specs.https.proxies import is_proxy_node
-from swarm.task_causes import problem_cause_of
-from swarm.v1.types_pb2 import HostProblem, Node
+from swarm.v1.types_pb2 import Node
 
 from orchestrator.queries.routes import all_routed
 from orchestrator.store.snapshot import Snapshot
@@ -15,8 +14,3 @@ def proxy_nodes(snapshot: Snapshot) -> list[Node]:
     if snapshot.cluster is None or not all_routed(snapshot):
         return []
     return [node for node in snapshot.nodes if is_proxy_node(snapshot.cluster, node)]
-
-
-def cannot_run_proxy(node: Node) -> bool:
-    """Whether the node reports that its proxy does not run."""
-    return HostProblem.CAUSE_NO_PROXY in map(problem_cause_of, node.description.problems)

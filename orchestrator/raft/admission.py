@@ -17,9 +17,9 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Any, Protocol
 
 import grpc
+from swarm.cancellation import raise_if_cancelled
 from swarm.errors import FailedPrecondition, InvalidArgument, SwarmError, Unavailable, from_rpc
 from swarm.identity.peers import Role, TlsMaterial, peer_from_auth_context
-from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.rpc.channels import open_channel
 from swarm.rpc.retry import Backoff, retry
 from swarm.v1 import raft_pb2 as pb

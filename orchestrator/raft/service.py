@@ -12,10 +12,10 @@ from collections.abc import AsyncIterator, Callable
 from typing import Any, TypeVar
 
 import grpc
+from swarm.cancellation import cancel_and_wait, raise_if_cancelled
 from swarm.errors import InvalidArgument, Unavailable
 from swarm.identity.authorization import Action, authorize
 from swarm.identity.peers import peer_from_auth_context
-from swarm.rpc.cancellation import cancel_and_wait, raise_if_cancelled
 from swarm.v1 import raft_pb2 as pb
 from swarm.v1 import raft_pb2_grpc as rpc
 

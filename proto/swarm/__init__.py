@@ -6,10 +6,11 @@
     identity/           certificates, tokens, and who may do what
     audit/              makes the records of the audit log
     enrolment/          a node's side of joining and of certificate renewal
-    rpc/                gRPC channels and servers, limits, retries, cancellation
+    rpc/                gRPC channels and servers, limits, retries, streams
     http/               one HTTP server and one HTTP client
     monitoring/         the table of all metrics, and their text format
     host/               subprocesses, durable files, logging, memory, cgroups, tar archives, restic
 
-The modules beside them hold errors, ids, clocks, well-known names, and the rules that both sides of a protocol must follow.
+The modules beside them hold errors, ids, clocks, cancellation, well-known names, and the rules that both sides of a protocol
+must follow.
 """

@@ -14,11 +14,11 @@ import random
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from dataclasses import dataclass
 
+from swarm.cancellation import raise_if_cancelled
 from swarm.clock import Clock, timestamp
 from swarm.errors import Conflict, OutcomeUnknown, SwarmError, Unavailable, first_error
 from swarm.host.logs import one_line
 from swarm.pulse import Pulse
-from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.rpc.retry import Backoff
 from swarm.rpc.task_groups import first_failure
 from swarm.v1.types_pb2 import HostProblem

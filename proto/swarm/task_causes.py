@@ -111,3 +111,8 @@ def why_unfit(node: types.Node) -> str:
     """Empty if the node is fit."""
     fault = node.status.unfit.fault
     return _FAULTS.get(fault.kind, "").format(fault.detail)
+
+
+def cannot_run_proxy(node: types.Node) -> bool:
+    """Whether the node reports that its proxy does not run."""
+    return types.HostProblem.CAUSE_NO_PROXY in map(problem_cause_of, node.description.problems)

@@ -27,8 +27,8 @@ from functools import partial
 from multiprocessing.connection import Connection
 from pathlib import Path
 
+from swarm.cancellation import cancel_and_wait
 from swarm.clock import SystemClock
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.channels import open_channel
 from swarm.rpc.servers import RpcServer
 from swarm.v1.copies_pb2 import CopyTransfer

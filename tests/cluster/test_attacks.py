@@ -18,12 +18,12 @@ from typing import Any
 import grpc
 import pytest
 from swarm import names
+from swarm.cancellation import raise_if_cancelled
 from swarm.errors import NotFound, SwarmError, Unauthenticated, from_rpc
 from swarm.identity.authorization import ALLOWED
 from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import Role, TlsFiles, TlsMaterial
 from swarm.identity.tokens import JoinToken, new_secret, parse_token
-from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.rpc.channels import open_blocking_channel, open_channel, open_enrolment_channel
 from swarm.v1 import dispatcher_pb2, enrolment_pb2, node_pb2, types_pb2
 from swarm.v1.control_pb2 import GetInfoRequest

@@ -21,11 +21,11 @@ from functools import partial
 from pathlib import Path
 
 import pytest
+from swarm.cancellation import cancel_and_wait
 from swarm.clock import SystemClock
 from swarm.errors import InternalError, InUse, PermissionDenied, ResourceExhausted, Unavailable
 from swarm.identity.peers import TlsFiles
 from swarm.images.documents import digest_of
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.channels import open_channel
 from swarm.rpc.servers import RpcServer
 from swarm.specs.images.platforms import architecture_of

@@ -23,9 +23,9 @@ from itertools import count
 from pathlib import Path
 
 import pytest
+from swarm.cancellation import cancel_and_wait
 from swarm.clock import SystemClock, seconds_of
 from swarm.host import durable
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.servers import RpcServer
 from swarm.v1.copies_pb2 import CopyTransfer
 from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server

@@ -9,8 +9,8 @@ from collections import Counter
 from collections.abc import Collection
 from fnmatch import fnmatchcase
 
+from swarm.cancellation import cancel_and_wait
 from swarm.clock import SystemClock
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.supervision import Errors, Loop, Supervisor
 
 from tests.support.registered_loops import registered_loops

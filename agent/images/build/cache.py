@@ -27,8 +27,8 @@ from collections.abc import AsyncIterator, Callable, Collection, Iterable, Itera
 from dataclasses import dataclass
 from pathlib import Path
 
+from swarm.cancellation import run_shielded
 from swarm.host import durable
-from swarm.rpc.cancellation import run_shielded
 
 from agent.host.disk import remove_tree, tree_sizes
 from agent.images.build.retention import CACHE_MOUNT, size_limit, to_remove

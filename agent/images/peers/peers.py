@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
 
+from swarm.cancellation import cancel_and_wait, run_shielded
 from swarm.errors import ManagerDemoted, PermissionDenied, SwarmError, Unavailable
 from swarm.identity.peers import TlsFiles
-from swarm.rpc.cancellation import cancel_and_wait, run_shielded
 from swarm.rpc.channels import open_channel
 from swarm.specs.images.references import swarm_name
 from swarm.v1.image_peers_pb2 import ImageAdvice, ImagePeer, LocateImageRequest, OwnImage, ResolveImageNameResponse

@@ -10,9 +10,9 @@ from contextlib import suppress
 from pathlib import Path
 
 from google.protobuf.message import DecodeError
+from swarm.cancellation import run_shielded
 from swarm.errors import NotFound, SwarmError
 from swarm.host import durable, operations
-from swarm.rpc.cancellation import run_shielded
 from swarm.specs.images.trust import EVERY_IMAGE, enforce, is_signed, rule_for
 from swarm.v1.trust_pb2 import TrustRules, TrustRuleSpec, Verification
 

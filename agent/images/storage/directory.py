@@ -10,10 +10,10 @@ from contextlib import aclosing, contextmanager, suppress
 from pathlib import Path
 from weakref import WeakValueDictionary
 
+from swarm.cancellation import run_shielded
 from swarm.errors import InvalidArgument, SwarmError
 from swarm.host import durable
 from swarm.identity.peers import TlsFiles
-from swarm.rpc.cancellation import run_shielded
 
 from agent.host import disk
 from agent.images.reference import Reference, parse

@@ -12,9 +12,9 @@ from collections.abc import Mapping, Sequence
 from hashlib import sha256
 from pathlib import Path
 
+from swarm.cancellation import run_shielded
 from swarm.errors import NotFound
 from swarm.images.documents import MANIFEST, blob_path, descriptor, digest_of, manifest_of
-from swarm.rpc.cancellation import run_shielded
 
 from agent.host.disk import check_room
 from agent.images.reference import Reference

@@ -15,9 +15,9 @@ import secrets
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager, suppress
 
+from swarm.cancellation import run_shielded
 from swarm.errors import FailedPrecondition
 from swarm.host import durable
-from swarm.rpc.cancellation import run_shielded
 
 from agent.host.disk import disk_error, remove_tree, text_or_empty
 from agent.images.storage import damage, dropping

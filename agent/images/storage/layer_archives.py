@@ -24,9 +24,9 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
+from swarm.cancellation import run_shielded
 from swarm.errors import InternalError, NotFound
 from swarm.images.documents import digest_of
-from swarm.rpc.cancellation import run_shielded
 
 from agent.host.mount_calls import open_in_root
 from agent.images.storage import pins

@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Any
 
 from swarm.builds.limits import DEPLOY_TIMEOUT
+from swarm.cancellation import run_shielded
 from swarm.errors import SwarmError
 from swarm.host import durable
-from swarm.rpc.cancellation import run_shielded
 
 from agent.host.disk import disk_error, text_or_empty
 

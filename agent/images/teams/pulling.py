@@ -18,8 +18,8 @@ from hashlib import sha256
 from io import BufferedIOBase
 from pathlib import Path
 
+from swarm.cancellation import run_shielded
 from swarm.errors import DeadlineExceeded, FailedPrecondition
-from swarm.rpc.cancellation import run_shielded
 from swarm.rpc.retry import Backoff, retry
 
 from agent.host.disk import disk_error, scratch, within_room

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from ipaddress import IPv4Network
 from pathlib import Path
 
+from swarm.cancellation import run_shielded
 from swarm.clock import Clock, timestamp
 from swarm.errors import (
     AlreadyExists,
@@ -26,7 +27,6 @@ from swarm.errors import (
     ResourceExhausted,
 )
 from swarm.ids import is_id
-from swarm.rpc.cancellation import run_shielded
 from swarm.specs.networking.networks import check_bridge_name
 from swarm.specs.networking.options import bridge_options, endpoint_sysctls
 from swarm.v1 import containers_pb2 as containers

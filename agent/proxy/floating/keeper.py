@@ -18,10 +18,10 @@ from collections.abc import Callable, Mapping
 from ipaddress import IPv4Interface
 from pathlib import Path
 
+from swarm.cancellation import run_shielded
 from swarm.errors import FailedPrecondition, InternalError, SwarmError
 from swarm.host.durable import write_atomically
 from swarm.pulse import Pulse
-from swarm.rpc.cancellation import run_shielded
 from swarm.timers import sleep_about
 from swarm.v1.proxy_pb2 import Election
 from swarm.v1.types_pb2 import HostProblem

@@ -26,10 +26,10 @@ from functools import cached_property
 from pathlib import Path
 from weakref import WeakValueDictionary
 
+from swarm.cancellation import run_shielded
 from swarm.errors import FailedPrecondition, NotFound, SwarmError
 from swarm.host import durable
 from swarm.host.paths import exists
-from swarm.rpc.cancellation import run_shielded
 from swarm.specs.storage.volumes import plugin_of
 from swarm.v1.types_pb2 import VolumeSpec
 

@@ -29,12 +29,12 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontext
 from pathlib import Path
 from typing import IO
 
+from swarm.cancellation import cancel_and_wait
 from swarm.clock import Clock
 from swarm.errors import DeadlineExceeded, InternalError, SwarmError
 from swarm.host import durable
 from swarm.host.process import run
 from swarm.host.threads import in_own_thread
-from swarm.rpc.cancellation import cancel_and_wait
 
 from agent.host.disk import disk_error, remove_tree
 from agent.volumes.blocks.changes import why_not_followed

@@ -19,12 +19,12 @@ from typing import TYPE_CHECKING, Protocol
 import grpc
 from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.addresses import with_default_port
+from swarm.cancellation import cancel_and_wait
 from swarm.clock import Clock, duration, seconds_of
 from swarm.errors import Conflict, FailedPrecondition, PermissionDenied, SwarmError
 from swarm.host.paths import exists
 from swarm.names import AGENT_PORT
 from swarm.pulse import Pulse
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.specs.storage.volumes import DEFAULT_COPY_INTERVAL
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types

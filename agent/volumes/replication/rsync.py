@@ -19,9 +19,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO
 
+from swarm.cancellation import cancel_and_wait
 from swarm.errors import InternalError, ResourceExhausted
 from swarm.host.process import kill_group, missing_program, run, start_helper
-from swarm.rpc.cancellation import cancel_and_wait
 
 from agent.volumes.archive import DISK_FULL
 

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import IO, Any, Protocol
 
 import grpc
+from swarm.cancellation import cancel_and_wait, raise_if_cancelled, run_shielded
 from swarm.errors import (
     DeadlineExceeded,
     FailedPrecondition,
@@ -27,7 +28,6 @@ from swarm.errors import (
     from_rpc,
     sent_kind,
 )
-from swarm.rpc.cancellation import cancel_and_wait, raise_if_cancelled, run_shielded
 from swarm.v1.copies_pb2 import ComparisonRecord, CopyTransfer, FilePatch
 from swarm.v1.copies_pb2_grpc import NodeCopiesStub
 

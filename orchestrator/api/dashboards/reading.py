@@ -8,9 +8,9 @@ from collections.abc import Iterable
 from functools import partial
 from typing import Any
 
+from swarm.cancellation import raise_if_cancelled
 from swarm.errors import FailedPrecondition, InvalidArgument, SwarmError
 from swarm.identity.peers import Peer
-from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.v1.dashboards_pb2 import Dashboard, DashboardRequest
 
 from orchestrator.api.dashboards import results

@@ -30,6 +30,7 @@ from typing import Any
 
 import grpc
 from swarm.audit.calls import current_call
+from swarm.cancellation import cancel_and_wait, raise_if_cancelled
 from swarm.errors import (
     NotFound,
     NotLeader,
@@ -39,10 +40,9 @@ from swarm.errors import (
 )
 from swarm.feature_levels import check_managers
 from swarm.pulse import Pulse
-from swarm.rpc.cancellation import cancel_and_wait, raise_if_cancelled
+from swarm.rpc.cancellable_stream import CancellableStream
 from swarm.rpc.large import off_loop_if_large
 from swarm.rpc.servers import RpcServer, current_peer, forwarded_peer_metadata, is_forwarded
-from swarm.rpc.streams import CancellableStream
 
 from orchestrator.api.forwarding.leader_search import LeaderLost, LeaderSearch, final_error, lost_or_refused
 from orchestrator.api.forwarding.request_ids import remembered_id

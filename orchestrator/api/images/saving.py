@@ -16,10 +16,10 @@ from contextlib import aclosing
 from hashlib import sha256
 
 import grpc
+from swarm.cancellation import raise_if_cancelled
 from swarm.errors import FailedPrecondition, SwarmError, Unavailable, from_rpc
 from swarm.images import archive as tar
 from swarm.images.documents import blob_path, digest_of
-from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.specs.images.platforms import show_platform
 from swarm.specs.images.uploads import parse_configuration
 from swarm.v1.image_peers_pb2 import FetchImageRequest, FetchImageResponse

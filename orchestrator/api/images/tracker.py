@@ -14,10 +14,10 @@ from dataclasses import KW_ONLY, dataclass
 from typing import Any
 
 import grpc
+from swarm.cancellation import cancel_and_wait, raise_if_cancelled
 from swarm.clock import Clock
 from swarm.errors import FailedPrecondition, PermissionDenied, SwarmError
 from swarm.feature_levels import FINISH_UPGRADE
-from swarm.rpc.cancellation import cancel_and_wait, raise_if_cancelled
 from swarm.rpc.servers import current_peer
 from swarm.specs.images.references import parse_image_reference, swarm_name
 from swarm.v1 import image_peers_pb2 as messages

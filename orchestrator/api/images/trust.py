@@ -6,9 +6,9 @@ import logging
 from collections.abc import Collection, Iterable
 
 import grpc
+from swarm.cancellation import raise_if_cancelled
 from swarm.clock import seconds_of
 from swarm.errors import NotFound, SwarmError, from_rpc
-from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.specs.images.references import parse_image_reference
 from swarm.specs.images.registries import registry_of
 from swarm.specs.images.trust import enforce, is_signed

@@ -14,8 +14,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from typing import TypeVar
 
 import grpc
+from swarm.cancellation import raise_if_cancelled
 from swarm.errors import FailedPrecondition, SwarmError, Unavailable, from_rpc
-from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.task_causes import takes_calls
 from swarm.v1 import types_pb2
 

@@ -18,11 +18,11 @@ from typing import Any
 
 import grpc
 from swarm.audit.calls import note_name
+from swarm.cancellation import raise_if_cancelled
 from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError, Unavailable, from_rpc
 from swarm.identity.authorization import is_member
 from swarm.identity.redaction import action_without_arguments
 from swarm.rpc import reads
-from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.rpc.servers import current_peer, first_request
 from swarm.rpc.streams import relayed
 from swarm.task_causes import takes_calls

@@ -14,8 +14,8 @@ from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from google.protobuf.message import DecodeError
+from swarm.cancellation import cancel_and_wait
 from swarm.errors import DeadlineExceeded, Unavailable
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.reads import Read, RequestT, ResponseT
 from swarm.task_causes import takes_calls
 from swarm.v1.dispatcher_pb2 import ReadResult

@@ -29,15 +29,16 @@ from operator import itemgetter
 
 import grpc
 from google.protobuf.timestamp_pb2 import Timestamp
+from swarm.cancellation import raise_if_cancelled
 from swarm.errors import DeadlineExceeded, NotFound, SwarmError, from_rpc
 from swarm.feature_levels import level_of_node
 from swarm.identity.peers import LOCAL_PEER, Peer
 from swarm.log_lines import Line, LineReader, LineWriter, Source, grep_filter, in_order
 from swarm.names import MAX_LOG_TASKS, some_of
 from swarm.rpc import reads
-from swarm.rpc.cancellation import raise_if_cancelled
+from swarm.rpc.cancellable_stream import CancellableStream
 from swarm.rpc.retry import Backoff
-from swarm.rpc.streams import CancellableStream, in_parts
+from swarm.rpc.streams import in_parts
 from swarm.task_causes import cause_of
 from swarm.v1 import control_pb2, node_pb2, types_pb2
 from swarm.v1.node_pb2_grpc import NodeAgentStub

@@ -13,11 +13,11 @@ from copy import deepcopy
 from functools import partial
 
 from swarm.audit.calls import acting_for
+from swarm.cancellation import run_shielded
 from swarm.clock import seconds_of
 from swarm.errors import DeadlineExceeded, FailedPrecondition, SwarmError
 from swarm.feature_levels import REQUESTS, has_defaults
 from swarm.ids import IdSource
-from swarm.rpc.cancellation import run_shielded
 from swarm.specs.images.registries import registry_of
 from swarm.supervision import Supervisor
 from swarm.v1.audit_pb2 import Actor

@@ -8,11 +8,11 @@ import os
 import time
 from collections.abc import Callable, Mapping
 
+from swarm.cancellation import wake_on_signals
 from swarm.errors import DeadlineExceeded, FailedPrecondition, Unauthenticated
 from swarm.http.messages import Document, Request, plain
 from swarm.http.server import HttpServer
 from swarm.identity.provider_errors import explanation
-from swarm.rpc.cancellation import wake_on_signals
 from swarm.v1.users_pb2 import LogInRequest, LogInResponse, StartLoginRequest, StartLoginResponse
 
 from orchestrator.client.login.connection import LoginPort

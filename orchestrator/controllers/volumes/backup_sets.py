@@ -18,7 +18,8 @@ from swarm.names import STACK_LABEL
 from swarm.specs.storage.backups import SCHEDULE
 from swarm.v1.types_pb2 import Volume
 
-from orchestrator.controllers.volumes.backups import backed_up_at, due_at, obstacle, planned_at
+from orchestrator.controllers.volumes.backup_dates import backed_up_at
+from orchestrator.controllers.volumes.backups import due_at, obstacle, planned_at
 from orchestrator.queries.clones import stack_named
 from orchestrator.queries.restores import is_half_restored
 from orchestrator.scheduler.volumes.members import volumes_by_quorum

@@ -16,7 +16,7 @@ from functools import lru_cache
 from itertools import chain
 
 from swarm.advice import swarmctl
-from swarm.clock import is_ahead, seconds_of
+from swarm.clock import seconds_of
 from swarm.errors import NotFound
 from swarm.feature_levels import BACKUP_SETS, has_defaults
 from swarm.specs.scheduling.schedules import next_firing
@@ -92,23 +92,8 @@ def is_state_outdated(snapshot: Snapshot, cluster: Cluster) -> bool:
 
 
 def _begun_at(status: BackupStatus) -> float:
-    """When the newest backup began at the latest. Its own date may be ahead, see `next_date`."""
+    """When the newest backup began at the latest. Its own date may be ahead, see `backup_dates`."""
     return min(seconds_of(status.contents_at), seconds_of(status.attempted_at))
-
-
-def next_date(subjects: Iterable[Subject], now: float) -> float:
-    """The date for a backup that begins now. It follows the newest one in the repositories, even if a wrong clock has put that
-    into the future. Otherwise a restore would take that older backup for the latest."""
-    here = (each.backup for each in subjects if each.backup.stored_in in ("", each.spec.backups.target))
-    return max([now, *(status.contents_at.seconds + 1 for status in here)])
-
-
-def backed_up_at(status: BackupStatus, now: float) -> float:
-    """The time of the newest backup, for its age. 0 if there is none, or if its date is wrong and its age is unknown."""
-    date, attempt = seconds_of(status.contents_at), seconds_of(status.attempted_at)
-    if not is_ahead(date, now):
-        return date
-    return 0.0 if status.problem or is_ahead(attempt, now) else attempt
 
 
 @lru_cache(maxsize=4096)

@@ -12,10 +12,10 @@ from functools import partial
 from typing import TypeVar
 
 from swarm.audit.calls import acting_for
+from swarm.cancellation import run_shielded
 from swarm.clock import Clock
 from swarm.errors import OutcomeUnknown, SwarmError, Unavailable
 from swarm.ids import IdSource
-from swarm.rpc.cancellation import run_shielded
 from swarm.rpc.retry import Backoff, retry
 from swarm.supervision import ROUTINE, Errors, Supervisor
 

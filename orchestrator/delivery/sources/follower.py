@@ -17,10 +17,10 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+from swarm.cancellation import cancel_and_wait
 from swarm.clock import Clock
 from swarm.errors import AlreadyExists, Conflict, NotFound, Unavailable
 from swarm.ids import IdSource
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.task_groups import first_failure
 from swarm.supervision import Supervisor
 from swarm.v1.sources_pb2 import Source, SourceDeployment, SourceSpec

@@ -20,11 +20,11 @@ from pathlib import Path
 from typing import NamedTuple
 
 import swarm
+from swarm.cancellation import cancel_and_wait
 from swarm.errors import DeadlineExceeded, ResourceExhausted, SwarmError, Unavailable
 from swarm.host.process import kill_group, start_helper
 from swarm.host.python import python
 from swarm.ids import id_source
-from swarm.rpc.cancellation import cancel_and_wait
 
 import orchestrator
 from orchestrator.delivery.sources.confined import limits

@@ -8,12 +8,12 @@ from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass
 from typing import Protocol
 
+from swarm.cancellation import cancel_and_wait
 from swarm.clock import Clock
 from swarm.errors import DeadlineExceeded, ResourceExhausted
 from swarm.escaping import visible
 from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import Role
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1.sources_pb2 import Source, SourceSpec
 
 from orchestrator.delivery.sources.container import ONLY_FILES

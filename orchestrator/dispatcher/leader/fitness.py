@@ -18,12 +18,12 @@ from dataclasses import dataclass
 
 from swarm.clock import seconds_of, timestamp
 from swarm.feature_levels import has_defaults, level_of_node
-from swarm.task_causes import is_out_of_service
+from swarm.task_causes import cannot_run_proxy, is_out_of_service
 from swarm.v1.types_pb2 import NODE_STATE_READY, HostFault, Node, Unfitness
 
 from orchestrator.queries.addresses import lost_address
 from orchestrator.queries.floating import exclusion_of
-from orchestrator.queries.proxies import cannot_run_proxy, proxy_nodes
+from orchestrator.queries.proxies import proxy_nodes
 from orchestrator.queries.tunnels import SETTLED, has_ipv6_tunnel, has_keys
 from orchestrator.store import Snapshot, features
 

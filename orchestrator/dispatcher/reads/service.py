@@ -16,7 +16,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 import grpc
-from swarm.rpc.cancellation import cancel_and_wait
+from swarm.cancellation import cancel_and_wait
 from swarm.rpc.reads import Read
 from swarm.rpc.streams import in_parts
 from swarm.v1.dispatcher_pb2 import NodeReads, ReadResult, ReadResults

@@ -22,9 +22,9 @@ from collections.abc import AsyncIterator, Callable
 from typing import Any
 
 import grpc
+from swarm.cancellation import raise_if_cancelled
 from swarm.clock import seconds_of
 from swarm.errors import NodeRemoved, PermissionDenied, Unavailable, from_rpc
-from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.rpc.pacing import Pace
 from swarm.rpc.retry import Backoff
 from swarm.rpc.streams import start_call

@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any
 
 import grpc
+from swarm.cancellation import cancel_and_wait
 from swarm.clock import duration, timestamp
 from swarm.errors import (
     InvalidArgument,
@@ -17,7 +18,6 @@ from swarm.errors import (
     PermissionDenied,
     ResourceExhausted,
 )
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.servers import current_peer
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1.dispatcher_pb2_grpc import DispatcherRelayServicer

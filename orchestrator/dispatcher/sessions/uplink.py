@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any, Protocol
 
-from swarm.rpc.cancellation import cancel_and_wait
+from swarm.cancellation import cancel_and_wait
 
 from orchestrator.consensus import Leadership
 from orchestrator.dispatcher.assignments.mirror_diff import MirrorDiff

@@ -10,8 +10,8 @@ import json
 from collections.abc import AsyncGenerator, Mapping
 
 from swarm.buildkit.control_pb2 import Exporter, SolveRequest
+from swarm.cancellation import cancel_and_wait
 from swarm.errors import FailedPrecondition, SwarmError
-from swarm.rpc.cancellation import cancel_and_wait
 
 from orchestrator.docker.buildkit.frontend import STORE
 from orchestrator.docker.images import failure, line_of

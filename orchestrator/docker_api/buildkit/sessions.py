@@ -16,10 +16,10 @@ from swarm.buildkit.session_pb2 import BytesMessage, CredentialsRequest
 from swarm.buildkit.session_pb2_grpc import AuthStub, FileSendStub, FileSyncStub
 from swarm.buildkit.ssh_pb2_grpc import SSHStub
 from swarm.buildkit.upload_pb2_grpc import UploadStub
+from swarm.cancellation import cancel_and_wait
 from swarm.errors import FailedPrecondition, Unavailable, from_rpc
 from swarm.host.docker_logins import IDENTITY_TOKEN
 from swarm.http.messages import Stream
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.specs.images.registries import PUBLIC_REGISTRY
 from swarm.v1.types_pb2 import LoginSpec
 

@@ -12,8 +12,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import grpc
+from swarm.cancellation import cancel_and_wait
 from swarm.http.messages import Stream
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.open_calls import OpenCalls
 
 CONNECT_TIMEOUT = 10.0  # seconds until both ends are connected

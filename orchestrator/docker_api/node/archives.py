@@ -8,9 +8,9 @@ from contextlib import aclosing
 from dataclasses import replace
 from typing import Any
 
+from swarm.cancellation import cancel_and_wait
 from swarm.errors import InvalidArgument, NotFound
 from swarm.http.messages import Document
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1 import containers_pb2 as containers
 
 from orchestrator.docker.files import path_stat

@@ -15,9 +15,9 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from swarm.cancellation import cancel_and_wait
 from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, SwarmError
 from swarm.http.messages import Document, Pairs, Stream
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1 import containers_pb2 as containers
 
 from orchestrator.client import detach_keys

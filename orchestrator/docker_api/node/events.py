@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import AsyncExitStack, aclosing
 
+from swarm.cancellation import cancel_and_wait
 from swarm.http.messages import Document
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1 import containers_pb2 as containers
 
 from orchestrator.docker.events import FILTERS, is_wanted, shown_event

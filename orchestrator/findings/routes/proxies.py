@@ -19,13 +19,14 @@ from swarm.specs.https.proxies import (
     remembered,
 )
 from swarm.specs.scheduling.constraints import parse_constraint
+from swarm.task_causes import cannot_run_proxy
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import NODE_ROLE_MANAGER, NODE_STATE_DOWN, Cluster, Node
 
 from orchestrator.findings.finding import CRITICAL, NOTE, Observed, finding
 from orchestrator.https.records import dns_names
 from orchestrator.queries.advice import reference, references
-from orchestrator.queries.proxies import cannot_run_proxy, proxy_nodes
+from orchestrator.queries.proxies import proxy_nodes
 from orchestrator.queries.routes import all_routed, closed_logins, console_service
 from orchestrator.store import Snapshot, features
 from orchestrator.store.tables import node_name

@@ -15,8 +15,9 @@ from swarm.v1.overview_pb2 import BackupAge, Finding
 from swarm.v1.stacks_pb2 import Stack, StackRestore
 from swarm.v1.types_pb2 import Volume
 
+from orchestrator.controllers.volumes.backup_dates import backed_up_at
 from orchestrator.controllers.volumes.backup_sets import groups, has_sets, last_complete
-from orchestrator.controllers.volumes.backups import backed_up_at, due_at, obstacle, subjects
+from orchestrator.controllers.volumes.backups import due_at, obstacle, subjects
 from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, Kind, finding
 from orchestrator.queries.restores import awaited_by, is_half_restored, is_running, stopped_for
 from orchestrator.queries.standby import is_on_standby

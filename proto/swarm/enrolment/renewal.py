@@ -17,12 +17,12 @@ from typing import Protocol
 
 import grpc
 
+from swarm.cancellation import raise_if_cancelled
 from swarm.clock import Clock
 from swarm.errors import InternalError, SwarmError, Unauthenticated, Unavailable, from_rpc
 from swarm.identity.keys import check_issued, ders_of, new_key_and_request
 from swarm.identity.peers import Peer, TlsMaterial
 from swarm.names import MANAGER_TLS_NAME
-from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.rpc.channels import open_channel
 from swarm.rpc.retry import Backoff
 from swarm.v1 import enrolment_pb2

@@ -21,8 +21,8 @@ from urllib.parse import parse_qsl, unquote
 
 import h11
 
+from swarm.cancellation import cancel_and_wait
 from swarm.http.messages import PIECE, Document, HttpError, Limits, Pairs, RawStream, Request, plain, sent
-from swarm.rpc.cancellation import cancel_and_wait
 
 log = logging.getLogger(__name__)
 

@@ -12,8 +12,8 @@ from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass
 from typing import TypeVar
 
+from swarm.cancellation import raise_if_cancelled
 from swarm.errors import SwarmError, Unavailable
-from swarm.rpc.cancellation import raise_if_cancelled
 
 T = TypeVar("T")
 

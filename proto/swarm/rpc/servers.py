@@ -64,12 +64,12 @@ from swarm.identity.redaction import redacted
 from swarm.names import SOCKET_GROUP
 from swarm.rpc.bounds import check_request
 from swarm.rpc.call_priority import CallPriority
+from swarm.rpc.cancellable_stream import CancellableStream
 from swarm.rpc.certificates import ServerCertificates
 from swarm.rpc.channels import MAX_MESSAGE_BYTES
 from swarm.rpc.keepalive import GAP_TIMEOUT, PATIENT_AGENT, probe_callers, wait_for_caller
 from swarm.rpc.limits import Slots
 from swarm.rpc.open_calls import OpenCalls
-from swarm.rpc.streams import CancellableStream
 
 log = logging.getLogger(__name__)
 

@@ -12,9 +12,9 @@ from dataclasses import dataclass, field
 from types import SimpleNamespace
 
 import grpc
+from swarm.cancellation import cancel_and_wait
 from swarm.errors import SwarmError
 from swarm.ids import id_source
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 

@@ -2,9 +2,9 @@
 
 import asyncio
 
+from swarm.cancellation import cancel_and_wait
 from swarm.ids import id_source
 from swarm.rpc.call_priority import CallPriority
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 

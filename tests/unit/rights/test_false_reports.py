@@ -9,13 +9,13 @@ import pytest
 from swarm.names import NO_PROXY
 from swarm.reports import FREE_SPACE
 from swarm.specs.storage.backups import left_behind
+from swarm.task_causes import cannot_run_proxy
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.teams_pb2 import Team
 
 from orchestrator.findings import all_findings
 from orchestrator.findings.teams import member_of, seen_findings
-from orchestrator.queries.proxies import cannot_run_proxy
 from orchestrator.scheduler.volumes.primaries import command_to_move
 from orchestrator.store import Snapshot, features
 from orchestrator.store.objects import StoreObject

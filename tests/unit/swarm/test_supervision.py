@@ -7,8 +7,8 @@ import random
 from itertools import pairwise
 
 import pytest
+from swarm.cancellation import cancel_and_wait
 from swarm.errors import NodeRemoved, NotLeader
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.supervision import BACKOFF, RECOVERED_AFTER, ROUTINE_FAILURES, Supervisor
 
 from tests.support.clock import ManualClock

@@ -21,9 +21,9 @@ from urllib.parse import parse_qsl
 
 from swarm.builds import urls
 from swarm.builds.patterns import clean, walk
+from swarm.cancellation import cancel_and_wait
 from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, NotFound, ResourceExhausted
 from swarm.host.process import Completed, run
-from swarm.rpc.cancellation import cancel_and_wait
 
 from agent.host.disk import MAKE_ROOM, check_room
 from agent.images.build.client import BuildClient

@@ -15,10 +15,10 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from pathlib import Path
 
+from swarm.cancellation import run_shielded
 from swarm.errors import DeadlineExceeded, InternalError, ResourceExhausted
 from swarm.host import oom
 from swarm.host.process import kill_group
-from swarm.rpc.cancellation import run_shielded
 
 from agent.host import mounting
 from agent.host.disk import text_or_empty

@@ -9,8 +9,8 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 from swarm.builds.limits import MAX_SECRET_BYTES
+from swarm.cancellation import run_shielded
 from swarm.errors import DeadlineExceeded, InvalidArgument, Unavailable
-from swarm.rpc.cancellation import run_shielded
 from swarm.specs.images.registries import registry_name
 from swarm.v1.builds_pb2 import BuildOptions, BuildOutput, ListFiles, ReadFiles
 from swarm.v1.types_pb2 import LoginSpec

@@ -15,10 +15,10 @@ from functools import partial
 from typing import TYPE_CHECKING, Protocol
 from weakref import WeakKeyDictionary
 
+from swarm.cancellation import raise_if_cancelled
 from swarm.clock import Clock, seconds_of
 from swarm.errors import InUse, NotFound, SwarmError
 from swarm.pulse import Pulse
-from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.v1.types_pb2 import HeldVolume, Volume
 from swarm.volume_versions import contains, is_left_behind
 

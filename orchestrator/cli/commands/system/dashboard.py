@@ -12,10 +12,10 @@ from functools import partial
 from typing import Annotated
 
 import typer
+from swarm.cancellation import wake_on_signals
 from swarm.errors import FailedPrecondition
 from swarm.http.messages import Limits
 from swarm.http.server import HttpServer
-from swarm.rpc.cancellation import wake_on_signals
 from swarm.v1 import control_pb2 as control
 
 from orchestrator.cli.formatting import output

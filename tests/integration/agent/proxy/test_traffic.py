@@ -13,9 +13,9 @@ from itertools import islice
 from pathlib import Path
 
 import pytest
+from swarm.cancellation import cancel_and_wait
 from swarm.log_lines import Line
 from swarm.monitoring.exposition import Page
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.traffic import count, percentile
 from swarm.v1.node_pb2 import AccessFilter
 from swarm.v1.traffic_pb2 import ServiceTraffic, Traffic

@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from swarm.cancellation import cancel_and_wait
 from swarm.errors import FailedPrecondition
 from swarm.host.restic import Restic
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import BackupRepository
 

@@ -16,9 +16,9 @@ from unittest.mock import Mock
 import dns.message
 import dns.query
 import pytest
+from swarm.cancellation import cancel_and_wait
 from swarm.clock import SystemClock
 from swarm.feature_levels import RESTORED_LABEL
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.specs.https.proxies import ADDRESS_LABEL, public_addresses
 from swarm.v1 import types_pb2 as types
 from swarm.v1.site_certificates_pb2 import SiteProblem

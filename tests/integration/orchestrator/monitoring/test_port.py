@@ -12,8 +12,8 @@ from functools import partial
 from pathlib import Path
 
 import pytest
+from swarm.cancellation import cancel_and_wait
 from swarm.monitoring.service import MetricsService
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.channels import open_local
 from swarm.rpc.servers import RpcServer
 from swarm.v1.monitoring_pb2_grpc import add_MetricsServicer_to_server

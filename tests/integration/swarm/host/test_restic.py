@@ -13,11 +13,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from swarm.cancellation import cancel_and_wait
 from swarm.clock import timestamp
 from swarm.errors import FailedPrecondition
 from swarm.host.process import Completed, kill_group, run
 from swarm.host.restic import Restic
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.specs.storage.backup_sets import as_tags, set_of
 from swarm.v1.control_pb2 import BackupRepository
 from swarm.v1.types_pb2 import BackupPlan, BackupSet

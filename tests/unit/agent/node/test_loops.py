@@ -10,8 +10,8 @@ from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
 import pytest
+from swarm.cancellation import cancel_and_wait
 from swarm.errors import FailedPrecondition, InternalError
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1.types_pb2 import TASK_STATE_SHUTDOWN, Network
 
 from agent.network.host.addresses import HostAddresses

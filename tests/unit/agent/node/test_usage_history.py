@@ -6,9 +6,9 @@ import asyncio
 from pathlib import Path
 
 import pytest
+from swarm.cancellation import cancel_and_wait
 from swarm.errors import NotFound
 from swarm.monitoring.usage import KEPT, WHOLE_HOST
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1.inside_pb2 import HostUsage
 from swarm.v1.traffic_pb2 import Responses
 

@@ -9,8 +9,8 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
+from swarm.cancellation import cancel_and_wait
 from swarm.rpc import reads
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1.dispatcher_pb2 import VolumeReport
 from swarm.v1.node_pb2 import ListNodeVolumesResponse
 from swarm.v1.types_pb2 import VolumeSpec

@@ -12,9 +12,9 @@ from typing import Any, cast
 
 import grpc
 from swarm.audit.queue import AuditQueue
+from swarm.cancellation import cancel_and_wait
 from swarm.errors import Unavailable
 from swarm.ids import id_source
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import node_pb2, types_pb2
 from swarm.v1.inside_pb2_grpc import add_InsideServicer_to_server

@@ -7,7 +7,7 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
-from swarm.rpc.cancellation import cancel_and_wait
+from swarm.cancellation import cancel_and_wait
 from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.api.health_history import KEPT, PERIOD, Health, HealthHistory, HealthSeries

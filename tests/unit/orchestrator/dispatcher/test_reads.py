@@ -11,9 +11,9 @@ from typing import Any
 from unittest.mock import AsyncMock, Mock
 
 import pytest
+from swarm.cancellation import cancel_and_wait
 from swarm.errors import DeadlineExceeded, FailedPrecondition
 from swarm.rpc import reads
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.channels import open_channel, open_local
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import dispatcher_pb2 as dispatcher

@@ -9,8 +9,8 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
+from swarm.cancellation import cancel_and_wait
 from swarm.clock import SystemClock
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.specs.https.routes import parse_route
 from swarm.v1 import types_pb2 as types
 from swarm.v1.site_certificates_pb2 import SiteCertificate

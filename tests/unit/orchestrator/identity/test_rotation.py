@@ -17,11 +17,11 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ed25519, rsa
+from swarm.cancellation import cancel_and_wait
 from swarm.errors import CertificateOutdated, FailedPrecondition, InvalidArgument, Unauthenticated, Unavailable
 from swarm.identity.keys import check_issued, ders_of, new_key_and_request, pem_of
 from swarm.identity.peers import Role, TlsMaterial, check_authority
 from swarm.identity.tokens import new_secret, parse_token
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.channels import open_channel
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import control_pb2, types_pb2

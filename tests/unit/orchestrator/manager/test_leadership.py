@@ -6,9 +6,9 @@ import asyncio
 import random
 
 import pytest
+from swarm.cancellation import cancel_and_wait
 from swarm.clock import Clock, SystemClock
 from swarm.errors import Unavailable
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.supervision import Supervisor
 
 from orchestrator.manager.bootstrap import ClusterLost

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from itertools import dropwhile
 
 import pytest
-from swarm.rpc.cancellation import cancel_and_wait
+from swarm.cancellation import cancel_and_wait
 from swarm.rpc.channels import open_local
 from swarm.v1.control_pb2 import CreateNetworkRequest
 from swarm.v1.overview_pb2 import GetStatusRequest

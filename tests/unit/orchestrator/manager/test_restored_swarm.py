@@ -6,8 +6,8 @@ import asyncio
 from typing import Any
 
 import pytest
+from swarm.cancellation import cancel_and_wait
 from swarm.errors import FailedPrecondition
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1 import types_pb2 as types
 from swarm.v1.site_certificates_pb2 import SiteCertificate
 

@@ -7,8 +7,8 @@ import random
 from collections.abc import AsyncIterator
 
 import pytest
+from swarm.cancellation import cancel_and_wait
 from swarm.errors import SwarmError
-from swarm.rpc.cancellation import cancel_and_wait
 
 from orchestrator.manager.joining import Joining
 from tests.support.waiting import until

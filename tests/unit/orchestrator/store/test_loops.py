@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Iterator
 
 import pytest
-from swarm.rpc.cancellation import cancel_and_wait
+from swarm.cancellation import cancel_and_wait
 from swarm.v1.stacks_pb2 import Stack, StackSpec
 from swarm.v1.store_pb2 import Command
 

@@ -6,7 +6,8 @@ from collections.abc import AsyncIterator
 import grpc
 import pytest
 from swarm.errors import Unavailable
-from swarm.rpc.streams import CancellableStream, start_call
+from swarm.rpc.cancellable_stream import CancellableStream
+from swarm.rpc.streams import start_call
 
 from tests.support.waiting import idle, until
 

@@ -16,10 +16,10 @@ from contextlib import asynccontextmanager, nullcontext, suppress
 from pathlib import Path
 
 import pytest
+from swarm.cancellation import cancel_and_wait
 from swarm.clock import SystemClock
 from swarm.errors import DeadlineExceeded, SwarmError
 from swarm.host.process import run
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1.copies_pb2 import CopyTransfer
 
 from agent.host import processes

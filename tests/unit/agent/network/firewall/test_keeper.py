@@ -9,9 +9,9 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from swarm.cancellation import cancel_and_wait
 from swarm.errors import FailedPrecondition
 from swarm.host.firewalls import BaseChain, base_chains
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1.types_pb2 import FirewallSettings
 
 from agent.network.firewall import firewalld, host, keeper

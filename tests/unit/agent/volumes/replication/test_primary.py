@@ -9,10 +9,10 @@ from pathlib import Path
 from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
+from swarm.cancellation import cancel_and_wait
 from swarm.clock import SystemClock
 from swarm.errors import DeadlineExceeded, FailedPrecondition, Unavailable
 from swarm.names import superseded_volume
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import Backup, BackupRepository

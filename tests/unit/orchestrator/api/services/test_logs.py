@@ -10,10 +10,10 @@ from pathlib import Path
 
 import grpc
 import pytest
+from swarm.cancellation import cancel_and_wait
 from swarm.clock import timestamp
 from swarm.errors import InvalidArgument, NotFound
 from swarm.log_lines import lines_of
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.channels import open_local
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import control_pb2, node_pb2, types_pb2

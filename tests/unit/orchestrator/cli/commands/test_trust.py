@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from swarm.cancellation import cancel_and_wait
 from swarm.errors import InvalidArgument, PermissionDenied, Unavailable
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.specs.images.trust import rule_for, signer_of_key
 from swarm.v1 import control_pb2 as control
 from swarm.v1.trust_pb2 import TrustRuleSpec, Verification

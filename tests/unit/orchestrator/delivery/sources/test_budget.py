@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from swarm.rpc.cancellation import cancel_and_wait
+from swarm.cancellation import cancel_and_wait
 from swarm.v1.sources_pb2 import Source
 
 from orchestrator.delivery.sources import budget

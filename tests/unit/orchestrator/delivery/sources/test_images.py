@@ -6,9 +6,9 @@ import asyncio
 from collections.abc import Iterator
 
 import pytest
+from swarm.cancellation import cancel_and_wait
 from swarm.errors import DeadlineExceeded, Unavailable
 from swarm.feature_levels import RESTORED_LABEL
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import RELEASE_STATE_WAITING
 

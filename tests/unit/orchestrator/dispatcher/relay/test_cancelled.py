@@ -11,9 +11,9 @@ from unittest.mock import MagicMock
 
 import grpc.aio
 import pytest
+from swarm import cancellation
 from swarm.clock import SystemClock
 from swarm.errors import Unavailable
-from swarm.rpc import cancellation
 
 from orchestrator.dispatcher.relay.client import RelayClient
 from tests.support.waiting import idle

@@ -10,7 +10,7 @@ from typing import Any
 from unittest.mock import MagicMock, Mock
 
 import pytest
-from swarm.rpc.cancellation import cancel_and_wait
+from swarm.cancellation import cancel_and_wait
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
 from orchestrator.dispatcher.liveness import relay_interval

@@ -8,8 +8,8 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
+from swarm.cancellation import cancel_and_wait
 from swarm.names import NO_PROXY
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1 import types_pb2 as types
 from swarm.v1.system_pb2 import Running
 

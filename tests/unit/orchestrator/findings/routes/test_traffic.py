@@ -7,8 +7,8 @@ from collections.abc import Mapping
 from unittest.mock import Mock
 
 import pytest
+from swarm.cancellation import cancel_and_wait
 from swarm.clock import timestamp
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.traffic import WINDOW
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding

@@ -12,8 +12,9 @@ from swarm.v1.site_certificates_pb2 import SiteCertificate
 from swarm.v1.stacks_pb2 import Stack
 
 from orchestrator.controllers.planned_times import MAX_PERIODS, next_planned, note_run
+from orchestrator.controllers.volumes.backup_dates import backed_up_at, next_date
 from orchestrator.controllers.volumes.backup_sets import last_complete
-from orchestrator.controllers.volumes.backups import backed_up_at, due_at, next_date
+from orchestrator.controllers.volumes.backups import due_at
 from orchestrator.findings.cluster.clocks import future_findings
 from orchestrator.manager.clocks.stored_times import EVENTS, PROOFS, RETRIES, corrections
 from orchestrator.store import Create, Snapshot, Update, copy_of, features, kinds

@@ -11,9 +11,9 @@ from itertools import count
 from pathlib import Path
 from unittest.mock import Mock
 
+from swarm.cancellation import cancel_and_wait
 from swarm.clock import SystemClock
 from swarm.names import is_superseded_volume
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.rpc.channels import open_channel
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import dispatcher_pb2 as dispatcher

@@ -13,10 +13,10 @@ from unittest.mock import Mock
 
 import grpc
 import pytest
+from swarm.cancellation import cancel_and_wait
 from swarm.errors import Conflict, InvalidArgument, NotFound, ResourceExhausted
 from swarm.feature_levels import known_to_nodes
 from swarm.names import STACK_LABEL
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.builds_pb2 import BuildResult

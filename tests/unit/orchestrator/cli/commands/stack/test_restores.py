@@ -7,10 +7,10 @@ import random
 from typing import Any
 
 import pytest
+from swarm.cancellation import cancel_and_wait
 from swarm.clock import timestamp
 from swarm.errors import AlreadyExists, NotFound, PermissionDenied, SwarmError
 from swarm.names import STACK_LABEL
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.specs.storage.backup_sets import as_tags
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import Backup, RestoreStackRequest, VolumeTransfer

@@ -11,11 +11,11 @@ from swarm.audit.accounts import Account, account_in, own_account
 from swarm.audit.calls import AuditedCall
 from swarm.audit.methods import describe
 from swarm.audit.queue import LONG_PAUSE, MAX_REFUSALS, AuditQueue
+from swarm.cancellation import cancel_and_wait
 from swarm.errors import FailedPrecondition, InvalidArgument, Unavailable
 from swarm.identity.authorization import ALLOWED
 from swarm.identity.peers import Role
 from swarm.packing import packed
-from swarm.rpc.cancellation import cancel_and_wait
 from swarm.v1.audit_pb2 import Actor, AuditRecord
 from swarm.v1.console_pb2 import CreateSiteCodeRequest
 from swarm.v1.control_pb2 import CheckImagesRequest, CreateObjectRequest
