@@ -48,5 +48,5 @@ Both the clients and the manager:
 
 Only for upgrades:
 
-    sources/ web/     the old names that a running manager of an earlier release starts or imports
+    sources/          the old names by which a running manager of an earlier release starts programs
 """

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 from contextlib import closing
-from importlib import import_module
 from pathlib import Path
 
 import pytest
 
 from orchestrator.delivery.sources import repository, sandbox, workspace
-from orchestrator.prometheus.metrics import manager_page
 from tests import ROOT
 from tests.integration.orchestrator.test_polling import polled
 from tests.support.gitea import gitea
@@ -52,11 +50,9 @@ async def test_a_poll_works_by_the_old_names(monkeypatch: pytest.MonkeyPatch, tm
     assert (result.error, files["compose.yaml"]) == ("", b"services: {}")
 
 
-def test_the_metrics_page_has_its_old_name() -> None:
-    assert import_module("orchestrator.web.metrics").manager_page is manager_page
-
-
 @pytest.mark.slow
-def test_a_manager_of_the_last_release_finds_all_that_it_imports_late(tmp_path: Path) -> None:
+def test_a_manager_of_the_last_release_finds_what_it_imports_late(tmp_path: Path) -> None:
+    """Except for the page of its first scrape: the new page has figures that this manager does not compute."""
     *failures, count = Program.of(max(RELEASES), tmp_path).python(LATE_IMPORTS, str(ROOT)).splitlines()
-    assert not failures and int(count) > 0
+    assert [each.partition(":")[0] for each in failures] == ["from orchestrator.web.metrics import manager_page"]
+    assert int(count) > 1
