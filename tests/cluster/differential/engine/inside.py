@@ -11,6 +11,7 @@ from tests.cluster.differential.engine.recording import Engine
 from tests.support.image_archives import tar_of
 
 ATTACHED = {"AttachStdout": True, "AttachStderr": True}
+PRINT_SIZE = "until stty size 2>/dev/null; do sleep 0.05; done"  # crun sets it while the command starts
 
 
 def commands(engine: Engine) -> None:
@@ -18,7 +19,7 @@ def commands(engine: Engine) -> None:
     for about, body in {
         "exits": {"Cmd": ["sh", "-c", "echo out; exit 3"]},
         "settings": {"Cmd": ["sh", "-c", "id; pwd; echo $A $B"], "User": "7", "WorkingDir": "/bin", "Env": ["B=2"]},
-        "terminal": {"Cmd": ["stty", "size"], "Tty": True, "ConsoleSize": [57, 123]},
+        "terminal": {"Cmd": ["sh", "-c", PRINT_SIZE], "Tty": True, "ConsoleSize": [57, 123]},
         "only errors": {"Cmd": ["sh", "-c", "echo out; echo error >&2"], "AttachStdout": False},
         "unknown": {"Cmd": ["nonsense"]},
         "no such user": {"Cmd": ["true"], "User": "nobody-here"},
