@@ -30,7 +30,7 @@ def container_view(
 
 
 def locate_volumes(view: LocalContainer, placeholders: Callable[[], Values], path_of: Callable[[str], Path]) -> None:
-    """Fills in the name and the host path of each volume in the view. Only the node knows where a volume is."""
+    """Fills in the name and the host path of each volume in the view. The managers do not know these paths."""
     for mount in view.mounts:
         if mount.name:
             mount.name = expanded(mount.name, placeholders()) if "{{" in mount.name else mount.name

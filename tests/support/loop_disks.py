@@ -67,7 +67,7 @@ class Disk:
     async def boot(self) -> None:
         await until(lambda: subprocess.run(["umount", self.place], capture_output=True, check=False).returncode == 0)
         self.place.rmdir()  # unmounts it also in mount namespaces that began meanwhile
-        await until(self._is_released)  # or the next mount would get the same dead file system
+        await until(self._is_released)  # otherwise the next mount would get the same dead file system
         self._mount()
         (self.place / "neighbour").touch()
         self.lossy_cuts += (self.place / "neighbour").stat().st_size < self._unsynced_size

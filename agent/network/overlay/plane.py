@@ -146,7 +146,7 @@ class OverlayPlane:
     async def _flush_port_flows(self, ports: Collection[PublishedPort]) -> None:
         """Removes the conntrack entries for withdrawn backends of published ports, and for UDP ports that have just opened.
 
-        Conntrack keeps a flow where its first packet went: to a backend that is withdrawn, or to no backend at all."""
+        Conntrack sends all packets of a flow the same way as the first. So these flows would never reach a backend."""
         backends = {(port.key, address) for port in ports for address in port.backends}
         open_udp = {port.key: port.number for port in ports if port.protocol == "udp" and port.backends}
         gone = {address for _, address in self._port_backends - backends}

@@ -4,7 +4,7 @@ QUEUED → BUILDING → REHEARSING → RELEASING → SERVED        it may skip s
 
 A request is one deployment, push, image update or rollback of a stack. Its *stage* says how far it has come, and a *cause* is
 an event that may change the stage. The table `RULES` has one rule for each cause, and `move` applies it. A rule's `stage` is
-where the request goes. `after` lists the stages in which the cause applies; by default these are the open ones, QUEUED to
+the request's next stage. `after` lists the stages in which the cause applies; by default these are the open ones, QUEUED to
 RELEASING. `attempts` limits the retries of unattended requests, which are pushes and image updates. Such a request gets a
 retry time until it has had that many attempts, and the delay doubles each time. If a rule has `attempts` and no retry follows,
 the request fails. `follow` finds the cause in the request's rehearsal or release.

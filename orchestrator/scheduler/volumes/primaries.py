@@ -238,7 +238,7 @@ def command_to_empty(snapshot: Snapshot, service: ServiceSpec, source: Node, vol
 
 
 def _pins(service: ServiceSpec) -> list[str]:
-    """The constraints that name the only node where the service may run."""
+    """The constraints that tie the service to one node."""
     return [text for text in service.task.placement.constraints if text.replace(" ", "").startswith(_NAMES_ONE)]
 
 

@@ -91,7 +91,7 @@ def test_a_member_is_replaced_twice(terminal: CommandLine) -> None:
     other = next(each for each, place in terminal.world.places().items() if place == "n2" and each != name)
     terminal.enter(f"swarmctl service move --detach db.{other[-1]} n1")
     terminal.world.run(90)
-    replace_member(terminal, name, "n3")  # where its first files still are
+    replace_member(terminal, name, "n3")  # n3 still has its first files
 
 
 def test_rebalancing_uses_the_returned_host_without_its_old_files(terminal: CommandLine) -> None:
