@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 
 from orchestrator.lab.layout import LabHost
-from tests.cluster.registry import free_port
 from tests.support.lab import SWARMCTL, TestLab
+from tests.support.ports import free_port
 from tests.support.programs import DOCKER
 from tests.support.waiting import eventually
 

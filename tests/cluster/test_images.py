@@ -39,6 +39,7 @@ from agent.images.store import BuildahImages
 from tests.cluster import registry as registries
 from tests.cluster.registry import Authority, Registry
 from tests.support.building import LocalClient, build_with
+from tests.support.ports import free_port
 from tests.support.waiting import idle
 from tests.support.zstandard import zstd
 
@@ -414,7 +415,7 @@ async def test_each_failure_has_its_error_and_names_the_registry(
     base: Path, authority: Authority, registry: Registry
 ) -> None:
     images = store(base, "a", authority, registry)
-    nowhere = f"127.0.0.1:{registries.free_port()}"
+    nowhere = f"127.0.0.1:{free_port()}"
     expected: list[tuple[str, type[SwarmError]]] = [("nothing:1", NotFound), (f"{nowhere}/web", Unavailable)]
     for reference, kind in expected:
         place = registry.address if "/" not in reference else nowhere

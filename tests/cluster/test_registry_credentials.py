@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.registry import free_port
 from tests.cluster.test_secrets import in_arguments, on_disks
 from tests.support.lab import TestLab
+from tests.support.ports import free_port
 from tests.support.waiting import eventually
 
 PASSWORD = "sesame-41d8"

@@ -16,8 +16,8 @@ import pytest
 import yaml
 
 from tests.support.examples import EXAMPLES
+from tests.support.ports import free_port
 from tests.support.waiting import eventually
-from tests.unit.orchestrator.manager.processes import free_port
 
 FILES = EXAMPLES / "postgres-ha/files"
 

@@ -17,6 +17,7 @@ from pathlib import Path
 from orchestrator.servers.installation import layout
 from tests import GIT
 from tests.machines import disks
+from tests.support.ports import free_port
 from tests.support.servers.host import execute
 from tests.support.servers.images import PROJECT
 from tests.support.waiting import eventually
@@ -32,6 +33,7 @@ class Machine:
 
     number: int
     directory: Path
+    ssh_port: int
 
     @property
     def name(self) -> str:
@@ -45,14 +47,10 @@ class Machine:
     @property
     def ssh_settings(self) -> str:
         return (
-            f"Host {self.name}\n HostName 127.0.0.1\n Port {self._ssh_port}\n User root\n"
+            f"Host {self.name}\n HostName 127.0.0.1\n Port {self.ssh_port}\n User root\n"
             f' IdentityFile "{disks.private_key()}"\n UserKnownHostsFile "{self.directory}/known_hosts"\n'
             " StrictHostKeyChecking accept-new\n LogLevel ERROR\n ConnectTimeout 120\n"
         )
-
-    @property
-    def _ssh_port(self) -> int:
-        return 22220 + self.number
 
     def start(self, image: Path, *, online: bool, memory: int) -> subprocess.Popen[bytes]:
         """Boots from a new disk upon `image`. Only a machine that is `online` reaches more than the other machines."""
@@ -67,7 +65,7 @@ class Machine:
                 "-display", "none", "-monitor", "none", "-serial", f"file:{self.directory}/{self.name}.log",
                 "-kernel", f"{image}/vmlinuz", "-initrd", f"{image}/initrd.img", "-append", options,
                 "-drive", f"file={disk},if=virtio,format=qcow2,cache=unsafe",  # it is not kept
-                "-netdev", f"user,id=outside,restrict={'off' if online else 'on'},hostfwd=tcp:127.0.0.1:{self._ssh_port}-:22",
+                "-netdev", f"user,id=outside,restrict={'off' if online else 'on'},hostfwd=tcp:127.0.0.1:{self.ssh_port}-:22",
                 "-device", f"virtio-net-pci,netdev=outside,mac=52:54:00:00:00:0{self.number}",
                 "-netdev", f"vde,id=inside,sock={self.directory}/switch",
                 "-device", f"virtio-net-pci,netdev=inside,mac=52:54:00:00:01:0{self.number}",
@@ -108,7 +106,7 @@ def running(
     images: Sequence[Path], directory: Path, *, online: bool = False, memory: int = 3072
 ) -> Iterator[list[Machine]]:
     """A booted machine for each image, with `memory` MiB. `directory` gets a program `ssh` that knows them by name."""
-    machines = [Machine(number + 1, directory) for number in range(len(images))]
+    machines = [Machine(number + 1, directory, free_port()) for number in range(len(images))]
     (directory / "config").write_text("".join(machine.ssh_settings for machine in machines))
     (directory / "ssh").write_text(f'#!/bin/sh\nexec /usr/bin/ssh -F "{directory}/config" "$@"\n')
     (directory / "ssh").chmod(0o755)

@@ -27,10 +27,10 @@ from orchestrator.findings import Observed
 from orchestrator.findings.routes.proxies import record_findings
 from orchestrator.https.records import AGREEING, RecordKeeper
 from orchestrator.store import Create, Remove, Update, copy_of, kinds
+from tests.support.ports import free_port
 from tests.support.waiting import eventually, until
 from tests.unit.orchestrator.api.support import Api
 from tests.unit.orchestrator.https.support import Sites
-from tests.unit.orchestrator.manager.processes import free_port
 
 pytestmark = pytest.mark.slow
 SCHEMA = Path("/usr/share/pdns-backend-sqlite3/schema/schema.sqlite3.sql")

@@ -7,7 +7,6 @@ import fcntl
 import json
 import os
 import signal
-import socket
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Callable
@@ -20,16 +19,11 @@ from swarm.rpc.channels import open_local
 from swarm.v1 import control_pb2
 from swarm.v1.control_pb2_grpc import ControlStub
 
+from tests.support.ports import free_port
 from tests.support.waiting import until
 
 DEADLINE = 60.0
 MODULE = [sys.executable, "-m", "orchestrator.manager"]
-
-
-def free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])
 
 
 class Host:

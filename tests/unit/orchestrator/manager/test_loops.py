@@ -21,9 +21,10 @@ from orchestrator.manager.autolock import wait_until_unlocked
 from orchestrator.manager.options import parse
 from orchestrator.manager.process import Manager
 from orchestrator.store import collector
+from tests.support.ports import free_port
 from tests.support.supervision import FaultySupervisor
 from tests.support.waiting import TIMEOUT, until
-from tests.unit.orchestrator.manager.processes import Host, free_port
+from tests.unit.orchestrator.manager.processes import Host
 
 
 @pytest.mark.slow

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import socket
 import time
 import uuid
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
@@ -22,6 +21,7 @@ from orchestrator.identity.authority import RootAuthority
 from orchestrator.raft import RaftConfig, RaftNode
 from orchestrator.raft.admission import join_cluster
 from orchestrator.raft.config import CompactionPolicy
+from tests.support.ports import free_port
 from tests.support.waiting import until
 
 
@@ -128,12 +128,6 @@ class Lab:
 
     def leader(self) -> Manager | None:
         return next((m for m in self.managers if m.node.leadership().ready), None)
-
-
-def free_port() -> int:
-    with socket.socket() as listener:
-        listener.bind(("127.0.0.1", 0))
-        return int(listener.getsockname()[1])
 
 
 @pytest.fixture

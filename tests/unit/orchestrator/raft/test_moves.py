@@ -11,8 +11,9 @@ from swarm.cancellation import cancel_and_wait
 from swarm.errors import SwarmError
 
 from orchestrator.manager.joining import Joining
+from tests.support.ports import free_port
 from tests.support.waiting import until
-from tests.unit.orchestrator.raft.conftest import Lab, Manager, free_port
+from tests.unit.orchestrator.raft.conftest import Lab, Manager
 
 pytestmark = pytest.mark.slow
 

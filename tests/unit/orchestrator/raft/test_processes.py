@@ -18,8 +18,9 @@ from swarm.identity.peers import TlsFiles
 
 from tests.support.json_lines import LineProcess, ProcessEnded
 from tests.support.linearizability import Operation, violations
+from tests.support.ports import free_port
 from tests.support.waiting import until
-from tests.unit.orchestrator.raft.conftest import Lab, free_port
+from tests.unit.orchestrator.raft.conftest import Lab
 
 pytestmark = pytest.mark.slow
 
