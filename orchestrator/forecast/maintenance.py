@@ -24,7 +24,7 @@ from orchestrator.images.holders import missing_holders
 from orchestrator.queries.lookup import name_of_task
 from orchestrator.scheduler.priority import has_low_priority
 from orchestrator.scheduler.volumes.placement import copies_of, is_lost, report_of
-from orchestrator.scheduler.volumes.primaries import data_on
+from orchestrator.scheduler.volumes.primaries import volumes_on
 from orchestrator.scheduler.volumes.waits import remedy_of
 from orchestrator.store import Snapshot, kinds
 from orchestrator.store.states import is_ended
@@ -119,8 +119,7 @@ def _why_held(task: types.Task, holding: Sequence[Holder]) -> str:
 
 
 def _remains(snapshot: Snapshot, node: types.Node) -> Iterator[str]:
-    volumes = {each.spec.name for each in snapshot.table(kinds.VOLUME) if each.home.node_id == node.id}
-    for name in sorted(volumes.union(data_on(snapshot, node.id).values())):
+    for name in volumes_on(snapshot, node.id):
         yield f"volume {name} is still on {node_name(node)}"
     for task in snapshot.tasks.on_node(node.id):
         if task.status.state >= types.TASK_STATE_ASSIGNED and not is_ended(task):

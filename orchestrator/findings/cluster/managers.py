@@ -19,9 +19,9 @@ from orchestrator.findings.cluster.silence import advice_for
 from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, Observed, finding
 from orchestrator.queries.advice import reference, references
 from orchestrator.scheduler.volumes.members import why_needed
-from orchestrator.scheduler.volumes.primaries import data_on
+from orchestrator.scheduler.volumes.primaries import volumes_on
 from orchestrator.scheduler.volumes.remedies import volume_named
-from orchestrator.store import Snapshot, kinds
+from orchestrator.store import Snapshot
 from orchestrator.store.tables import node_name
 
 JOIN_GRACE_PERIOD = 60.0  # seconds that a new manager may need to join the others and become a voter
@@ -84,10 +84,9 @@ def way_back(node: types.Node | None, now: float, silence: Silence | None = None
 def to_give_up(snapshot: Snapshot, node_id: str) -> str:
     """The advice for a node whose host is lost. It first names the volumes that lose data."""
     node = references(snapshot, [node_id])
-    names = {each.spec.name for each in snapshot.table(kinds.VOLUME) if each.home.node_id == node_id}
-    names.update(data_on(snapshot, node_id).values())
-    loss = f"give up the data that only it has in {some_of(sorted(names))}: " if names else ""
-    if need := next(filter(None, (why_needed(snapshot, volume_named(snapshot, name)) for name in sorted(names))), ""):
+    names = volumes_on(snapshot, node_id)
+    loss = f"give up the data that only it has in {some_of(names)}: " if names else ""
+    if need := next(filter(None, (why_needed(snapshot, volume_named(snapshot, name)) for name in names)), ""):
         loss = f"{need}. To {loss}"
     return f"{loss}{swarmctl('node replace {} HOST', node)}; or: {swarmctl('node rm --force {}', node)}"
 

@@ -177,6 +177,12 @@ def data_on(snapshot: Snapshot, node_id: str) -> Mapping[str, str]:
     return found
 
 
+def volumes_on(snapshot: Snapshot, node_id: str) -> list[str]:
+    """The sorted names of the volumes whose primary is this node, and of those that keep a service there."""
+    declared = {volume.spec.name for volume in snapshot.table(kinds.VOLUME) if volume.home.node_id == node_id}
+    return sorted(declared.union(data_on(snapshot, node_id).values()))
+
+
 def _earlier(snapshot: Snapshot, task: Task) -> Sequence[Task]:
     """The tasks of the slot, oldest first; for a job those of all runs."""
     service = snapshot.services.get(task.service_id)
