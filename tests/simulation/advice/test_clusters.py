@@ -19,8 +19,8 @@ from orchestrator.forecast.maintenance import maintenance_of
 from orchestrator.store import kinds
 from tests.simulation.advice.cases import Advice, advised, change, follows, found, lose, opened
 from tests.simulation.advice.command_line import CommandLine
+from tests.simulation.control_plane.forecasts import managers
 from tests.simulation.control_plane.stacks import StackWorld
-from tests.simulation.control_plane.test_forecast import managers
 
 BACKUPS = {"x-backups": {"to": "/backups", "secret": "vault"}}
 FAILOVER = {"x-copies": {"count": 1, "failover": "1m"}}

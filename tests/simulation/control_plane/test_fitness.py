@@ -12,7 +12,7 @@ from orchestrator.findings import Observed, all_findings
 from orchestrator.store import Update, copy_of
 from tests.simulation.control_plane.copying import CopyingWorld
 from tests.simulation.control_plane.fitness import Hosts
-from tests.simulation.control_plane.test_forecast import predicted
+from tests.simulation.control_plane.forecasts import predicted
 from tests.simulation.control_plane.world import World, service_spec
 from tests.unit.orchestrator.dispatcher.assignments.test_tracker import complete
 

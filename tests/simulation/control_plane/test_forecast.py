@@ -11,31 +11,19 @@ from swarm.clock import seconds_of
 from swarm.identity.peers import Peer, Role
 from swarm.names import MONITORING_STACK, PROMETHEUS_SERVICE, SINGLETON_LABEL, STACK_LABEL
 from swarm.v1 import types_pb2 as types
-from swarm.v1.overview_pb2 import Effect, ForecastRequest
+from swarm.v1.overview_pb2 import ForecastRequest
 
 from orchestrator.api.forecasts import Forecasts, scenarios
-from orchestrator.consensus import ConsensusStatus, Member, MemberStatus
-from orchestrator.forecast.report import forecast
 from orchestrator.scheduler.volumes.placement import report_of
 from orchestrator.scheduler.volumes.remedies import volume_named
 from orchestrator.store import Create, Decision, Update, copy_of
 from tests.simulation.control_plane.copying import CopyingWorld
+from tests.simulation.control_plane.forecasts import managers, predicted
 from tests.simulation.control_plane.leasing import LeasingWorld
 from tests.simulation.control_plane.world import DOWN_AFTER, World, service_spec
 from tests.simulation.volumes.world import VolumeWorld
 
 GIB = 1 << 30
-
-
-def managers(*node_ids: str) -> ConsensusStatus:
-    members = tuple(MemberStatus(Member(each, ""), True, False, 1) for each in node_ids or ("m",))
-    return ConsensusStatus("leader", 1, members[0].member.node_id, 1, 1, members)
-
-
-def predicted(world: World, *voters: str, **request: object) -> dict[str, Effect]:
-    (scenario,) = scenarios(world.snapshot, ForecastRequest(**request), managers(*voters), world.now)
-    found = forecast(world.snapshot, scenario, list(world.snapshot.services), world.now)
-    return {each.name: each for each in found.effects}
 
 
 def serving(world: World, name: str) -> int:

@@ -15,8 +15,8 @@ from orchestrator.controllers.slots import DRAIN_GRACE_PERIOD
 from orchestrator.forecast.maintenance import maintenance_of
 from orchestrator.store import Create, Remove, Update, copy_of, kinds
 from tests.simulation.control_plane.copying import CopyingWorld
+from tests.simulation.control_plane.forecasts import managers, predicted
 from tests.simulation.control_plane.health import findings_of
-from tests.simulation.control_plane.test_forecast import managers, predicted
 from tests.simulation.control_plane.test_serving import Members
 from tests.simulation.control_plane.test_shutdowns import announce
 from tests.simulation.control_plane.world import World, service_spec

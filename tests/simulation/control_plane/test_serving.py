@@ -8,8 +8,8 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.controllers.rebalancing import plan_moves
 from orchestrator.store import Update, copy_of, features
 from orchestrator.store.states import is_serving
+from tests.simulation.control_plane.forecasts import predicted
 from tests.simulation.control_plane.health import findings_of
-from tests.simulation.control_plane.test_forecast import predicted
 from tests.simulation.control_plane.world import World, service_spec
 
 BETTER = {"container": {"image": "better"}}

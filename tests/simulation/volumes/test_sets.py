@@ -18,7 +18,7 @@ from orchestrator.findings.storage.volumes import MENTIONED_FOR, volume_findings
 from orchestrator.forecast.report import forecast, summary
 from orchestrator.scheduler.volumes.remedies import volume_named
 from orchestrator.store import Update, copy_of
-from tests.simulation.control_plane.test_forecast import managers, predicted
+from tests.simulation.control_plane.forecasts import managers, predicted
 from tests.simulation.control_plane.world import service_spec
 from tests.simulation.volumes.world import COPY_EVERY, VolumeWorld
 
