@@ -35,6 +35,7 @@ from agent.volumes.copies import About, copied_to
 from agent.volumes.replication.comparison.schedule import Comparisons
 from agent.volumes.replication.freezing import Freezer
 from agent.volumes.replication.generations import activate, note_successor
+from agent.volumes.replication.reporting import differs, is_last_copy, without_progress
 from agent.volumes.replication.room import RoomReporter, Subjects
 from agent.volumes.replication.sizes import ReplacedSizes
 from agent.volumes.replication.snapshots import next_label
@@ -57,8 +58,6 @@ EXPENSIVE_ROUND, MAX_REST = 10.0, 300.0  # seconds
 JUDGED_ROUNDS = 4  # the interval cannot be met if so many in a row were too slow; the first three write whole files
 CHECK_INTERVAL = 10.0  # seconds between two scans of this node's volumes and copies
 MOVE_CHECK_INTERVAL = 2.0  # the same while a volume moves away
-REPORT_INTERVAL = 120.0  # seconds between two reports that differ only in times; each costs the managers a log entry
-OVERDUE = 5.0  # seconds by which a copy may be late before its primary node seems lost
 MAX_HOLD_BACK = 300.0  # seconds for which a slow or failing volume may delay the copies of its set
 SHORT_RETRY_DELAY = 1.0  # seconds after a round that another node refused because it did not know the volume yet
 CATCH_UP_TIMEOUT = 60.0  # seconds for which a backup or a restored snapshot waits for the copies
@@ -228,7 +227,7 @@ class PrimaryVolumes:
                     measuring = group.create_task(sizes.measure(unmeasured))
                     measuring.add_done_callback(lambda _: self.changed())
                 age = self.clock.monotonic() - self._reported_at
-                versions = list(map(_without_progress, versions))
+                versions = list(map(without_progress, versions))
                 has_changed = (used, missing, versions) != (self.used, self.missing, self._reported_contents)
                 if has_changed or differs(self._reported, held, age) or self._has_unreported_last_copy(held):
                     self._reported, self._reported_at = held, self.clock.monotonic()
@@ -248,7 +247,7 @@ class PrimaryVolumes:
         description.contents.extend(contents)
         description.used_volumes.extend(self.used)
         description.missing_volumes.extend(self.missing)
-        self._reported_contents = list(map(_without_progress, contents))
+        self._reported_contents = list(map(without_progress, contents))
         self._room.describe(description)
 
     def _to_measure(self) -> Subjects:
@@ -561,39 +560,6 @@ def _is_leaving(volume: types.Volume) -> bool:
 def _receivers(volume: types.Volume) -> Sequence[str]:
     """The nodes that get the next round. Stopped tasks do not wait for the other copies."""
     return [volume.home.next_node_id] if _is_leaving(volume) and volume.home.next_node_id else copied_to(volume)
-
-
-def _without_progress(report: types.Contents) -> types.Contents:
-    """Each round advances a copy. That alone is no reason for a report."""
-    if report.HasField("contents_at"):
-        report.ClearField("contents_at")
-        if report.version.branches:
-            report.version.branches[-1].position = 0
-    return report
-
-
-def differs(reported: Sequence[types.HeldVolume], held: Sequence[types.HeldVolume], age: float) -> bool:
-    """Whether the managers need a new report. The last one is `age` seconds old."""
-    if age >= REPORT_INTERVAL:
-        return list(reported) != list(held)
-    return list(map(_without_times, reported)) != list(map(_without_times, held))
-
-
-def is_last_copy(held: types.HeldVolume, volume: types.Volume, now: float) -> bool:
-    """Whether the primary node seems lost. Then this copy may become the volume, and the managers need its exact time."""
-    next_at = seconds_of(held.contents_at) + (seconds_of(volume.spec.copies.every) or DEFAULT_COPY_INTERVAL)
-    return held.HasField("contents_at") and (volume.home.HasField("leaving_since") or now > next_at + OVERDUE)
-
-
-def _without_times(held: types.HeldVolume) -> types.HeldVolume:
-    rest = types.HeldVolume()
-    rest.CopyFrom(held)
-    rest.ClearField("contents_at")
-    if held.HasField("froze"):  # report only that there was a freeze
-        rest.froze.FromSeconds(0)
-    if held.HasField("shortest_interval"):
-        rest.shortest_interval.FromSeconds(0)
-    return rest
 
 
 def _route(sender: str, peer: dispatcher.NodePeer) -> str:

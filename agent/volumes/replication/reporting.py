@@ -1,0 +1,45 @@
+"""Decides when the managers need a new report of this node's volumes and copies."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from swarm.clock import seconds_of
+from swarm.specs.storage.volumes import DEFAULT_COPY_INTERVAL
+from swarm.v1 import types_pb2 as types
+
+REPORT_INTERVAL = 120.0  # seconds between two reports that differ only in times; each costs the managers a log entry
+OVERDUE = 5.0  # seconds by which a copy may be late before its primary node seems lost
+
+
+def without_progress(report: types.Contents) -> types.Contents:
+    """Clears what each round advances in `report`, because that alone is no reason to send a new one."""
+    if report.HasField("contents_at"):
+        report.ClearField("contents_at")
+        if report.version.branches:
+            report.version.branches[-1].position = 0
+    return report
+
+
+def differs(reported: Sequence[types.HeldVolume], held: Sequence[types.HeldVolume], age: float) -> bool:
+    """Whether the managers need a new report. The last one is `age` seconds old."""
+    if age >= REPORT_INTERVAL:
+        return list(reported) != list(held)
+    return list(map(_without_times, reported)) != list(map(_without_times, held))
+
+
+def is_last_copy(held: types.HeldVolume, volume: types.Volume, now: float) -> bool:
+    """Whether the primary node seems lost. Then this copy may become the volume, and the managers need its exact time."""
+    next_at = seconds_of(held.contents_at) + (seconds_of(volume.spec.copies.every) or DEFAULT_COPY_INTERVAL)
+    return held.HasField("contents_at") and (volume.home.HasField("leaving_since") or now > next_at + OVERDUE)
+
+
+def _without_times(held: types.HeldVolume) -> types.HeldVolume:
+    rest = types.HeldVolume()
+    rest.CopyFrom(held)
+    rest.ClearField("contents_at")
+    if held.HasField("froze"):  # report only that there was a freeze
+        rest.froze.FromSeconds(0)
+    if held.HasField("shortest_interval"):
+        rest.shortest_interval.FromSeconds(0)
+    return rest
