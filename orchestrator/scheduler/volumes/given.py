@@ -9,6 +9,7 @@ everything in its first report counts as given.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator
 
 from swarm.reports import INCOMPLETE
@@ -63,7 +64,7 @@ def before_forgetting(before: Snapshot, after: Snapshot, changes: Iterable[Chang
     by_node: dict[str, set[str]] = {}
     for change in changes:
         task = before.tasks.get(change.id) if isinstance(change, Remove) and change.kind is kinds.TASK else None
-        if task is not None and has_run(task) and (names := set(_mounted(before, task))):
+        if task is not None and has_run(task) and (names := set(_mounted(before, task.node_id, [task]))):
             by_node.setdefault(task.node_id, set()).update(names)
     return [change for node_id, names in sorted(by_node.items()) for change in give(after, node_id, names)]
 
@@ -87,7 +88,7 @@ def _with_role(snapshot: Snapshot, node: Node, names: set[str]) -> set[str]:
     """The volumes among `names` that a task of the node mounts, or for which the node was chosen."""
     if not names:
         return names
-    mounted = {name for task in snapshot.tasks.on_node(node.id) for name in _mounted(snapshot, task)}
+    mounted = set(_mounted(snapshot, node.id, snapshot.tasks.on_node(node.id)))
     return {name for name in names if name in mounted or node.id in _chosen_nodes(snapshot, name)}
 
 
@@ -97,12 +98,21 @@ def _chosen_nodes(snapshot: Snapshot, name: str) -> set[str]:
     return copy_holders(volume_named(snapshot, name)) | cloned
 
 
-def _mounted(snapshot: Snapshot, task: Task) -> Iterator[str]:
-    """The volumes of the task that its node would report."""
-    revision, node = snapshot.revisions.get(task.revision_id), snapshot.nodes.get(task.node_id)
-    if revision is not None and node is not None:
+def _mounted(snapshot: Snapshot, node_id: str, tasks: Iterable[Task]) -> Iterator[str]:
+    """The volumes that the node would report for these tasks. It reads the mounts once for all replicas of a revision."""
+    node = snapshot.nodes.get(node_id)
+    by_revision: dict[str, list[Task]] = defaultdict(list)
+    for task in tasks:
+        by_revision[task.revision_id].append(task)
+    for revision_id, replicas in by_revision.items():
+        revision = snapshot.revisions.get(revision_id)
+        if revision is None or node is None:
+            continue
         for source in local_volumes(snapshot, revision.spec.task, with_fresh=False):
-            yield expanded(source, values_of(task, revision.spec, node.description)) if "{{" in source else source
+            if "{{" in source:
+                yield from (expanded(source, values_of(task, revision.spec, node.description)) for task in replicas)
+            else:
+                yield source
 
 
 def _bounded(names: list[str], held: set[str]) -> GivenVolumes:

@@ -16,11 +16,13 @@ from agent.volumes.copies import About
 from orchestrator.api.volumes.moves import promote
 from orchestrator.dispatcher.leader.nodes import Down, NodeIntent, NodeIntents, Ready
 from orchestrator.objects.volumes import check_dispensable, holders_of, volume_users
-from orchestrator.scheduler.volumes.given import MAX_UNREPORTED, give
+from orchestrator.scheduler.volumes.given import MAX_UNREPORTED, after_report, give
 from orchestrator.store import Create, Update, copy_of, features
+from tests.simulation.control_plane.world import World
 from tests.simulation.volumes.histories import Operator
 from tests.simulation.volumes.hosts import Disk
 from tests.simulation.volumes.world import VolumeWorld
+from tests.support.effort import at_most_lines
 
 SETUPS = [set(), {"copies"}, {"backups"}, {"copies", "failover"}]
 
@@ -333,3 +335,21 @@ def test_the_record_keeps_only_the_latest_names_that_were_never_reported() -> No
         world._api(give(world.snapshot, "n2", [name]))
     world.run(10)
     assert given(world, "n2") == ["data", *names[5:]]
+
+
+def test_the_mounts_of_many_replicas_are_read_once_and_each_slot_keeps_its_own_volume() -> None:
+    world = World(1, nodes=1)
+    spec = types.ServiceSpec(mode={"replicated": {"replicas": 50}}, task={"container": {"image": "db"}})
+    spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source="shared", target="/shared")
+    spec.task.container.mounts.extend(types.Mount(type=types.MOUNT_TYPE_TMPFS, target=f"/{n}") for n in range(200))
+    world.create_service("wide", spec)
+    spec.mode.replicated.replicas = 2
+    spec.task.container.mounts[0].source = "slot{{.Task.Slot}}"
+    world.create_service("slots", spec)
+    world.run(5)
+    [old] = world.snapshot.nodes
+    new = copy_of(old)
+    new.description.missing_volumes.extend(["shared", "slot1", "slot2", "slot3"])
+    with at_most_lines(3_000):
+        record = after_report(world.snapshot, old, new)
+    assert list(record.names) == ["shared", "slot1", "slot2"]
