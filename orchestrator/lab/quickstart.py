@@ -117,10 +117,10 @@ async def build_lab(name: str = DEFAULT_LAB) -> LabLayout:
         stateful = lab.hosts_with_state(layout)
         if stateful:
             raise FailedPrecondition(
-                f"the existing lab does not come up: {error}. The state of its swarm is on {', '.join(stateful)} and stays"
+                f"the lab does not come up: {error}. The state of its swarm is on {', '.join(stateful)} and stays"
                 f" there; repair it, or remove the lab with all its data (`{labs.command('down', name)}`) and repeat"
             ) from error
-        say(f"The existing lab does not come up and has no swarm left ({error}); rebuilding it")
+        say(f"The lab does not come up and has no swarm left ({error}); rebuilding it")
         await lab.down(name, say)
         return await lab.up(name, 3, 2, say, with_registry=False)
 
