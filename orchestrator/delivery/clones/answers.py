@@ -128,6 +128,19 @@ def _worst_allowed(state: Rehearsal, production: int, before: int) -> int:
     return min(_rank(production), _rank(before), _SERVER_ERROR if is_excused else _CLIENT_ERROR)
 
 
+def record_answers(state: Rehearsal, judged: Iterable[Verdict]) -> None:
+    """Notes in `state` how each route answers before the update.
+
+    It drops a failure if the route succeeds after the rollback. That proves the way back, and the failure had another
+    cause, such as a gap in the network."""
+    for route, status, *_ in judged:
+        has_recovered = _rank(status) == _GOOD and not works(state.answers.get(route, status))
+        if state.stage == Rehearsal.STAGE_PREVIOUS:
+            state.answers[route] = status
+        elif state.stage == Rehearsal.STAGE_ROLLBACK and has_recovered:
+            del state.answers[route]
+
+
 def works(status: int) -> bool:
     return _rank(status) < _SERVER_ERROR
 

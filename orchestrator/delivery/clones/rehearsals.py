@@ -20,7 +20,7 @@ from swarm.v1.stacks_pb2 import Rehearsal, Release
 
 from orchestrator.controllers.stall_reason import stall_reason
 from orchestrator.delivery.clones import proofs, removal, reports, stages
-from orchestrator.delivery.clones.answers import unready, verdicts, works
+from orchestrator.delivery.clones.answers import record_answers, unready, verdicts, works
 from orchestrator.delivery.clones.volumes import check_unused_name, plan_volumes
 from orchestrator.delivery.releases import beginning, candidates
 from orchestrator.delivery.releases.beginning import Submitted
@@ -184,8 +184,7 @@ def _advance(snapshot: Snapshot, rehearsal: Release, answers: Mapping[str, int],
         if (line := f"  waiting, because {wrong.text}") not in rehearsal.steps[-MAX_REASONS:]:
             rehearsal.steps.append(line)
         return []
-    if state.stage == Rehearsal.STAGE_PREVIOUS:
-        state.answers.update({each.route: each.status for each in judged})
+    record_answers(state, judged)
     reason = wrong.text if wrong else reports.failure(snapshot, rehearsal)
     if has_served(release) and not wrong:
         lines = (*reports.tried(snapshot, rehearsal), *(each.text for each in judged))

@@ -1,6 +1,6 @@
 """The rounds and rules of the soak's judge, on a virtual clock. Hosts that half work, backups and failover need its lab.
 
-`python -m tests.simulation.control_plane.judge FIRST COUNT` plays seeds, and counts the trials of each promise.
+`python -m tests.simulation.control_plane.judge FIRST COUNT` plays seeds, and counts the trials and failures of each promise.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from tests.simulation.control_plane.production import Commit, ProductionWorld, b
 from tests.soak import plan, promises, rules
 from tests.soak.facts import Push, Report
 from tests.soak.plan import Action, Fault, Kind, Round
-from tests.soak.promises import Promise, Trial
+from tests.soak.promises import Promise
 
 FLAWS = {
     Action.DROP_COLUMN: {"migrate": "drops-column"},
@@ -51,7 +51,7 @@ class Judge:
         for round_ in rounds:
             self._play(round_)
             failures = self.report.failures()
-            assert not failures, round_
+            assert not failures, f"{'; '.join(failures)}, in {round_}"
 
     def _play(self, round_: Round) -> None:
         world, trials = self.world, self.report.trials
@@ -181,17 +181,26 @@ class Judge:
         assert self._within(900, condition), f"stuck: {self.world.git.newest} {self.world.problems()}"
 
 
-def play(seed: int) -> list[Trial]:
-    judge = Judge(seed)
-    judge.play(islice(plan.rounds(seed, ACTIONS, KINDS), ROUNDS))
-    return judge.report.trials
+def rounds_of(seed: int) -> Iterable[Round]:
+    return islice(plan.rounds(seed, ACTIONS, KINDS), ROUNDS)
+
+
+def main(first: int, count: int) -> int:
+    trials, failed = [], 0
+    for seed in range(first, first + count):
+        judge = Judge(seed)
+        try:
+            judge.play(rounds_of(seed))
+        except AssertionError as error:
+            failed += 1
+            print(f"seed {seed} failed: {error}", flush=True)
+        else:
+            print(f"seed {seed} passed", flush=True)
+        trials += judge.report.trials
+        stop_leaders()
+    print(*promises.table(promises.tried(trials), trials), f"{count - failed} passed, {failed} failed", sep="\n")
+    return int(failed > 0)
 
 
 if __name__ == "__main__":
-    first, count = map(int, sys.argv[1:])
-    trials = []
-    for seed in range(first, first + count):
-        print(f"seed {seed}", flush=True)
-        trials += play(seed)
-        stop_leaders()
-    print(*promises.table(promises.tried(trials), trials), sep="\n")
+    sys.exit(main(*map(int, sys.argv[1:])))

@@ -6,7 +6,7 @@ from itertools import islice
 
 import pytest
 
-from tests.simulation.control_plane.judge import ACTIONS, Judge, play
+from tests.simulation.control_plane.judge import ACTIONS, Judge, rounds_of
 from tests.soak import plan
 from tests.soak.plan import Action, Kind, Round
 
@@ -20,9 +20,11 @@ def test_each_action_keeps_the_promises_without_faults() -> None:
 
 
 @pytest.mark.essential
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", [*range(12), 20007])  # the last cuts off the database while a rehearsal starts
 def test_the_promises_hold_together_under_faults(seed: int) -> None:
-    assert play(seed)
+    judge = Judge(seed)
+    judge.play(rounds_of(seed))
+    assert judge.report.trials
 
 
 def test_the_judge_fails_a_swarm_that_lets_a_database_leave_its_data(monkeypatch: pytest.MonkeyPatch) -> None:

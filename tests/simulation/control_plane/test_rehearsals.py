@@ -103,6 +103,20 @@ def test_routes_answer_in_time_and_no_worse(world: World, statuses: dict[str, in
     assert (report.rehearsal.way_back == Rehearsal.WAY_BACK_WORKS) == (not error and statuses.get("A") != 500)
 
 
+@pytest.mark.parametrize(("later", "is_proved"), [(200, True), (404, False), (500, False)])
+def test_a_route_that_fails_only_before_the_update_has_a_way_back(world: World, later: int, is_proved: bool) -> None:
+    async def ask_route(node: types.Node, task_id: str, check: types.RouteCheck) -> int:
+        spec = world.snapshot.revisions[world.snapshot.tasks[task_id].revision_id].spec
+        if version_of(spec) == "B":
+            return 200
+        return later if world.tasks_of("migrate") else 500
+
+    world.ask_route = ask_route
+    report = world.rehearse(with_database("B"), RehearsalSpec())
+    assert (report.rehearsal.way_back == Rehearsal.WAY_BACK_WORKS) == is_proved, report
+    assert ("  shop.test/ after a rollback: it failed before the update" in report.steps) != is_proved
+
+
 def test_each_version_is_asked_on_its_own_port_and_nothing_waits_for_visitors(world: World) -> None:
     stack = with_database("81")
     stack.services[1].routes[0].port = 81
