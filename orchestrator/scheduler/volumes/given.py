@@ -61,12 +61,13 @@ def give(snapshot: Snapshot, node_id: str, names: Collection[str]) -> list[Chang
 
 def before_forgetting(before: Snapshot, after: Snapshot, changes: Iterable[Change]) -> list[Change]:
     """Records the volumes of the tasks that `changes` remove, because the report of a short task's volume may come later."""
-    by_node: dict[str, set[str]] = {}
+    by_node: dict[str, list[Task]] = defaultdict(list)
     for change in changes:
         task = before.tasks.get(change.id) if isinstance(change, Remove) and change.kind is kinds.TASK else None
-        if task is not None and has_run(task) and (names := set(_mounted(before, task.node_id, [task]))):
-            by_node.setdefault(task.node_id, set()).update(names)
-    return [change for node_id, names in sorted(by_node.items()) for change in give(after, node_id, names)]
+        if task is not None and has_run(task):
+            by_node[task.node_id].append(task)
+    mounted = {node_id: set(_mounted(before, node_id, tasks)) for node_id, tasks in sorted(by_node.items())}
+    return [change for node_id, names in mounted.items() if names for change in give(after, node_id, names)]
 
 
 def _is_kept(snapshot: Snapshot) -> bool:

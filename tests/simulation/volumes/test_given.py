@@ -16,8 +16,8 @@ from agent.volumes.copies import About
 from orchestrator.api.volumes.moves import promote
 from orchestrator.dispatcher.leader.nodes import Down, NodeIntent, NodeIntents, Ready
 from orchestrator.objects.volumes import check_dispensable, holders_of, volume_users
-from orchestrator.scheduler.volumes.given import MAX_UNREPORTED, after_report, give
-from orchestrator.store import Create, Update, copy_of, features
+from orchestrator.scheduler.volumes.given import MAX_UNREPORTED, after_report, before_forgetting, give
+from orchestrator.store import Create, Remove, Update, copy_of, features, kinds
 from tests.simulation.control_plane.world import World
 from tests.simulation.volumes.histories import Operator
 from tests.simulation.volumes.hosts import Disk
@@ -353,3 +353,8 @@ def test_the_mounts_of_many_replicas_are_read_once_and_each_slot_keeps_its_own_v
     with at_most_lines(3_000):
         record = after_report(world.snapshot, old, new)
     assert list(record.names) == ["shared", "slot1", "slot2"]
+
+    removals = [Remove(kinds.TASK, task.id) for task in world.snapshot.tasks]
+    with at_most_lines(3_000):
+        [change] = before_forgetting(world.snapshot, world.snapshot, removals)
+    assert list(change.object.given.names) == ["shared", "slot1", "slot2"]
