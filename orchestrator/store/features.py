@@ -58,6 +58,7 @@ VOLUME_ROOM = 10  # `NodeDescription.volume_room`
 MOVES = 10  # `NodeStatus.moved_at`
 SHORT_GRACE = 10  # `Task.has_short_grace`
 GRACEFUL_MOVES = 10  # `VolumeHome.keeps_lease`; as a default: `VolumeHome.stopping_first`
+RECOVERED_ROUTES = 10  # `Rehearsal.recovered_routes`
 SUPPORTED = 10  # the highest level that this program reads and writes
 
 

@@ -25,7 +25,7 @@ from orchestrator.queries.stacks import services_of
 from orchestrator.services.update_defaults import monitor_period
 from orchestrator.stacks.isolation import own_name
 from orchestrator.stacks.states import has_served, is_finished
-from orchestrator.store import Snapshot
+from orchestrator.store import Snapshot, features
 from orchestrator.store.states import is_serving
 
 RECONNECT_TIMEOUT = 15.0  # seconds after a stage has served, in which an older task may find its database again
@@ -128,21 +128,22 @@ def _worst_allowed(state: Rehearsal, production: int, before: int) -> int:
     return min(_rank(production), _rank(before), _SERVER_ERROR if is_excused else _CLIENT_ERROR)
 
 
-def record_answers(state: Rehearsal, judged: Iterable[Verdict]) -> None:
-    """Notes in `state` how each route answers before the update.
+def record_answers(snapshot: Snapshot, state: Rehearsal, judged: Iterable[Verdict]) -> None:
+    """Notes in `state` how each route answers before the update, and which failed routes succeed after the rollback.
 
-    It drops a failure if the route succeeds after the rollback. That proves the way back, and the failure had another
-    cause, such as a gap in the network."""
-    for route, status, *_ in judged:
-        has_recovered = _rank(status) == _GOOD and not works(state.answers.get(route, status))
-        if state.stage == Rehearsal.STAGE_PREVIOUS:
-            state.answers[route] = status
-        elif state.stage == Rehearsal.STAGE_ROLLBACK and has_recovered:
-            del state.answers[route]
+    Such a success proves the way back. The failure had another cause, such as a gap in the network."""
+    statuses = {each.route: each.status for each in judged}
+    if state.stage == Rehearsal.STAGE_PREVIOUS:
+        state.answers.update(statuses)
+    elif state.stage == Rehearsal.STAGE_ROLLBACK and features.level_of(snapshot.cluster) >= features.RECOVERED_ROUTES:
+        recovered = [route for route in broken_routes(state) if _rank(statuses.get(route, 0)) == _GOOD]
+        state.recovered_routes.extend(recovered)
 
 
-def works(status: int) -> bool:
-    return _rank(status) < _SERVER_ERROR
+def broken_routes(state: Rehearsal) -> list[str]:
+    """The routes that failed before the update and have not recovered. They say nothing about the way back."""
+    failed = {route for route, status in state.answers.items() if _rank(status) >= _SERVER_ERROR}
+    return sorted(failed.difference(state.recovered_routes))
 
 
 def _rank(status: int) -> int:

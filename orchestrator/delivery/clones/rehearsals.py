@@ -20,7 +20,7 @@ from swarm.v1.stacks_pb2 import Rehearsal, Release
 
 from orchestrator.controllers.stall_reason import stall_reason
 from orchestrator.delivery.clones import proofs, removal, reports, stages
-from orchestrator.delivery.clones.answers import record_answers, unready, verdicts, works
+from orchestrator.delivery.clones.answers import broken_routes, record_answers, unready, verdicts
 from orchestrator.delivery.clones.volumes import check_unused_name, plan_volumes
 from orchestrator.delivery.releases import beginning, candidates
 from orchestrator.delivery.releases.beginning import Submitted
@@ -184,7 +184,7 @@ def _advance(snapshot: Snapshot, rehearsal: Release, answers: Mapping[str, int],
         if (line := f"  waiting, because {wrong.text}") not in rehearsal.steps[-MAX_REASONS:]:
             rehearsal.steps.append(line)
         return []
-    record_answers(state, judged)
+    record_answers(snapshot, state, judged)
     reason = wrong.text if wrong else reports.failure(snapshot, rehearsal)
     if has_served(release) and not wrong:
         lines = (*reports.tried(snapshot, rehearsal), *(each.text for each in judged))
@@ -229,7 +229,7 @@ def _continue(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource)
         begun = stages.submit(snapshot, rehearsal, now, ids)
         state.awaited = begun.release.number
         return begun.commits
-    if state.stage in stages.ON_THE_WAY_BACK and all(map(works, state.answers.values())):
+    if state.stage in stages.ON_THE_WAY_BACK and not broken_routes(state):
         state.way_back = Rehearsal.WAY_BACK_WORKS
     rehearsal.state = stacks.RELEASE_STATE_SERVED
     return []

@@ -69,8 +69,7 @@ def _not_tried(snapshot: Snapshot, rehearsal: Release) -> Iterator[str]:
         if spec.no_route_check:
             yield f"{route}: x-route-check is off"
     if state.stage in stages.ON_THE_WAY_BACK:
-        broken = [route for route, status in sorted(state.answers.items()) if not answers.works(status)]
-        for each in (*broken, *(f"the check of {name}" for name in state.failed_checks)):
+        for each in (*answers.broken_routes(state), *(f"the check of {name}" for name in state.failed_checks)):
             yield f"{each} after a rollback: it failed before the update"
     elif not stages.is_proof(state):
         yield f"a rollback: release {state.previous} failed before the update"

@@ -103,18 +103,26 @@ def test_routes_answer_in_time_and_no_worse(world: World, statuses: dict[str, in
     assert (report.rehearsal.way_back == Rehearsal.WAY_BACK_WORKS) == (not error and statuses.get("A") != 500)
 
 
-@pytest.mark.parametrize(("later", "is_proved"), [(200, True), (404, False), (500, False)])
-def test_a_route_that_fails_only_before_the_update_has_a_way_back(world: World, later: int, is_proved: bool) -> None:
+@pytest.mark.parametrize(
+    ("later", "level", "is_proved"), [(200, 10, True), (404, 10, False), (500, 10, False), (200, 9, False)]
+)
+def test_a_route_that_fails_only_before_the_update_has_a_way_back(
+    world: World, later: int, level: int, is_proved: bool
+) -> None:
     async def ask_route(node: types.Node, task_id: str, check: types.RouteCheck) -> int:
         spec = world.snapshot.revisions[world.snapshot.tasks[task_id].revision_id].spec
         if version_of(spec) == "B":
             return 200
         return later if world.tasks_of("migrate") else 500
 
+    cluster = copy_of(world.snapshot.cluster)
+    cluster.feature_level = level
+    world._api([Update(cluster)])
     world.ask_route = ask_route
     report = world.rehearse(with_database("B"), RehearsalSpec())
     assert (report.rehearsal.way_back == Rehearsal.WAY_BACK_WORKS) == is_proved, report
     assert ("  shop.test/ after a rollback: it failed before the update" in report.steps) != is_proved
+    assert report.rehearsal.answers == {"shop.test/": 500}, "programs still read the answer before the update"
 
 
 def test_each_version_is_asked_on_its_own_port_and_nothing_waits_for_visitors(world: World) -> None:
