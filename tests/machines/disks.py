@@ -20,7 +20,7 @@ echo update_initramfs=no >/etc/initramfs-tools/update-initramfs.conf  # machines
 # For measurements beside Docker, for a second view of WireGuard's devices, for project quotas, and for stacked disks.
 TOOLS = """
 apt-get -qq install --no-install-recommends docker.io iperf3 wireguard-tools xfsprogs e2fsprogs \
-    lvm2 thin-provisioning-tools mdadm cryptsetup-bin
+    lvm2 thin-provisioning-tools mdadm cryptsetup-bin fdisk
 systemctl disable docker docker.socket containerd
 """
 

@@ -41,7 +41,7 @@ STACKS = {  # the file system, the script, and the device that it makes
     "RAID 10": ("ext4", f"{RAID} -l 10 -c 64 -n 3 $A $B $C", "/dev/md/$N"),
     "a partition of RAID 1": (
         "ext4",
-        f"{RAID} -l 1 -n 2 $A $B; udevadm settle; addpart /dev/md/$N 1 2048 200000",
+        f"{RAID} -l 1 -n 2 $A $B; udevadm settle; echo 2048,200000 | sfdisk -q /dev/md/$N",
         "$(realpath /dev/md/$N)p1",
     ),
     "LVM on LUKS on RAID 1": (

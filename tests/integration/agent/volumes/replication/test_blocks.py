@@ -46,7 +46,8 @@ async def table(request: pytest.FixtureRequest, tmp_path: Path, copying: Copying
     async with AsyncExitStack() as stack:
         device = loop_device(stack)
         if kind == "partition":
-            await run(["addpart", device, "1", "2048", "600000"])
+            await run(["sh", "-c", f"echo 2048,600000 | sfdisk -q {device}"])
+            await run(["partx", "--update", device])  # some kernels cannot read partition tables
             device += "p1"
         await run([*DISKS[kind][0].split(), device])
         await run(["mount", "--mkdir", "-o", DISKS[kind][1], device, place])
