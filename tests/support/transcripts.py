@@ -3,7 +3,7 @@
 An example is a block `console` whose lines with `$` are commands. Ids, times, sizes, addresses, node names, counts of
 running tasks and line breaks may differ. A line `…` stands for any lines.
 Pages leave out the lines of progress, and the forecast.
-With SWARM_WRITE_MANUAL=1, an example that differs gets the output instead.
+With SWARM_WRITE_MANUAL=1, the examples of a section get the output instead, if one of them differs.
 """
 
 from __future__ import annotations
@@ -75,6 +75,7 @@ class Page:
         sections = [text[: block.start()].rpartition("\n## ")[2].partition("\n")[0] for block in _BLOCK.finditer(text)]
         chosen = [number for number, name in enumerate(sections) if (name in only if only else name not in without)]
         self._left: Iterator[int] = iter(chosen)
+        self._sections, self._said, self._outdated = sections, dict[int, str](), set[str]()
 
     def example(self, exit_code: int = 0) -> str:
         """Runs the next block, whose last command must exit with this code. Returns its output."""
@@ -90,13 +91,22 @@ class Page:
             output, code = self._run(command)
             said += f"$ {command}\n{output}"
         assert code == exit_code, said
-        block = self._block(number)
-        if os.environ.get("SWARM_WRITE_MANUAL") and not matches(block[2], said):
-            page = block.string
-            self._file.write_text(page[: block.start(2)] + textwrap.indent(said, block[1]) + page[block.end(2) :])
+        if os.environ.get("SWARM_WRITE_MANUAL"):
+            self._write(number, said)
         else:
-            assert matches(block[2], said), said
+            assert matches(self._block(number)[2], said), said
         return said
+
+    def _write(self, number: int, said: str) -> None:
+        """If one block is outdated, this rewrites its whole section, so that the times and hosts are those of one run."""
+        self._said[number] = said
+        if not matches(self._block(number)[2], said):
+            self._outdated.add(self._sections[number])
+        for each, output in self._said.items():
+            if self._sections[each] in self._outdated:
+                block = self._block(each)
+                page = block.string
+                self._file.write_text(page[: block.start(2)] + textwrap.indent(output, block[1]) + page[block.end(2) :])
 
     def _block(self, number: int) -> re.Match[str]:
         return list(_BLOCK.finditer(self._file.read_text()))[number]
