@@ -85,7 +85,7 @@ def all_volumes(
 
     responses = list(pages(fetch))
     for each in dict.fromkeys(each for response in responses for each in response.missing if not quiet):
-        output.note(f"{each}. Its volumes are missing here.")
+        output.note(f"{each}. Some of its volumes may be missing here.")
     return [volume for response in responses for volume in response.volumes]
 
 

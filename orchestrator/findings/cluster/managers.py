@@ -83,12 +83,13 @@ def way_back(node: types.Node | None, now: float, silence: Silence | None = None
 
 def to_give_up(snapshot: Snapshot, node_id: str) -> str:
     """The advice for a node whose host is lost. It first names the volumes that lose data."""
-    node = references(snapshot, [node_id])
-    names = volumes_on(snapshot, node_id)
-    loss = f"give up the data that only it has in {some_of(names)}: " if names else ""
+    node, names = references(snapshot, [node_id]), volumes_on(snapshot, node_id)
+    commands = f"{swarmctl('node replace {} HOST', node)}; or: {swarmctl('node rm --force {}', node)}"
+    if not names:
+        return commands
     if need := next(filter(None, (why_needed(snapshot, volume_named(snapshot, name)) for name in names)), ""):
-        loss = f"{need}. To {loss}"
-    return f"{loss}{swarmctl('node replace {} HOST', node)}; or: {swarmctl('node rm --force {}', node)}"
+        return f"{need}. To give up the data that only that host has in {some_of(names)}: {commands}"
+    return f"first follow the advice for {some_of(names)}. Then give up the data that only that host has: {commands}"
 
 
 def _lost(snapshot: Snapshot, observed: Observed, now: float) -> Iterator[Finding]:

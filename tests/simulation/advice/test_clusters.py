@@ -233,7 +233,8 @@ def test_the_removal_of_its_node_neither_rewinds_nor_empties_a_member(user: User
     host = max(user.hosts())
     lose(user.world, host)
     (down,) = found(user.terminal, "node:down")
-    assert "give up the data that only it has in shop_data-" in down.advice.partition("swarmctl")[0]
+    warning = down.advice.partition("swarmctl")[0]
+    assert "first follow the advice for shop_data-" in warning and "give up the data" in warning
 
     assert "`swarmctl status`" in user.says(f"node rm {host}")
     user.world.run(120)

@@ -117,10 +117,10 @@ def test_it_is_not_overdue_while_no_copy_can_be_made(primary: dict, is_down: boo
         ({"finished_at": timestamp(NOW - DAY)}, "was last compared with the volume at 2023-11-13 22:13 UTC"),
     ],
 )
-def test_a_failover_says_when_its_copy_was_last_compared(comparison: dict, said: str) -> None:
+def test_a_failover_says_when_its_copy_was_made_and_last_compared(comparison: dict, said: str) -> None:
     rows, nodes = volume(), (node("w1", down=True), holder(**comparison))
     (lost,) = found(*nodes, rows)
-    assert lost.problem == f"is on w1, which is down; its copy on w2 {said}"
+    assert lost.problem == f"is on w1, which is down; its copy on w2 dates from 2023-11-14 22:11 UTC, and {said}"
     set_primary(swarm(*nodes, rows), rows, "w2", NOW, timestamp(NOW - 90))
     (in_use,) = found(node("w2"), rows)
     assert in_use.kind == "copy-in-use" and in_use.problem.endswith(f"that copy {said}")
