@@ -140,8 +140,7 @@ def _lost(snapshot: Snapshot, volume: types.Volume) -> Finding:
             where += f" at {show_time(since + max(TAKEOVER_DELAY, failover_time(snapshot, volume)), '', seconds=True)}"
     if features.level_of(snapshot.cluster) >= COMPARISONS and (best := copy or default_copy(snapshot, volume)):
         which = "that copy" if copy else f"its copy on {node_name(best.node)}"
-        copied_at = show_time(seconds_of(best.held.contents_at), "")
-        where += f"; {which} dates from {copied_at}, and {last_compared(best.held.comparison)}"
+        where += f"; {which} dates from {_time(best)}, and {last_compared(best.held.comparison)}"
     severity = CRITICAL if copy is None else WARNING
     found = finding("volume", volume.spec.name, "home-lost", where, advice, severity=severity, since=since)
     return with_majority(snapshot, quorum_using(snapshot, volume), found)
