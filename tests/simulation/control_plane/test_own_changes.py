@@ -313,7 +313,7 @@ def test_the_rollback_of_a_script_spares_a_release_that_began_as_its_own_failed(
 @pytest.mark.parametrize("database", ["db:2", "db:2-reached"])
 def test_a_partial_rollback_is_completed_before_the_stack_goes_further_back(database) -> None:
     world = DataWorld(1)
-    RequestWorld.set_level(world, features.SUPPORTED, defaults=9)
+    world.set_level(features.SUPPORTED, defaults=9)
     for version in "AB":
         world.release_of(forum(version))
     world.release_of(forum("C", db=database, worker="bad"))

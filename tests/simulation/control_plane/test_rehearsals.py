@@ -115,9 +115,7 @@ def test_a_route_that_fails_only_before_the_update_has_a_way_back(
             return 200
         return later if world.tasks_of("migrate") else 500
 
-    cluster = copy_of(world.snapshot.cluster)
-    cluster.feature_level = level
-    world._api([Update(cluster)])
+    world.set_level(level)
     world.ask_route = ask_route
     report = world.rehearse(with_database("B"), RehearsalSpec())
     assert (report.rehearsal.way_back == Rehearsal.WAY_BACK_WORKS) == is_proved, report

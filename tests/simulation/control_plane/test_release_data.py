@@ -497,9 +497,7 @@ def test_pruning_spares_what_a_later_release_has_added(world: DataWorld) -> None
 
 
 def test_before_feature_level_7_only_the_newest_release_is_in_progress(world: DataWorld) -> None:
-    cluster = copy_of(world.snapshot.cluster)
-    cluster.feature_level = 6
-    world.commit("api", [Update(cluster)])
+    world.set_level(6)
     first = world.deploy(only(service("shop", "cron", "good")), prune=False)
     world.run(1)
     world.release_of(only(service("shop", "worker", "crashing")), prune=False)

@@ -65,11 +65,6 @@ class RequestWorld(CloneWorld):
     def advice(self) -> list[str]:
         return [each.advice for each in source_findings(self.snapshot)]
 
-    def set_level(self, level: int, defaults: int = 0) -> None:
-        cluster = copy_of(self.snapshot.cluster)
-        cluster.feature_level, cluster.spec.defaults_level = level, defaults
-        self._api([Update(cluster)])
-
 
 @pytest.fixture(params=[features.SUPPORTED, 8])
 def world(request: pytest.FixtureRequest) -> RequestWorld:
@@ -80,7 +75,7 @@ def world(request: pytest.FixtureRequest) -> RequestWorld:
 
 @pytest.mark.parametrize("level", [7, 8])
 def test_a_request_that_changes_nothing_supersedes_a_rehearsal(world: RequestWorld, level: int) -> None:
-    world.set_level(level)
+    world.set_level(level, defaults=0)
     world.submit(files("B"), rehearse=RehearsalSpec())
     world.run(3)
     world.submit(files("A"), rehearse=RehearsalSpec())
@@ -122,7 +117,7 @@ def test_a_failed_rehearsal_is_retried_if_a_node_turns_out_lost(world: RequestWo
 @pytest.mark.slow
 @pytest.mark.parametrize(("level", "has_ended"), [(7, True), (8, True), (8, False)])
 def test_a_rollback_after_a_rehearsal_keeps_the_good_release(world: RequestWorld, level: int, has_ended: bool) -> None:
-    world.set_level(level)
+    world.set_level(level, defaults=0)
     world.submit(files("B"))
     world.finish()
     world.submit(files("C", migrate="bad" if has_ended else "good"), rehearse=RehearsalSpec())

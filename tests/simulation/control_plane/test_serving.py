@@ -6,7 +6,7 @@ import pytest
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.controllers.rebalancing import plan_moves
-from orchestrator.store import Update, copy_of, features
+from orchestrator.store import copy_of, features
 from orchestrator.store.states import is_serving
 from tests.simulation.control_plane.forecasts import predicted
 from tests.simulation.control_plane.health import findings_of
@@ -203,9 +203,7 @@ def test_a_global_service_does_not_wait_for_nodes_that_cannot_run_it() -> None:
 
 def test_before_level_8_a_new_constraint_leaves_no_task_for_an_older_leader_to_replace() -> None:
     world = World(1, nodes=1)
-    cluster = copy_of(world.snapshot.cluster)
-    cluster.feature_level = 7
-    world.commit("api", [Update(cluster)])
+    world.set_level(7)
     web = world.create_service("web", service_spec(1))
     world.run(30)
     world.update_service(web, lambda spec: spec.task.placement.constraints.append("node.hostname!=other"))

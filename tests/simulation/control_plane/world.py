@@ -476,6 +476,14 @@ class World:
         result = self.commit("api", changes)
         assert not result.error_kind, result.error
 
+    def set_level(self, level: int, defaults: int | None = None) -> None:
+        """Sets the feature level. The level of the defaults stays, unless it is given."""
+        cluster = copy_of(self.snapshot.cluster)
+        cluster.feature_level = level
+        if defaults is not None:
+            cluster.spec.defaults_level = defaults
+        self._api([Update(cluster)])
+
     def set_defaults(self, level: int) -> None:
         """For a test of an upgraded swarm that has not opted in to the later defaults."""
         cluster = copy_of(self.snapshot.cluster)
