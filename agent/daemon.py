@@ -21,17 +21,17 @@ from pathlib import Path
 from typing import Protocol
 
 from swarm.audit.queue import LAST_SEND_TIMEOUT, AuditQueue
-from swarm.cancellation import cancel_and_wait
-from swarm.clock import Clock
-from swarm.errors import FailedPrecondition, InternalError
-from swarm.feature_levels import LIMITED_GARBAGE
+from swarm.basics.clock import Clock
+from swarm.basics.errors import FailedPrecondition, InternalError
+from swarm.concurrency.cancellation import cancel_and_wait
+from swarm.concurrency.retry import keep_trying
+from swarm.concurrency.supervision import Loop, Supervisor
+from swarm.concurrency.timers import sleep_about
 from swarm.host import footprint
 from swarm.monitoring.service import MetricsService
 from swarm.rpc import reads
-from swarm.rpc.retry import keep_trying
 from swarm.rpc.servers import RpcServer
-from swarm.supervision import Loop, Supervisor
-from swarm.timers import sleep_about
+from swarm.rules.feature_levels import LIMITED_GARBAGE
 from swarm.v1 import node_pb2_grpc
 from swarm.v1.audit_pb2 import AuditRecord
 from swarm.v1.containers_pb2_grpc import add_NodeContainersServicer_to_server

@@ -29,7 +29,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     if unit:
         os.environ[logs.UNIT] = systemd.MAIN_UNIT if options.shut_down else unit
     logs.set_up(options.log_level.upper(), options.log_file, name="swarmd")
-    from swarm.errors import SwarmError
+    from swarm.basics.errors import SwarmError
     from swarm.rpc import loop
 
     from agent.node import ipv6_ports, shutdown
@@ -67,10 +67,10 @@ def main(arguments: Sequence[str] | None = None) -> None:
 
 async def _run(options: Options) -> tuple[bool, bool]:
     """Returns whether the daemon stopped with its host, and whether it should start again."""
-    from swarm.clock import SystemClock
+    from swarm.basics.clock import SystemClock
+    from swarm.concurrency.supervision import Supervisor
     from swarm.host import stalls
     from swarm.identity.peers import TlsFiles
-    from swarm.supervision import Supervisor
 
     from agent.daemon import Daemon
     from agent.host.layout import Directories

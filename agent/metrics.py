@@ -12,11 +12,11 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from swarm.errors import SwarmError
+from swarm.basics.errors import SwarmError
+from swarm.basics.names import task_name
 from swarm.http.listener import HttpListener
 from swarm.http.messages import Document
 from swarm.monitoring.exposition import Page, load
-from swarm.names import task_name
 from swarm.v1.inside_pb2 import HostUsage
 
 from agent.node.host_usage import host_usage

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import typer
-from swarm import names
+from swarm.basics import names
 from swarm.monitoring import table
 from swarm.monitoring.exposition import Metric
 from swarm.rpc import bounds
@@ -32,14 +32,14 @@ from agent.services import archives
 from orchestrator.cli.flags import text_files
 from orchestrator.cli.main import app
 from orchestrator.cli.startup.lazy import walk
-from orchestrator.controllers import runs
-from orchestrator.identity import certificates
-from orchestrator.images import publishing
-from orchestrator.objects.logins import MAX_LOGINS
-from orchestrator.services.revisions import KEPT_REVISIONS
+from orchestrator.core.controllers import runs
+from orchestrator.core.identity import certificates
+from orchestrator.core.images import publishing
+from orchestrator.core.objects.logins import MAX_LOGINS
+from orchestrator.core.services.revisions import KEPT_REVISIONS
+from orchestrator.core.store import history
 from orchestrator.stacks.compose import interpolation, nodes, project_files, shapes
 from orchestrator.stacks.compose.kubernetes import service_variables, verdicts
-from orchestrator.store import history
 from orchestrator.validation import clusters, files, networks
 
 DIRECTORY = Path(__file__).parents[1] / "docs/reference"

@@ -8,8 +8,8 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from swarm.clock import Clock
-from swarm.supervision import Supervisor
+from swarm.basics.clock import Clock
+from swarm.concurrency.supervision import Supervisor
 
 from agent.containers.events import EventFeed
 from agent.host.layout import Directories, Owner

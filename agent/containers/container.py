@@ -20,11 +20,11 @@ from dataclasses import replace
 from functools import partial
 from typing import Protocol, TypeVar
 
-from swarm import ids
-from swarm.cancellation import cancel_and_wait
-from swarm.errors import DeadlineExceeded, FailedPrecondition, NotFound, SwarmError
-from swarm.pulse import Pulse
-from swarm.rpc.retry import Backoff, keep_trying
+from swarm.basics import ids
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, NotFound, SwarmError
+from swarm.concurrency.cancellation import cancel_and_wait
+from swarm.concurrency.pulse import Pulse
+from swarm.concurrency.retry import Backoff, keep_trying
 from swarm.specs.templates import Values
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1.containers_pb2 import LocalContainer

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 
 from swarm.audit.calls import note_name
-from swarm.errors import InvalidArgument, NoSuchContainer
+from swarm.basics.errors import InvalidArgument, NoSuchContainer
 from swarm.specs.templates import Values
 
 from agent.containers.backends import Backends

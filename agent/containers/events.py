@@ -7,10 +7,10 @@ from collections import deque
 from collections.abc import AsyncIterator, Iterator, Mapping
 from operator import attrgetter
 
-from swarm.clock import Clock, seconds_of, timestamp
-from swarm.errors import ResourceExhausted
-from swarm.ids import is_id
-from swarm.names import HOST_NETWORK, NO_NETWORK
+from swarm.basics.clock import Clock, seconds_of, timestamp
+from swarm.basics.errors import ResourceExhausted
+from swarm.basics.ids import is_id
+from swarm.basics.names import HOST_NETWORK, NO_NETWORK
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalContainer, LocalEvent

@@ -14,8 +14,8 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 
-from swarm.clock import Clock, timestamp
-from swarm.errors import DeadlineExceeded, FailedPrecondition, SwarmError
+from swarm.basics.clock import Clock, timestamp
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, SwarmError
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import HealthProbe
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import TypeVar
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.host.paths import exists
 from swarm.host.threads import in_own_thread
 from swarm.specs.syntax.fields import SLAVE

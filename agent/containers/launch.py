@@ -19,7 +19,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, ClassVar
 
-from swarm.errors import FailedPrecondition, SwarmError, first_error
+from swarm.basics.errors import FailedPrecondition, SwarmError, first_error
 from swarm.specs.syntax.fields import PRIVATE
 from swarm.v1 import types_pb2 as types
 

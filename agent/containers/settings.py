@@ -13,13 +13,13 @@ from pathlib import Path
 from typing import Any
 
 from google.protobuf.duration_pb2 import Duration
-from swarm.clock import seconds_of
-from swarm.errors import InvalidArgument
-from swarm.names import HOST_NETWORK
-from swarm.signals import parse_signal
+from swarm.basics.clock import seconds_of
+from swarm.basics.errors import InvalidArgument
+from swarm.basics.names import HOST_NETWORK
 from swarm.specs.containers.file_paths import files_of
 from swarm.specs.containers.health import has_check
 from swarm.specs.containers.log_drivers import compresses, file_count, file_limit
+from swarm.text.signals import parse_signal
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalContainer, MountPoint
 

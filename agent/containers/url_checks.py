@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Iterable
 from contextlib import closing, suppress
 from pathlib import Path
 
-from swarm.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition
 from swarm.specs.containers.health import CheckUrl, parse_check_url
 
 from agent.network.kernel.namespaces import NamespaceThreads

@@ -26,7 +26,14 @@ import tarfile
 import zlib  # noqa: F401
 from typing import IO, Any
 
-from swarm.errors import InternalError, InvalidArgument, NotFound, PermissionDenied, ResourceExhausted, SwarmError
+from swarm.basics.errors import (
+    InternalError,
+    InvalidArgument,
+    NotFound,
+    PermissionDenied,
+    ResourceExhausted,
+    SwarmError,
+)
 from swarm.host import copying, footprint
 from swarm.host.unpacking import EXACT, SHARED, Unpacker
 

@@ -10,9 +10,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from swarm.errors import InternalError, kind_named
-from swarm.escaping import as_text
+from swarm.basics.errors import InternalError, kind_named
 from swarm.host.process import kill_group, start_helper
+from swarm.text.escaping import as_text
 from swarm.v1 import containers_pb2 as containers
 
 from agent.runtime.interface import BindMount, Program, TmpfsMount, own_program

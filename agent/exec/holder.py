@@ -382,7 +382,7 @@ def report_failure(listener: socket.socket, error_text: str) -> socket.socket:
 
     The exit codes are those of Docker and of shells.
     """
-    from swarm.errors import CommandNotFound  # imported here because it is slow and rarely needed
+    from swarm.basics.errors import CommandNotFound  # imported here because it is slow and rarely needed
 
     from agent.runtime.monitor import explain
 

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 
 import swarm
-from swarm.errors import InvalidArgument, NotFound, ResourceExhausted
+from swarm.basics.errors import InvalidArgument, NotFound, ResourceExhausted
 from swarm.host.python import python
 
 from agent.exec.orders import LISTENER, MONITOR, Orders

@@ -12,8 +12,8 @@ from itertools import zip_longest
 from pathlib import Path
 from typing import Any, TypeVar
 
-from swarm.cancellation import run_shielded, stopped
-from swarm.errors import InternalError, ResourceExhausted, SwarmError, is_disk_full
+from swarm.basics.errors import InternalError, ResourceExhausted, SwarmError, is_disk_full
+from swarm.concurrency.cancellation import run_shielded, stopped
 from swarm.host.process import CommandFailed, run
 from swarm.host.python import python
 

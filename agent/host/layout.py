@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
 
-from swarm import ids
+from swarm.basics import ids
 
 PLUGIN_PREFIX = "plugin-"  # of the ids of their containers
 

@@ -17,7 +17,7 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
-from swarm.errors import FailedPrecondition, InternalError, SwarmError
+from swarm.basics.errors import FailedPrecondition, InternalError, SwarmError
 
 from agent.host.disk import disk_error
 from agent.host.mount_calls import (

@@ -28,8 +28,8 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-from swarm.cancellation import cancel_and_wait
-from swarm.errors import DeadlineExceeded, InternalError
+from swarm.basics.errors import DeadlineExceeded, InternalError
+from swarm.concurrency.cancellation import cancel_and_wait
 
 log = logging.getLogger(__name__)
 

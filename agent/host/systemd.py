@@ -6,7 +6,7 @@ import logging
 import os
 from pathlib import Path
 
-from swarm.errors import SwarmError
+from swarm.basics.errors import SwarmError
 from swarm.host.process import run
 
 log = logging.getLogger(__name__)

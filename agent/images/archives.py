@@ -12,7 +12,7 @@ from gzip import BadGzipFile
 from pathlib import Path
 from typing import Any, BinaryIO
 
-from swarm.errors import InvalidArgument, ResourceExhausted, SwarmError
+from swarm.basics.errors import InvalidArgument, ResourceExhausted, SwarmError
 
 from agent.host.disk import check_room, disk_error
 from agent.images.contexts import StrictMember

@@ -15,8 +15,8 @@ import stat
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from swarm.basics.errors import DeadlineExceeded, InvalidArgument
 from swarm.builds.patterns import walk
-from swarm.errors import DeadlineExceeded, InvalidArgument
 from swarm.host.operations import Operations, Values, call, main
 from swarm.host.process import CommandFailed
 

@@ -15,7 +15,7 @@ from functools import reduce
 from pathlib import Path
 from typing import Any
 
-from swarm.errors import NotFound
+from swarm.basics.errors import NotFound
 from swarm.host.operations import Values, call
 from swarm.host.process import run
 

@@ -14,8 +14,8 @@ import zlib
 from pathlib import Path
 from typing import Any, BinaryIO
 
+from swarm.basics.errors import InvalidArgument, ResourceExhausted, is_disk_full
 from swarm.builds.limits import MAX_CONTEXT_BYTES
-from swarm.errors import InvalidArgument, ResourceExhausted, is_disk_full
 from swarm.host.unpacking import EXACT, Unpacker, UnsafeArchive
 
 from agent.host.disk import check_room

@@ -13,12 +13,12 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from typing import NamedTuple
 
-from swarm.cancellation import raise_if_cancelled
-from swarm.clock import seconds_of
-from swarm.errors import SwarmError
-from swarm.names import UNNAMED_IMAGE
-from swarm.pulse import Pulse
-from swarm.rpc.retry import Backoff
+from swarm.basics.clock import seconds_of
+from swarm.basics.errors import SwarmError
+from swarm.basics.names import UNNAMED_IMAGE
+from swarm.concurrency.cancellation import raise_if_cancelled
+from swarm.concurrency.pulse import Pulse
+from swarm.concurrency.retry import Backoff
 from swarm.v1 import types_pb2 as types
 
 from agent.images.interface import ImageStore

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 
-from swarm.errors import (
+from swarm.basics.errors import (
     FailedPrecondition,
     InternalError,
     NotFound,

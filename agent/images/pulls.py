@@ -17,8 +17,8 @@ from contextlib import aclosing
 from dataclasses import dataclass, field
 from typing import Any
 
-from swarm.errors import FailedPrecondition, Unavailable
-from swarm.names import NEXT_ADDRESS_DELAY
+from swarm.basics.errors import FailedPrecondition, Unavailable
+from swarm.basics.names import NEXT_ADDRESS_DELAY
 
 from agent.images.messages import PULLED, explain
 from agent.images.reference import PUBLIC_HOST, PUBLIC_REGISTRY, Reference

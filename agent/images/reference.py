@@ -10,7 +10,7 @@ import ipaddress
 import re
 from dataclasses import dataclass
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.specs.images.references import parse_image_reference
 
 PUBLIC_REGISTRY = "docker.io"

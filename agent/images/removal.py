@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection
 from dataclasses import replace
 from functools import partial
 
-from swarm.errors import InUse, SwarmError
+from swarm.basics.errors import InUse, SwarmError
 
 from agent.host.disk import scratch
 from agent.images.build.builder import Builder

@@ -9,7 +9,7 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from swarm.errors import InternalError, InvalidArgument
+from swarm.basics.errors import InternalError, InvalidArgument
 
 from agent.host.disk import within_room
 from agent.images import confined

@@ -11,8 +11,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from swarm.cancellation import run_shielded
-from swarm.errors import NotFound
+from swarm.basics.errors import NotFound
+from swarm.concurrency.cancellation import run_shielded
 from swarm.images import archive as tar
 from swarm.images.documents import INDEX, MANIFEST, blob_path, descriptor, digest_of, manifest_of
 from swarm.specs.images.references import parse_image_reference

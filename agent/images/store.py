@@ -23,8 +23,8 @@ from functools import cache, cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from swarm.cancellation import run_shielded
-from swarm.errors import InvalidArgument, NotFound, PermissionDenied, SwarmError
+from swarm.basics.errors import InvalidArgument, NotFound, PermissionDenied, SwarmError
+from swarm.concurrency.cancellation import run_shielded
 from swarm.host.process import run
 from swarm.identity.peers import TlsFiles
 from swarm.images.documents import digest_of

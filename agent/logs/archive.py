@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
 from google.protobuf.message import DecodeError
-from swarm.clock import Clock
+from swarm.basics.clock import Clock
 from swarm.host import durable
 from swarm.v1.node_pb2 import ArchivedLog
 

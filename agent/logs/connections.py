@@ -7,7 +7,7 @@ import contextlib
 import socket
 from typing import TYPE_CHECKING, Any
 
-from swarm.names import NEXT_ADDRESS_DELAY
+from swarm.basics.names import NEXT_ADDRESS_DELAY
 
 if TYPE_CHECKING:
     import ssl

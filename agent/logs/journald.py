@@ -7,7 +7,7 @@ import os
 import re
 from collections.abc import Mapping, Sequence
 
-from swarm.clock import rfc3339
+from swarm.basics.clock import rfc3339
 from swarm.host.logs import JOURNAL_SOCKET, journal_entry
 
 from agent.logs.connections import Datagrams

@@ -22,8 +22,8 @@ from itertools import accumulate, dropwhile, takewhile
 from pathlib import Path
 from typing import Any, BinaryIO, NamedTuple
 
-from swarm.cancellation import cancel_and_wait
-from swarm.errors import ResourceExhausted
+from swarm.basics.errors import ResourceExhausted
+from swarm.concurrency.cancellation import cancel_and_wait
 
 from agent.host.inotify import DirectoryWatch
 from agent.logs.files import NumberedFile, files_with_output

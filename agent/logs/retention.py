@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import chain
 
-from swarm.clock import seconds_of
+from swarm.basics.clock import seconds_of
 from swarm.v1.node_pb2 import ArchivedLog
 
 LONG_RUN = 3600.0  # seconds; all tasks that were healthy for longer count the same

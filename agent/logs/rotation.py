@@ -23,7 +23,7 @@ from dataclasses import asdict, dataclass
 from itertools import takewhile
 from pathlib import Path
 
-from swarm.errors import InternalError
+from swarm.basics.errors import InternalError
 from swarm.host import durable
 
 from agent.host.inotify import SharedWatch

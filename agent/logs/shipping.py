@@ -17,7 +17,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Protocol
 
-from swarm.rpc.retry import Backoff
+from swarm.concurrency.retry import Backoff
 
 from agent.logs.fluentd import Fluentd
 from agent.logs.journald import Journald

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 
-from swarm.errors import (
+from swarm.basics.errors import (
     FailedPrecondition,
     InvalidArgument,
     NotFound,
@@ -19,7 +19,7 @@ from swarm.errors import (
     Unavailable,
     kind_named,
 )
-from swarm.escaping import is_word
+from swarm.text.escaping import is_word
 from swarm.v1 import types_pb2 as types
 
 from agent.network.wiring import Wiring

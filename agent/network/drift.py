@@ -13,10 +13,10 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
 
-from swarm.cancellation import raise_if_cancelled
-from swarm.clock import Clock
-from swarm.errors import SwarmError
-from swarm.timers import sleep_about
+from swarm.basics.clock import Clock
+from swarm.basics.errors import SwarmError
+from swarm.concurrency.cancellation import raise_if_cancelled
+from swarm.concurrency.timers import sleep_about
 
 from agent.host.disk import text_or_empty
 from agent.network.host.devices import BRIDGE_FILTER

@@ -11,8 +11,8 @@ import functools
 import hashlib
 from pathlib import Path
 
-from swarm.mesh import WIREGUARD_OVERHEAD
-from swarm.names import MARK_PREFIX, NFT_TABLE
+from swarm.basics.names import MARK_PREFIX, NFT_TABLE
+from swarm.network.mesh import WIREGUARD_OVERHEAD
 
 from agent.host.layout import Owner
 

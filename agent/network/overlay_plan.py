@@ -21,8 +21,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache
 
-from swarm import names
-from swarm.mesh import TUNNELS, address_in
+from swarm.basics import names
+from swarm.network.mesh import TUNNELS, address_in
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
 from agent.network.incremental import Incremental, changed_keys

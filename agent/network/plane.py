@@ -22,11 +22,11 @@ from collections.abc import Callable, Collection, Iterable
 from dataclasses import replace
 from pathlib import Path
 
-from swarm.clock import Clock, SystemClock
-from swarm.errors import FailedPrecondition, SwarmError
-from swarm.names import HOST_GATEWAY
+from swarm.basics.clock import Clock, SystemClock
+from swarm.basics.errors import FailedPrecondition, SwarmError
+from swarm.basics.names import HOST_GATEWAY
+from swarm.concurrency.supervision import Supervisor
 from swarm.specs.networking.ports import PortKey
-from swarm.supervision import Supervisor
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalEndpoint
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarm.errors import InternalError
+from swarm.basics.errors import InternalError
 
 from agent.network.container import interfaces
 from agent.network.container.interfaces import Tools

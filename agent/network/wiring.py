@@ -13,9 +13,9 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import asdict, dataclass, field, replace
 
-from swarm import names
-from swarm.errors import FailedPrecondition, InvalidArgument
-from swarm.names import split_link
+from swarm.basics import names
+from swarm.basics.errors import FailedPrecondition, InvalidArgument
+from swarm.basics.names import split_link
 from swarm.specs.networking.options import BridgeOptions
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalEndpoint

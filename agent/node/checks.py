@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from pathlib import Path
 
-from swarm.errors import SwarmError
+from swarm.basics.errors import SwarmError
 from swarm.host.process import run
 from swarm.specs.networking.ports import PortKey
 from swarm.v1.overview_pb2 import Finding

@@ -16,7 +16,7 @@ import resource
 from pathlib import Path
 from typing import IO
 
-from swarm.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition
 from swarm.host import durable
 
 from agent.host import processes

@@ -17,9 +17,9 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Protocol
 
-from swarm.clock import Clock
-from swarm.errors import InUse, SwarmError
-from swarm.names import DISK_FILLING
+from swarm.basics.clock import Clock
+from swarm.basics.errors import InUse, SwarmError
+from swarm.basics.names import DISK_FILLING
 
 from agent.host.disk import used_percent
 from agent.images.interface import Pruned

@@ -12,10 +12,10 @@ import struct
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
-from swarm.addresses import split_address, with_default_port
-from swarm.errors import InvalidArgument
-from swarm.feature_levels import known_to_nodes
+from swarm.basics.errors import InvalidArgument
 from swarm.host.labs import memory_in_lab
+from swarm.network.addresses import split_address, with_default_port
+from swarm.rules.feature_levels import known_to_nodes
 from swarm.specs.images.platforms import architecture_of
 from swarm.v1 import types_pb2 as types
 from swarm.version import VERSION

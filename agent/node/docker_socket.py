@@ -22,15 +22,15 @@ from collections.abc import Sequence
 from contextlib import nullcontext, suppress
 from pathlib import Path
 
-from swarm.addresses import split_address
-from swarm.cancellation import cancel_and_wait
-from swarm.errors import FailedPrecondition, SwarmError
+from swarm.basics.errors import FailedPrecondition, SwarmError
+from swarm.concurrency.cancellation import cancel_and_wait
+from swarm.concurrency.retry import Backoff
+from swarm.concurrency.task_groups import first_failure
+from swarm.concurrency.timers import sleep_about
 from swarm.host.labs import give_to_owner
 from swarm.host.python import python
 from swarm.identity.peers import TlsFiles
-from swarm.rpc.retry import Backoff
-from swarm.rpc.task_groups import first_failure
-from swarm.timers import sleep_about
+from swarm.network.addresses import split_address
 
 from agent.host import processes
 from agent.node.options import Options

@@ -12,10 +12,10 @@ import re
 from collections.abc import Collection, Iterable, Iterator
 from pathlib import Path
 
-from swarm.clock import MAX_SKEW, timestamp
+from swarm.basics.clock import MAX_SKEW, timestamp
+from swarm.basics.names import ADDRESS_LOST, DISK_FILLING, DISK_FULL
 from swarm.identity.peers import Peer
-from swarm.names import ADDRESS_LOST, DISK_FILLING, DISK_FULL
-from swarm.reports import FREE_SPACE
+from swarm.rules.reports import FREE_SPACE
 from swarm.v1.types_pb2 import HostProblem
 
 from agent.host.disk import file_reserve, reserve, used_percent

@@ -15,14 +15,14 @@ import random
 import tempfile
 
 import grpc
-from swarm.addresses import join_address
+from swarm.basics.errors import DeadlineExceeded, InvalidArgument, Unavailable, from_rpc
+from swarm.basics.ids import id_source
+from swarm.basics.names import ENROLMENT_PORT
+from swarm.concurrency.retry import Backoff, retry
 from swarm.enrolment import joining
-from swarm.errors import DeadlineExceeded, InvalidArgument, Unavailable, from_rpc
 from swarm.identity.tokens import parse_token
-from swarm.ids import id_source
-from swarm.names import ENROLMENT_PORT
+from swarm.network.addresses import join_address
 from swarm.rpc.channels import open_local
-from swarm.rpc.retry import Backoff, retry
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 from swarm.v1 import types_pb2 as types

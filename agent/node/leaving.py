@@ -11,11 +11,11 @@ import logging
 from typing import TYPE_CHECKING
 
 import grpc
-from swarm.cancellation import run_shielded
-from swarm.errors import DeadlineExceeded, FailedPrecondition, SwarmError, from_rpc
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, SwarmError, from_rpc
+from swarm.basics.ids import id_source
+from swarm.basics.names import some_of
+from swarm.concurrency.cancellation import run_shielded
 from swarm.identity.peers import Role
-from swarm.ids import id_source
-from swarm.names import some_of
 from swarm.rpc.channels import open_local
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types

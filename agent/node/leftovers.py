@@ -7,7 +7,7 @@ import contextlib
 import logging
 import shutil
 
-from swarm.errors import SwarmError
+from swarm.basics.errors import SwarmError
 from swarm.host import durable
 from swarm.v1.trust_pb2 import TrustRules
 

@@ -20,10 +20,10 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from itertools import pairwise
 from pathlib import Path
 
-from swarm.errors import InternalError, SwarmError
+from swarm.basics.errors import InternalError, SwarmError
+from swarm.basics.names import CONTROL_SOCKET, MANAGER_ADDRESSES, MANAGER_PROBLEMS
+from swarm.concurrency.retry import Backoff
 from swarm.host.durable import write_atomically
-from swarm.names import CONTROL_SOCKET, MANAGER_ADDRESSES, MANAGER_PROBLEMS
-from swarm.rpc.retry import Backoff
 from swarm.v1.node_pb2 import LocalState
 from swarm.v1.types_pb2 import HostProblem, NodeDescription
 

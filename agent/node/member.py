@@ -14,28 +14,28 @@ import os
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 
-from swarm.addresses import join_address, split_address, with_default_port
-from swarm.advice import swarmctl
-from swarm.cancellation import run_shielded
-from swarm.clock import timestamp
-from swarm.errors import NodeRemoved, ResourceExhausted, SwarmError
-from swarm.feature_levels import PRODUCTION_FIRST
+from swarm.basics.clock import timestamp
+from swarm.basics.errors import NodeRemoved, ResourceExhausted, SwarmError
+from swarm.basics.names import AGENT_PORT, ENROLMENT_PORT
+from swarm.concurrency.cancellation import run_shielded
+from swarm.concurrency.pulse import Pulse
+from swarm.concurrency.retry import keep_trying
+from swarm.concurrency.supervision import Loop
 from swarm.host.logs import one_line
 from swarm.identity.peers import TlsFiles
-from swarm.mesh import HOSTS, address_in, agent_host
-from swarm.names import AGENT_PORT, ENROLMENT_PORT
-from swarm.pulse import Pulse
+from swarm.network.addresses import join_address, split_address, with_default_port
+from swarm.network.mesh import HOSTS, address_in, agent_host
 from swarm.rpc.channels import SLOW_HANDSHAKE, open_channel
 from swarm.rpc.keepalive import DEAD_PEER_TIMEOUT
 from swarm.rpc.probe import answers
-from swarm.rpc.retry import keep_trying
 from swarm.rpc.servers import RpcServer
 from swarm.rpc.silence import examine
+from swarm.rules.feature_levels import PRODUCTION_FIRST
+from swarm.rules.task_causes import is_out_of_service
 from swarm.specs.https.console import ConsoleSettings
 from swarm.specs.https.proxies import PROXY_PORTS
 from swarm.specs.networking.ports import PortKey, conflict_messages
-from swarm.supervision import Loop
-from swarm.task_causes import is_out_of_service
+from swarm.text.advice import swarmctl
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server
@@ -438,7 +438,7 @@ class Member:
         return description
 
     def has_defaults(self, level: int) -> bool:
-        """See `swarm.feature_levels.has_defaults`. False until a manager has sent assignments."""
+        """See `swarm.rules.feature_levels.has_defaults`. False until a manager has sent assignments."""
         return self.defaults_level >= level and self.assigned.ready.is_set()
 
     async def announce_restart(self, timeout: float) -> bool:

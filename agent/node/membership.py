@@ -10,8 +10,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine
 from dataclasses import replace
 from typing import Any
 
-from swarm.cancellation import cancel_and_wait, run_shielded
-from swarm.errors import (
+from swarm.basics.errors import (
     DeadlineExceeded,
     FailedPrecondition,
     InternalError,
@@ -21,9 +20,10 @@ from swarm.errors import (
     Unauthenticated,
     first_error,
 )
+from swarm.basics.names import ENROLMENT_PORT
+from swarm.concurrency.cancellation import cancel_and_wait, run_shielded
+from swarm.concurrency.retry import keep_trying
 from swarm.identity.peers import Role, TlsFiles
-from swarm.names import ENROLMENT_PORT
-from swarm.rpc.retry import keep_trying
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import node_pb2 as node
 from swarm.v1 import types_pb2 as types

@@ -6,7 +6,7 @@ import json
 from pathlib import Path
 from typing import Any
 
-from swarm.errors import FailedPrecondition, InternalError, InvalidArgument
+from swarm.basics.errors import FailedPrecondition, InternalError, InvalidArgument
 from swarm.host.process import run
 from swarm.host.python import python
 

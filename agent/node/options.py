@@ -10,13 +10,13 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from swarm.addresses import split_address
-from swarm.clock import seconds_of
-from swarm.errors import InvalidArgument
+from swarm.basics.clock import seconds_of
+from swarm.basics.errors import InvalidArgument
+from swarm.basics.names import AGENT_METRICS_PORT, MANAGER_METRICS_PORT, NODE_SOCKET, RUN_DIRECTORY, STATE_DIRECTORY
 from swarm.host.labs import IN_LAB
 from swarm.http.listener import check_reach
-from swarm.names import AGENT_METRICS_PORT, MANAGER_METRICS_PORT, NODE_SOCKET, RUN_DIRECTORY, STATE_DIRECTORY
-from swarm.reports import MAX_LABEL_BYTES
+from swarm.network.addresses import split_address
+from swarm.rules.reports import MAX_LABEL_BYTES
 from swarm.specs.containers.devices import offered
 from swarm.specs.syntax.quantities import byte_count, duration
 from swarm.v1 import types_pb2 as types

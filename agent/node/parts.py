@@ -7,10 +7,10 @@ import random
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 
-from swarm.clock import Clock
+from swarm.basics.clock import Clock
+from swarm.concurrency.supervision import Supervisor
+from swarm.concurrency.timers import sleep_about
 from swarm.host.python import python
-from swarm.supervision import Supervisor
-from swarm.timers import sleep_about
 
 from agent.containers.engine import Engine
 from agent.images.interface import ImageStore

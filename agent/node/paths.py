@@ -17,9 +17,9 @@ import socket
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from typing import NamedTuple
 
-from swarm import names
-from swarm.addresses import split_address
-from swarm.timers import sleep_about
+from swarm.basics import names
+from swarm.concurrency.timers import sleep_about
+from swarm.network.addresses import split_address
 from swarm.v1 import types_pb2 as types
 from swarm.v1.dispatcher_pb2 import NodePeer
 

@@ -14,11 +14,11 @@ from dataclasses import asdict, dataclass, fields, replace
 from itertools import zip_longest
 from pathlib import Path
 
-from swarm.addresses import join_address, split_address
-from swarm.errors import FailedPrecondition, ResourceExhausted
+from swarm.basics.errors import FailedPrecondition, ResourceExhausted
+from swarm.basics.names import AGENT_PORT
 from swarm.host import durable
 from swarm.identity.peers import Peer, Role
-from swarm.names import AGENT_PORT
+from swarm.network.addresses import join_address, split_address
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 

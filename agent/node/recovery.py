@@ -17,10 +17,10 @@ from pathlib import Path
 from typing import Any
 
 import grpc
-from swarm.addresses import join_address, split_address, with_default_port
-from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, ManagerLocked, from_rpc
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, ManagerLocked, from_rpc
+from swarm.basics.names import CLUSTER_PORT, ENROLMENT_PORT
 from swarm.identity.tokens import parse_token
-from swarm.names import CLUSTER_PORT, ENROLMENT_PORT
+from swarm.network.addresses import join_address, split_address, with_default_port
 from swarm.rpc.channels import open_local
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node

@@ -12,15 +12,15 @@ import shutil
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeVar
 
-from swarm.addresses import join_address, split_address
-from swarm.cancellation import raise_if_cancelled
-from swarm.clock import timestamp
+from swarm.basics.clock import timestamp
+from swarm.basics.errors import SwarmError, Unauthenticated, Unavailable
+from swarm.basics.names import CLUSTER_PORT, ENROLMENT_PORT
+from swarm.concurrency.cancellation import raise_if_cancelled
+from swarm.concurrency.retry import Backoff, keep_trying
+from swarm.concurrency.timers import sleep_about
 from swarm.enrolment.renewal import Renewal
-from swarm.errors import SwarmError, Unauthenticated, Unavailable
 from swarm.identity.peers import Peer, Role, TlsFiles
-from swarm.names import CLUSTER_PORT, ENROLMENT_PORT
-from swarm.rpc.retry import Backoff, keep_trying
-from swarm.timers import sleep_about
+from swarm.network.addresses import join_address, split_address
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 from swarm.v1.node_pb2 import LocalState

@@ -7,8 +7,8 @@ import socket
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from swarm.cancellation import run_shielded
-from swarm.subnets import is_summary
+from swarm.concurrency.cancellation import run_shielded
+from swarm.network.subnets import is_summary
 from swarm.v1.types_pb2 import HostProblem
 
 from agent.network.bridge.allocation import POOLS

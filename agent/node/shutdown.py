@@ -24,8 +24,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from swarm.basics.names import RUN_DIRECTORY
 from swarm.host.durable import write_atomically
-from swarm.names import RUN_DIRECTORY
 
 from agent.host import systemd
 from agent.node import children, leaving

@@ -9,11 +9,11 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
-from swarm.clock import Clock
-from swarm.errors import SwarmError
+from swarm.basics.clock import Clock
+from swarm.basics.errors import SwarmError
+from swarm.concurrency.timers import sleep_about
 from swarm.identity.peers import TlsFiles
 from swarm.rpc.silence import Examine
-from swarm.timers import sleep_about
 
 log = logging.getLogger(__name__)
 

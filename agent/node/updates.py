@@ -14,10 +14,10 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Protocol
 
-from swarm.errors import SwarmError
-from swarm.feature_levels import LIBRARY_RESTARTS
+from swarm.basics.errors import SwarmError
 from swarm.host.process import run
 from swarm.host.python import python
+from swarm.rules.feature_levels import LIBRARY_RESTARTS
 
 from agent.host import processes
 

@@ -13,9 +13,9 @@ from contextlib import suppress
 from pathlib import Path
 
 from google.protobuf.message import DecodeError
-from swarm.cancellation import run_shielded
-from swarm.clock import Clock
-from swarm.errors import SwarmError
+from swarm.basics.clock import Clock
+from swarm.basics.errors import SwarmError
+from swarm.concurrency.cancellation import run_shielded
 from swarm.host.durable import write_atomically
 from swarm.monitoring.usage import KEPT, PERIOD, WHOLE_HOST
 from swarm.v1.inside_pb2 import HostUsage

@@ -8,9 +8,9 @@ import os
 import re
 from collections.abc import Iterator
 
-from swarm.errors import SwarmError
+from swarm.basics.errors import SwarmError
+from swarm.basics.names import OLDEST_KERNEL
 from swarm.host.process import CommandFailed, run
-from swarm.names import OLDEST_KERNEL
 from swarm.v1.types_pb2 import HostProblem
 
 from agent.runtime.host import choose_runtime, program

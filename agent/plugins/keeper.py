@@ -13,9 +13,9 @@ from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
 
-from swarm.cancellation import cancel_and_wait, run_shielded
+from swarm.concurrency.cancellation import cancel_and_wait, run_shielded
+from swarm.concurrency.pulse import Pulse
 from swarm.host import durable
-from swarm.pulse import Pulse
 from swarm.specs.storage.volumes import driver_name
 from swarm.v1.dispatcher_pb2 import SessionSettings
 from swarm.v1.plugins_pb2 import Plugin

@@ -7,11 +7,11 @@ import logging
 import signal
 from contextlib import suppress
 
-from swarm.cancellation import cancel_and_wait
-from swarm.errors import NotFound, SwarmError
+from swarm.basics.errors import NotFound, SwarmError
+from swarm.concurrency.cancellation import cancel_and_wait
+from swarm.concurrency.retry import Backoff
 from swarm.host import durable
 from swarm.host.process import run
-from swarm.rpc.retry import Backoff
 from swarm.specs.images.plugins import configured
 from swarm.specs.storage.volumes import driver_name
 from swarm.v1.plugins_pb2 import Plugin, PluginSpec

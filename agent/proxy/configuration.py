@@ -23,10 +23,10 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from swarm.clock import seconds_of
+from swarm.basics.clock import seconds_of
+from swarm.rules.traffic import PLACEHOLDER
 from swarm.specs.https.proxies import CHALLENGE_PATH, HEALTH_PATH, PROXY_PORTS
 from swarm.specs.https.routes import MAX_HELD
-from swarm.traffic import PLACEHOLDER
 from swarm.v1.routes_pb2 import ROUTE_PROTOCOL_H2C, ProxySpec, Route
 
 from agent.proxy import logins

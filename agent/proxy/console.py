@@ -15,10 +15,10 @@ from asyncio.subprocess import PIPE, Process
 from collections.abc import Callable
 from pathlib import Path
 
-from swarm.errors import DeadlineExceeded, InternalError
+from swarm.basics.errors import DeadlineExceeded, InternalError
+from swarm.concurrency.pulse import Pulse
 from swarm.host.process import kill_group, start_helper
 from swarm.host.python import python
-from swarm.pulse import Pulse
 from swarm.specs.https.console import ConsoleSettings
 
 from agent.host import unprivileged

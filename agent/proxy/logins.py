@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterator
 from urllib.parse import quote
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.specs.https.console import SITE_COOKIE, SITE_LOGIN_PATH, USER_HEADER
 from swarm.specs.https.routes import ADMINS
 from swarm.v1.proxy_pb2 import ProxyLogin

@@ -16,7 +16,7 @@ import socket
 from collections.abc import Iterator
 from pathlib import Path
 
-from swarm.errors import FailedPrecondition, InternalError, Unavailable
+from swarm.basics.errors import FailedPrecondition, InternalError, Unavailable
 from swarm.host.sockets import accepts
 
 from agent.host import processes

@@ -17,11 +17,11 @@ import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
 
-from swarm.cancellation import run_shielded
-from swarm.errors import FailedPrecondition, InternalError, SwarmError, Unavailable
-from swarm.names import NO_PROXY
-from swarm.pulse import Pulse
-from swarm.timers import sleep_about
+from swarm.basics.errors import FailedPrecondition, InternalError, SwarmError, Unavailable
+from swarm.basics.names import NO_PROXY
+from swarm.concurrency.cancellation import run_shielded
+from swarm.concurrency.pulse import Pulse
+from swarm.concurrency.timers import sleep_about
 from swarm.v1.types_pb2 import HostProblem
 
 from agent.host import processes

@@ -14,8 +14,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from functools import cached_property, lru_cache
 
-from swarm.errors import InvalidArgument
-from swarm.routing import task_port
+from swarm.basics.errors import InvalidArgument
+from swarm.rules.routing import task_port
 from swarm.specs.https.console import CONSOLE_ID, SITE_LOGIN_PATH
 from swarm.specs.https.proxies import INTERNAL_ISSUER
 from swarm.specs.https.routes import check_route, route_name

@@ -6,7 +6,7 @@ import asyncio
 import sys
 from dataclasses import replace
 
-from swarm.errors import SwarmError
+from swarm.basics.errors import SwarmError
 
 from agent.node.children import lock_state
 from agent.node.options import Options, parse

@@ -7,7 +7,7 @@ import errno
 import socket
 from pathlib import Path
 
-from swarm.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition
 
 from agent.host import mounting
 from agent.host.disk import remove_tree

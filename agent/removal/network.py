@@ -6,7 +6,7 @@ import asyncio
 from contextlib import closing, suppress
 from pathlib import Path
 
-from swarm.errors import SwarmError
+from swarm.basics.errors import SwarmError
 from swarm.host.process import run
 
 from agent.network import layout

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 
-from swarm import ids
-from swarm.errors import DeadlineExceeded
+from swarm.basics import ids
+from swarm.basics.errors import DeadlineExceeded
 from swarm.specs.containers import stopping
 from swarm.v1 import types_pb2 as types
 

@@ -15,7 +15,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from swarm.errors import SwarmError
+from swarm.basics.errors import SwarmError
 from swarm.host.durable import write_atomically
 from swarm.host.process import run
 

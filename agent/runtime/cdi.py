@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.specs.containers.cdi import ALL, NAME
 from swarm.specs.containers.devices import check_device, is_cdi_kind
 from swarm.v1.types_pb2 import Device, GenericResource

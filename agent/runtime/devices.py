@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.v1 import types_pb2 as types
 
 _PER_CONTAINER = frozenset(("console", "fd", "mqueue", "ptmx", "pts", "shm"))  # below /dev

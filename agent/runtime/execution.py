@@ -19,8 +19,8 @@ import signal
 from collections.abc import Callable
 from pathlib import Path
 
-from swarm.cancellation import run_shielded
-from swarm.errors import FailedPrecondition, NotFound, ResourceExhausted, SwarmError
+from swarm.basics.errors import FailedPrecondition, NotFound, ResourceExhausted, SwarmError
+from swarm.concurrency.cancellation import run_shielded
 from swarm.host.process import kill_group, missing_program
 
 from agent.host import processes

@@ -8,13 +8,13 @@ import resource
 import shutil
 from pathlib import Path
 
-from swarm.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition
+from swarm.basics.names import ALL_CAPABILITIES
 from swarm.host import oom
 from swarm.host.cgroups import delegate_controllers
 from swarm.host.durable import write_atomically
 from swarm.host.labs import memory_in_lab
 from swarm.host.process import missing_program
-from swarm.names import ALL_CAPABILITIES
 
 from agent.runtime import cgroups
 from agent.runtime.spec.document import UNLIMITED, HostFacts

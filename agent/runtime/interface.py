@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Protocol
 
-from swarm.errors import DeadlineExceeded, FailedPrecondition
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition
 from swarm.host.python import python
 from swarm.specs.containers.log_drivers import DEFAULT_FILES, DEFAULT_SIZE
 from swarm.v1.containers_pb2 import HostAccess

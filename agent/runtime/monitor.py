@@ -22,7 +22,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from swarm.errors import (
+from swarm.basics.errors import (
     CommandNotExecutable,
     CommandNotFound,
     DeadlineExceeded,

@@ -18,7 +18,7 @@ import signal
 from dataclasses import dataclass
 from pathlib import Path
 
-from swarm.errors import (
+from swarm.basics.errors import (
     FailedPrecondition,
     InternalError,
     NotFound,

@@ -17,11 +17,11 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from swarm.clock import SystemClock
-from swarm.errors import AlreadyExists, DeadlineExceeded, FailedPrecondition, InternalError, NotFound, SwarmError
+from swarm.basics.clock import SystemClock
+from swarm.basics.errors import AlreadyExists, DeadlineExceeded, FailedPrecondition, InternalError, NotFound, SwarmError
+from swarm.concurrency.supervision import Supervisor
 from swarm.host import oom
 from swarm.host.process import run
-from swarm.supervision import Supervisor
 from swarm.v1.containers_pb2 import HostAccess
 
 from agent.host import mounting, processes

@@ -11,7 +11,7 @@ import os
 from pathlib import Path
 from typing import Any
 
-from swarm.cancellation import cancel_and_wait
+from swarm.concurrency.cancellation import cancel_and_wait
 
 from agent.host import processes
 

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager, suppress
 from io import FileIO
 from pathlib import Path
 
-from swarm.errors import ResourceExhausted, SwarmError
+from swarm.basics.errors import ResourceExhausted, SwarmError
 
 from agent.host.disk import check_room, disk_error
 

@@ -11,8 +11,8 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, aclosing, nu
 from dataclasses import dataclass
 from pathlib import Path
 
+from swarm.basics.errors import InvalidArgument, SwarmError
 from swarm.builds.limits import MAX_CONTEXT_BYTES
-from swarm.errors import InvalidArgument, SwarmError
 from swarm.rpc.streams import first_of
 from swarm.specs.images.registries import registry_of
 from swarm.v1.builds_pb2 import BuildInput, BuildOptions, BuildOutput, BuildResult, StepProgress

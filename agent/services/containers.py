@@ -10,10 +10,10 @@ from collections.abc import AsyncIterator
 from contextlib import aclosing
 from typing import Any
 
-from swarm.clock import seconds_of
-from swarm.escaping import as_text
+from swarm.basics.clock import seconds_of
 from swarm.rpc.servers import first_request
-from swarm.signals import parse_signal
+from swarm.text.escaping import as_text
+from swarm.text.signals import parse_signal
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import ContainerRequest, LocalContainer, LocalNetwork

@@ -9,8 +9,8 @@ from contextlib import aclosing
 from typing import Any
 
 import grpc
-from swarm.cancellation import run_shielded
-from swarm.errors import DeadlineExceeded, InternalError, InvalidArgument, NotFound, SwarmError
+from swarm.basics.errors import DeadlineExceeded, InternalError, InvalidArgument, NotFound, SwarmError
+from swarm.concurrency.cancellation import run_shielded
 from swarm.rpc.limits import Slots
 from swarm.rpc.servers import RpcServer, current_peer, first_request
 from swarm.v1.image_peers_pb2 import FetchImageRequest, FetchImageResponse, FindImageRequest, FindImageResponse

@@ -12,8 +12,8 @@ from contextlib import suppress
 from hashlib import file_digest, sha256
 from pathlib import Path
 
-from swarm.cancellation import run_shielded
-from swarm.errors import InvalidArgument, NotFound, ResourceExhausted
+from swarm.basics.errors import InvalidArgument, NotFound, ResourceExhausted
+from swarm.concurrency.cancellation import run_shielded
 from swarm.rpc.frames import decompressed
 from swarm.rpc.streams import first_of
 from swarm.specs.images.uploads import parse_configuration

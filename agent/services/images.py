@@ -12,10 +12,10 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from swarm.clock import seconds_of, timestamp
-from swarm.errors import InvalidArgument, NotFound
-from swarm.filters import matches
+from swarm.basics.clock import seconds_of, timestamp
+from swarm.basics.errors import InvalidArgument, NotFound
 from swarm.rpc.streams import first_of
+from swarm.rules.filters import matches
 from swarm.specs.images.uploads import parse_configuration
 from swarm.v1 import build_cache_pb2 as cache
 from swarm.v1 import node_pb2 as node

@@ -10,8 +10,8 @@ from dataclasses import asdict
 from typing import Any
 
 from swarm.audit.calls import note_name
-from swarm.cancellation import cancel_and_wait
-from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.rpc.servers import first_request
 from swarm.v1 import inside_pb2 as inside
 from swarm.v1.inside_pb2_grpc import NodeInsideServicer

@@ -6,7 +6,7 @@ import json
 from contextlib import suppress
 from typing import Any
 
-from swarm.errors import NotFound
+from swarm.basics.errors import NotFound
 from swarm.v1 import node_pb2 as node
 from swarm.v1.node_pb2_grpc import LocalNodeServicer
 

@@ -16,10 +16,10 @@ from pathlib import Path
 from typing import Any
 
 from google.protobuf.timestamp_pb2 import Timestamp
-from swarm.cancellation import cancel_and_wait
-from swarm.errors import InvalidArgument, first_error
-from swarm.log_lines import Filter, Line, LineWriter, Source, grep_filter, in_order
-from swarm.names import MAX_LOG_TASKS
+from swarm.basics.errors import InvalidArgument, first_error
+from swarm.basics.names import MAX_LOG_TASKS
+from swarm.concurrency.cancellation import cancel_and_wait
+from swarm.rules.log_lines import Filter, Line, LineWriter, Source, grep_filter, in_order
 from swarm.specs.containers.log_drivers import file_limit
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node

@@ -7,10 +7,10 @@ import math
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from swarm.addresses import split_address
-from swarm.clock import seconds_of, timestamp
-from swarm.errors import FailedPrecondition, InvalidArgument
-from swarm.names import VXLAN_PORT
+from swarm.basics.clock import seconds_of, timestamp
+from swarm.basics.errors import FailedPrecondition, InvalidArgument
+from swarm.basics.names import VXLAN_PORT
+from swarm.network.addresses import split_address
 from swarm.specs.https.proxies import PROXY_PORTS
 from swarm.specs.networking.ports import conflict_messages, port_key
 from swarm.specs.storage.volumes import copy_holders

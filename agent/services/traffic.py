@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from swarm.traffic import WINDOW
+from swarm.rules.traffic import WINDOW
 from swarm.v1.traffic_pb2 import Traffic, TrafficRequest
 from swarm.v1.traffic_pb2_grpc import NodeProxyServicer
 

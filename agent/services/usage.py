@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from swarm.errors import FailedPrecondition
-from swarm.names import PROMETHEUS_PORT
+from swarm.basics.errors import FailedPrecondition
+from swarm.basics.names import PROMETHEUS_PORT
 from swarm.v1.dashboards_pb2 import PrometheusRequest, PrometheusResponse
 from swarm.v1.monitoring_pb2 import UsageHistory, UsageHistoryRequest
 from swarm.v1.monitoring_pb2_grpc import NodeUsageServicer

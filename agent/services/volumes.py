@@ -10,12 +10,12 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from swarm import volume_versions
-from swarm.clock import Clock
-from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, SwarmError, kind_named
+from swarm.basics.clock import Clock
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, SwarmError, kind_named
+from swarm.basics.names import is_superseded_volume, is_volume_name
 from swarm.host import durable
-from swarm.names import is_superseded_volume, is_volume_name
 from swarm.rpc.streams import first_of
+from swarm.rules import volume_versions
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import node_pb2 as node

@@ -14,9 +14,9 @@ from collections.abc import Callable, Sequence
 from enum import Enum, auto
 from pathlib import Path
 
-from swarm.cancellation import raise_if_cancelled
-from swarm.errors import ResourceExhausted
-from swarm.pulse import Pulse
+from swarm.basics.errors import ResourceExhausted
+from swarm.concurrency.cancellation import raise_if_cancelled
+from swarm.concurrency.pulse import Pulse
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
 from agent.network.interface import DataPlane

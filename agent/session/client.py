@@ -3,7 +3,7 @@
 The client tries the managers in random order, which spreads the sessions over them. If all fail, it waits as long as
 the retry policy says; the attempts count towards that time. A `SessionHandler` gets the manager's messages. Task statuses
 and the index of the applied networks wait here until there is a session. The manager sets the heartbeat period.
-`swarm.reports` fits descriptions and statuses to the managers' limits.
+`swarm.rules.reports` fits descriptions and statuses to the managers' limits.
 
 Pings notice a manager whose process hangs, and missing keepalives one whose event loop does. Both may be too late
 for a node whose volumes need a lease. So that node asks again soon if an answer is missing, leaves a manager that stays
@@ -27,16 +27,16 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 import grpc
-from swarm.cancellation import raise_if_cancelled
-from swarm.clock import Clock, seconds_of
-from swarm.errors import NodeRemoved, SwarmError, Unavailable, first_error, from_rpc
+from swarm.basics.clock import Clock, seconds_of
+from swarm.basics.errors import NodeRemoved, SwarmError, Unavailable, first_error, from_rpc
+from swarm.basics.names import MANAGER_TLS_NAME
+from swarm.concurrency.cancellation import raise_if_cancelled
+from swarm.concurrency.pulse import Pulse
+from swarm.concurrency.retry import Backoff
 from swarm.identity.peers import TlsMaterial
-from swarm.names import MANAGER_TLS_NAME
-from swarm.pulse import Pulse
-from swarm.reports import fit_description, fit_status
 from swarm.rpc.channels import open_session_channel
 from swarm.rpc.probe import Probe
-from swarm.rpc.retry import Backoff
+from swarm.rules.reports import fit_description, fit_status
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 from swarm.v1.audit_pb2 import AuditRecord

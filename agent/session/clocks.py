@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from swarm.clock import Clock
+from swarm.basics.clock import Clock
 
 
 @dataclass(frozen=True)

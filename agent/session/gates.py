@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarm.pulse import Pulse
+from swarm.concurrency.pulse import Pulse
 
 
 class Gate:

@@ -6,9 +6,9 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterable, Mapping, Set
 
-from swarm.assignment_digests import MAX_WANTED
-from swarm.cancellation import raise_if_cancelled
-from swarm.errors import SwarmError
+from swarm.basics.errors import SwarmError
+from swarm.concurrency.cancellation import raise_if_cancelled
+from swarm.rules.assignment_digests import MAX_WANTED
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
 from agent.network.interface import DataPlane

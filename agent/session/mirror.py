@@ -16,11 +16,11 @@ from itertools import groupby, islice
 from typing import Any, TypeVar
 
 from google.protobuf.message import Message
-from swarm.assignment_digests import MAX_SECTIONS, MAX_WANTED, digest, peer_section
-from swarm.errors import SwarmError, Unavailable
-from swarm.mesh import MESH_KEY
-from swarm.older_agents import joined, separated
-from swarm.packing import unpacked
+from swarm.basics.errors import SwarmError, Unavailable
+from swarm.basics.packing import unpacked
+from swarm.network.mesh import MESH_KEY
+from swarm.rules.assignment_digests import MAX_SECTIONS, MAX_WANTED, digest, peer_section
+from swarm.rules.older_agents import joined, separated
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
@@ -167,7 +167,7 @@ class Mirror:
         }
 
     def holdings(self) -> dispatcher.Holdings:
-        """Shows a manager which sections it need not send again (`swarm.assignment_digests`)."""
+        """Shows a manager which sections it need not send again (`swarm.rules.assignment_digests`)."""
         tables = self._tables()
         sections: dict[str, list[bytes]] = {}
         for section, kind, key in self._shared():

@@ -22,7 +22,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from google.protobuf.message import DecodeError
-from swarm.errors import ResourceExhausted
+from swarm.basics.errors import ResourceExhausted
 from swarm.host.durable import append, write_atomically
 from swarm.v1 import dispatcher_pb2 as dispatcher
 

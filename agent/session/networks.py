@@ -17,10 +17,10 @@ import logging
 import random
 from collections.abc import Callable
 
-from swarm.cancellation import raise_if_cancelled
-from swarm.errors import SwarmError
-from swarm.pulse import Pulse
-from swarm.rpc.retry import Backoff
+from swarm.basics.errors import SwarmError
+from swarm.concurrency.cancellation import raise_if_cancelled
+from swarm.concurrency.pulse import Pulse
+from swarm.concurrency.retry import Backoff
 
 from agent.network.interface import DataPlane
 from agent.network.view import NetworkView

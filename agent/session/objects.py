@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarm.pulse import Pulse
+from swarm.concurrency.pulse import Pulse
 from swarm.v1 import types_pb2 as types
 
 from agent.session.mirror import MessageT, Mirror, NotOnNode

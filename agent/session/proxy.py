@@ -11,9 +11,9 @@ import contextlib
 import logging
 from collections.abc import Awaitable, Callable
 
-from swarm.cancellation import cancel_and_wait
-from swarm.errors import SwarmError
-from swarm.older_agents import with_logins_opened
+from swarm.basics.errors import SwarmError
+from swarm.concurrency.cancellation import cancel_and_wait
+from swarm.rules.older_agents import with_logins_opened
 from swarm.specs.https.routes import route_secrets
 from swarm.v1 import types_pb2 as types
 from swarm.v1.proxy_pb2 import ProxyLogin, ProxySettings, RoutedService

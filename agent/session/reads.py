@@ -14,7 +14,7 @@ from contextlib import aclosing
 from typing import Any
 
 from google.protobuf.message import Message
-from swarm.errors import ResourceExhausted, SwarmError
+from swarm.basics.errors import ResourceExhausted, SwarmError
 from swarm.rpc.reads import MAX_RESULT_BYTES, RUNNING_AFTER, Read
 from swarm.v1.dispatcher_pb2 import AgentRead, ReadResult
 

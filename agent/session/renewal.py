@@ -1,6 +1,7 @@
 """When a node asks for its leases, and how long it waits for a manager. Pure; the time is passed in.
 
-One hung manager must not cost a lease (`swarm.leases`), whatever the heartbeat period. So these steps fit into it together:
+One hung manager must not cost a lease (`swarm.specs.scheduling.leases`), whatever the heartbeat period.
+So these steps fit into it together:
 
     LEASE_PERIOD     the age of the lease when the manager hangs
     ANSWER_TIMEOUT   the node asks in vain, and then leaves its manager
@@ -18,7 +19,7 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass
 
-from swarm.leases import LEASE
+from swarm.specs.scheduling.leases import LEASE
 
 # All in seconds.
 LEASE_PERIOD = LEASE / 5

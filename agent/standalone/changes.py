@@ -10,7 +10,7 @@ from copy import deepcopy
 from pathlib import Path
 from typing import Any
 
-from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, PermissionDenied, SwarmError
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound, PermissionDenied, SwarmError
 from swarm.specs.containers.restart_rules import check_restart_rule
 from swarm.specs.networking.options import endpoint_sysctls
 from swarm.v1 import containers_pb2 as containers

@@ -16,10 +16,10 @@ from copy import deepcopy
 from pathlib import Path
 
 from swarm.audit.calls import note_name
-from swarm.cancellation import run_shielded
-from swarm.clock import timestamp
-from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError
-from swarm.names import is_volume_name
+from swarm.basics.clock import timestamp
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError
+from swarm.basics.names import is_volume_name
+from swarm.concurrency.cancellation import run_shielded
 from swarm.specs.containers.restart_rules import check_restart_rule
 from swarm.specs.images.platforms import check_image_platform
 from swarm.specs.storage.volumes import check_volume_spec, plugin_of

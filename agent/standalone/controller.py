@@ -16,9 +16,8 @@ from functools import partial
 from typing import Any
 
 from google.protobuf.message import Message
-from swarm.cancellation import cancel_and_wait, run_shielded
-from swarm.clock import seconds_of, timestamp
-from swarm.errors import (
+from swarm.basics.clock import seconds_of, timestamp
+from swarm.basics.errors import (
     CommandNotExecutable,
     CommandNotFound,
     FailedPrecondition,
@@ -29,8 +28,9 @@ from swarm.errors import (
     ResourceExhausted,
     SwarmError,
 )
+from swarm.concurrency.cancellation import cancel_and_wait, run_shielded
+from swarm.concurrency.supervision import Loop
 from swarm.specs.containers import stopping
-from swarm.supervision import Loop
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalContainer

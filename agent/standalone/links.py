@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from swarm.errors import NotFound
-from swarm.names import split_link
+from swarm.basics.errors import NotFound
+from swarm.basics.names import split_link
 from swarm.v1.containers_pb2 import LocalContainer, LocalContainerSpec
 
 from agent.network.bridge.store import DEFAULT

@@ -6,7 +6,7 @@ import random
 import re
 from collections.abc import Container, Mapping
 
-from swarm.errors import AlreadyExists, InvalidArgument
+from swarm.basics.errors import AlreadyExists, InvalidArgument
 
 _NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]+")
 _ADJECTIVES = (

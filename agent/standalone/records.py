@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from google.protobuf.message import DecodeError
-from swarm.errors import ResourceExhausted, is_host_exhausted
+from swarm.basics.errors import ResourceExhausted, is_host_exhausted
 from swarm.host import durable
 from swarm.v1.containers_pb2 import LocalContainer
 

@@ -11,8 +11,8 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 
-from swarm.errors import InvalidArgument
-from swarm.names import HOST_NETWORK, PREDEFINED_NETWORKS
+from swarm.basics.errors import InvalidArgument
+from swarm.basics.names import HOST_NETWORK, PREDEFINED_NETWORKS
 from swarm.specs.networking.options import endpoint_sysctls, endpoint_warnings
 from swarm.v1.containers_pb2 import LocalContainer, LocalContainerSpec
 

@@ -10,9 +10,9 @@ import asyncio
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from swarm.clock import Clock, timestamp
-from swarm.listeners import accepts, address_on, closed_targets, tcp_targets
-from swarm.timers import sleep_about
+from swarm.basics.clock import Clock, timestamp
+from swarm.concurrency.timers import sleep_about
+from swarm.network.listeners import accepts, address_on, closed_targets, tcp_targets
 from swarm.v1 import types_pb2 as types
 from swarm.v1.dispatcher_pb2 import ServiceEndpoint
 

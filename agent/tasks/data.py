@@ -16,10 +16,10 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, nullcontext, suppress
 from pathlib import Path
 
-from swarm.clock import seconds_of
-from swarm.errors import ResourceExhausted, SwarmError
+from swarm.basics.clock import seconds_of
+from swarm.basics.errors import ResourceExhausted, SwarmError
+from swarm.basics.names import SNAPSHOT_LABEL, superseded_volume
 from swarm.host.process import run
-from swarm.names import SNAPSHOT_LABEL, superseded_volume
 from swarm.specs.networking.networks import partner_of
 from swarm.specs.storage.writers import data_paths, written_paths, written_volumes
 from swarm.v1 import types_pb2 as types

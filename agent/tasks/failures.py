@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable
 
-from swarm.errors import CommandNotExecutable, CommandNotFound, InternalError, SwarmError
+from swarm.basics.errors import CommandNotExecutable, CommandNotFound, InternalError, SwarmError
 from swarm.v1 import types_pb2 as types
 
 from agent.host.disk import disk_error

@@ -15,7 +15,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
-from swarm.errors import InternalError, InvalidArgument, ResourceExhausted, is_disk_full
+from swarm.basics.errors import InternalError, InvalidArgument, ResourceExhausted, is_disk_full
 from swarm.specs.containers.file_paths import files_of, mode_of
 from swarm.specs.containers.files import MAX_UNPACKED_BYTES
 from swarm.specs.templates import Values, expanded_command, expanded_file

@@ -11,9 +11,9 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from swarm.errors import InUse, SwarmError
-from swarm.feature_levels import EXPECTED_PATHS
-from swarm.names import HOST_GATEWAY, OWNER_LABEL, RAW_SOCKETS, STACK_LABEL
+from swarm.basics.errors import InUse, SwarmError
+from swarm.basics.names import HOST_GATEWAY, OWNER_LABEL, RAW_SOCKETS, STACK_LABEL
+from swarm.rules.feature_levels import EXPECTED_PATHS
 from swarm.specs.containers import devices
 from swarm.specs.networking.networks import partner_of
 from swarm.specs.networking.ports import port_key

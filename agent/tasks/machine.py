@@ -20,7 +20,7 @@ import re
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
-from swarm.listeners import NOT_READY, STARTED_ALTHOUGH
+from swarm.network.listeners import NOT_READY, STARTED_ALTHOUGH
 from swarm.v1 import types_pb2 as types
 
 from agent.runtime.interface import ContainerPhase

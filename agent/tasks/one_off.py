@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from swarm.errors import DeadlineExceeded, FailedPrecondition
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition
 
 ATTACH_TIMEOUT = 60.0  # seconds
 

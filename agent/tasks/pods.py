@@ -9,8 +9,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable
 
+from swarm.rules.task_causes import cause_of
 from swarm.specs.networking.networks import partner_of
-from swarm.task_causes import cause_of
 from swarm.v1 import types_pb2 as types
 
 from agent.tasks import events

@@ -13,8 +13,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
-from swarm.listeners import accepts, is_loopback, where_listening
-from swarm.routing import route_ports
+from swarm.network.listeners import accepts, is_loopback, where_listening
+from swarm.rules.routing import route_ports
 from swarm.specs.containers.health import start_timeout
 from swarm.specs.scheduling.modes import is_job
 from swarm.v1 import types_pb2 as types

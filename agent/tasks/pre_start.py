@@ -12,9 +12,9 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 
-from swarm.clock import seconds_of
-from swarm.errors import DeadlineExceeded, FailedPrecondition, SwarmError
-from swarm.names import RUNS_STEP
+from swarm.basics.clock import seconds_of
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, SwarmError
+from swarm.basics.names import RUNS_STEP
 from swarm.specs.containers.task_parts import as_service
 from swarm.v1 import types_pb2 as types
 

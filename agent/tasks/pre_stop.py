@@ -9,9 +9,9 @@ import asyncio
 import logging
 import random
 
-from swarm.clock import seconds_of
-from swarm.errors import SwarmError
-from swarm.rpc.retry import Backoff
+from swarm.basics.clock import seconds_of
+from swarm.basics.errors import SwarmError
+from swarm.concurrency.retry import Backoff
 from swarm.v1 import types_pb2 as types
 
 from agent.containers.backends import Backends

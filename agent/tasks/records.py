@@ -18,8 +18,8 @@ from copy import deepcopy
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
-from swarm.clock import seconds_of, timestamp
-from swarm.errors import ResourceExhausted, is_host_exhausted
+from swarm.basics.clock import seconds_of, timestamp
+from swarm.basics.errors import ResourceExhausted, is_host_exhausted
 from swarm.host.durable import write_atomically
 from swarm.v1 import types_pb2 as types
 

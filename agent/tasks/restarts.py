@@ -13,8 +13,8 @@ from __future__ import annotations
 import logging
 from copy import deepcopy
 
-from swarm.clock import seconds_of, timestamp
-from swarm.feature_levels import RESTARTS_IN_PLACE
+from swarm.basics.clock import seconds_of, timestamp
+from swarm.rules.feature_levels import RESTARTS_IN_PLACE
 from swarm.specs.networking.networks import partner_of
 from swarm.specs.scheduling.modes import is_job
 from swarm.v1 import types_pb2 as types

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 
-from swarm.listeners import ANY_ADDRESS, is_loopback
+from swarm.network.listeners import ANY_ADDRESS, is_loopback
 from swarm.v1 import types_pb2 as types
 
 from agent.containers import url_checks

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from swarm.errors import NotFound
+from swarm.basics.errors import NotFound
 from swarm.v1.types_pb2 import Task
 
 from agent.containers.backends import Backends

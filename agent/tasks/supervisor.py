@@ -15,9 +15,9 @@ import logging
 import random
 from collections import Counter
 
-from swarm.cancellation import cancel_and_wait
-from swarm.errors import DeadlineExceeded, SwarmError
-from swarm.rpc.retry import Backoff
+from swarm.basics.errors import DeadlineExceeded, SwarmError
+from swarm.concurrency.cancellation import cancel_and_wait
+from swarm.concurrency.retry import Backoff
 from swarm.v1 import types_pb2 as types
 
 from agent.host.layout import Owner

@@ -7,8 +7,8 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 
-from swarm.errors import DeadlineExceeded
-from swarm.timers import sleep_about
+from swarm.basics.errors import DeadlineExceeded
+from swarm.concurrency.timers import sleep_about
 from swarm.v1.types_pb2 import LimitReport
 
 from agent.host.disk import tree_sizes

@@ -6,10 +6,10 @@ from collections.abc import Callable, Mapping
 from copy import deepcopy
 from pathlib import Path
 
-from swarm.clock import seconds_of
-from swarm.names import task_name
+from swarm.basics.clock import seconds_of
+from swarm.basics.names import task_name
+from swarm.rules.task_containers import as_container
 from swarm.specs.templates import Values, expanded
-from swarm.task_containers import as_container
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalContainer
 from swarm.v1.node_pb2 import ArchivedLog

@@ -18,15 +18,15 @@ from dataclasses import replace
 from functools import partial
 from typing import Protocol
 
-from swarm.cancellation import cancel_and_wait, run_shielded
-from swarm.clock import seconds_of
-from swarm.errors import FailedPrecondition, InternalError, SwarmError
-from swarm.names import AWAITS_CLIENT, STACK_LABEL, task_name
+from swarm.basics.clock import seconds_of
+from swarm.basics.errors import FailedPrecondition, InternalError, SwarmError
+from swarm.basics.names import AWAITS_CLIENT, STACK_LABEL, task_name
+from swarm.concurrency.cancellation import cancel_and_wait, run_shielded
+from swarm.rules.task_causes import cause_of
 from swarm.specs.containers import stopping
 from swarm.specs.containers.health import has_check, start_timeout
 from swarm.specs.networking.networks import partner_of
 from swarm.specs.templates import Values, values_of
-from swarm.task_causes import cause_of
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalContainer
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO
 
-from swarm.errors import InternalError, InvalidArgument, ResourceExhausted
+from swarm.basics.errors import InternalError, InvalidArgument, ResourceExhausted
 from swarm.host.process import kill_group, missing_program, start_helper
 
 CHUNK_BYTES = 256 << 10

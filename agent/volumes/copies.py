@@ -28,9 +28,9 @@ from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
 
 from google.protobuf.message import DecodeError
-from swarm.cancellation import run_shielded
-from swarm.clock import seconds_of
-from swarm.errors import DeadlineExceeded, ResourceExhausted, SwarmError, Unavailable
+from swarm.basics.clock import seconds_of
+from swarm.basics.errors import DeadlineExceeded, ResourceExhausted, SwarmError, Unavailable
+from swarm.concurrency.cancellation import run_shielded
 from swarm.host import durable
 from swarm.host.paths import exists
 from swarm.host.process import CommandFailed, run

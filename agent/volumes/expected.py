@@ -11,8 +11,8 @@ from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 
-from swarm.cancellation import run_shielded
-from swarm.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition
+from swarm.concurrency.cancellation import run_shielded
 from swarm.host import durable
 from swarm.host.paths import exists
 

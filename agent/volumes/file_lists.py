@@ -21,7 +21,7 @@ from functools import partial
 from pathlib import Path
 from typing import IO
 
-from swarm.errors import Conflict, InternalError, InvalidArgument
+from swarm.basics.errors import Conflict, InternalError, InvalidArgument
 from swarm.host.process import CommandFailed, kill_group, run, start_helper
 from swarm.host.python import python
 

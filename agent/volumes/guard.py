@@ -1,4 +1,4 @@
-"""Kills containers whose lease has expired, even if `swarmd` is dead (`swarm.leases` has the rules).
+"""Kills containers whose lease has expired, even if `swarmd` is dead (`swarm.specs.scheduling.leases` has the rules).
 
 `python -m agent.volumes.guard RUN` is a small process that survives `swarmd`. It reads RUN/leases, where `swarmd` writes until
 when each container may run. From then on it kills every process of the container, repeatedly, until `swarmd` removes

@@ -1,4 +1,4 @@
-"""Records the version of each volume of this node (`swarm.volume_versions`), in `.NAME.about` beside the volume.
+"""Records the version of each volume of this node (`swarm.rules.volume_versions`), in `.NAME.about` beside the volume.
 
 A new version is on the disk before the writes that it stands for. Contents that never had a primary node are never
 copied, so their version does not advance. All methods read or write files; those that write raise OSError.
@@ -12,10 +12,10 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from swarm import volume_versions
-from swarm.errors import is_disk_full
+from swarm.basics.errors import is_disk_full
 from swarm.host import durable
 from swarm.host.paths import exists
+from swarm.rules import volume_versions
 from swarm.v1.types_pb2 import Contents, ContentsVersion, Term
 
 from agent.volumes.copies import About, read_about, write_about

@@ -1,4 +1,4 @@
-"""This node's leases of volumes that can fail over, and of singletons' tasks (`swarm.leases` has the rules).
+"""This node's leases of volumes that can fail over, and of singletons' tasks (`swarm.specs.scheduling.leases` has the rules).
 
 Each heartbeat requests them. A separate process (`guard`) gets a list of the containers that need a lease, and kills
 them when it expires. If the guard cannot start, this process does its work. No container may start without its leases.
@@ -12,12 +12,12 @@ import math
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 
-from swarm.errors import SwarmError, Unavailable
+from swarm.basics.errors import SwarmError, Unavailable
+from swarm.concurrency.pulse import Pulse
+from swarm.concurrency.task_groups import first_failure
+from swarm.concurrency.timers import sleep_about
 from swarm.host.python import python
-from swarm.leases import LEASE
-from swarm.pulse import Pulse
-from swarm.rpc.task_groups import first_failure
-from swarm.timers import sleep_about
+from swarm.specs.scheduling.leases import LEASE
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 

@@ -15,9 +15,9 @@ from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from swarm.errors import DeadlineExceeded, FailedPrecondition
-from swarm.feature_levels import CHECKED_OPTIONS
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition
 from swarm.host.process import run
+from swarm.rules.feature_levels import CHECKED_OPTIONS
 from swarm.specs.storage.volumes import differences, plugin_of
 from swarm.v1.types_pb2 import VolumeSpec
 

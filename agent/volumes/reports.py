@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from swarm.pulse import Pulse
+from swarm.concurrency.pulse import Pulse
 from swarm.rpc import reads
 from swarm.v1.dispatcher_pb2 import VolumeReport
 from swarm.v1.node_pb2 import ListNodeVolumesResponse

@@ -23,18 +23,18 @@ from typing import ParamSpec, TypeVar
 from weakref import WeakValueDictionary
 
 from google.protobuf.message import DecodeError
-from swarm.cancellation import run_shielded
-from swarm.clock import timestamp
-from swarm.errors import DeadlineExceeded, FailedPrecondition, InUse, NotFound, ResourceExhausted
+from swarm.basics.clock import timestamp
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, InUse, NotFound, ResourceExhausted
+from swarm.basics.names import DIFFERING_LABEL, FRESH_LABEL, SINGLE_WRITER_LABEL
+from swarm.concurrency.cancellation import run_shielded
+from swarm.concurrency.pulse import Pulse
 from swarm.host import durable
 from swarm.host.paths import exists
-from swarm.names import DIFFERING_LABEL, FRESH_LABEL, SINGLE_WRITER_LABEL
-from swarm.pulse import Pulse
+from swarm.rules.volume_versions import is_left_behind, summary
 from swarm.specs.storage.volumes import binds, bound_path, is_directory, is_single_writer, owner_of, plugin_of
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
-from swarm.volume_versions import is_left_behind, summary
 
 from agent.host.disk import chown_tree, exchange, remove_tree, scratch, tree_sizes
 from agent.host.layout import Directories

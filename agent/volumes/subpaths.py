@@ -15,7 +15,7 @@ from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import replace
 from pathlib import Path
 
-from swarm.errors import FailedPrecondition, NotFound
+from swarm.basics.errors import FailedPrecondition, NotFound
 from swarm.host.paths import exists
 
 from agent.host.mount_calls import open_beneath

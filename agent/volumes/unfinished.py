@@ -16,8 +16,8 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from swarm.cancellation import run_shielded
-from swarm.errors import ResourceExhausted
+from swarm.basics.errors import ResourceExhausted
+from swarm.concurrency.cancellation import run_shielded
 
 from agent.host.disk import check_room
 

@@ -14,8 +14,8 @@ from collections.abc import AsyncIterator, Callable, Collection, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
 from pathlib import Path
 
-from swarm.clock import Clock
-from swarm.errors import AlreadyExists, InUse
+from swarm.basics.clock import Clock
+from swarm.basics.errors import AlreadyExists, InUse
 from swarm.host import durable
 from swarm.host.paths import exists
 

@@ -8,17 +8,17 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.identity.authorization import is_member
 from swarm.rpc.servers import current_peer
 from swarm.v1 import teams_pb2 as teams
 
 from orchestrator.api.calls import Calls, Context
-from orchestrator.identity.membership import require_cluster
-from orchestrator.queries.lookup import find
-from orchestrator.store import Change, Snapshot, Update, copy_of, features, kinds
-from orchestrator.teams.admission import owning_team
-from orchestrator.teams.sources import check_stack_name
+from orchestrator.core.identity.membership import require_cluster
+from orchestrator.core.queries.lookup import find
+from orchestrator.core.store import Change, Snapshot, Update, copy_of, features, kinds
+from orchestrator.core.teams.admission import owning_team
+from orchestrator.core.teams.sources import check_stack_name
 
 DATA_KEY_BYTES = 32
 MAX_ENCRYPTED_BYTES = 4096  # SOPS encrypts the data key for each recipient separately, which takes about 300

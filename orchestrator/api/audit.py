@@ -1,4 +1,4 @@
-"""Lists the audit log. `orchestrator.store.audit` keeps it. Pure."""
+"""Lists the audit log. `orchestrator.core.store.audit` keeps it. Pure."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from fnmatch import fnmatchcase
 from itertools import islice
 
 from swarm.audit.methods import TYPES
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.v1.audit_pb2 import AuditRecord
 from swarm.v1.overview_pb2 import ListAuditRequest, ListAuditResponse
 

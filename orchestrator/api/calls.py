@@ -16,13 +16,13 @@ from typing import Any, TypeVar
 
 import grpc
 from google.protobuf.message import Message
-from swarm.clock import Clock
-from swarm.errors import Conflict, InvalidArgument, Unavailable
+from swarm.basics.clock import Clock
+from swarm.basics.errors import Conflict, InvalidArgument, Unavailable
+from swarm.basics.ids import IdSource
+from swarm.basics.names import ENROLMENT_PORT
+from swarm.concurrency.retry import Backoff, retry
 from swarm.identity.authorization import is_member
-from swarm.ids import IdSource
-from swarm.names import ENROLMENT_PORT
 from swarm.rpc.large import cpu_threads, off_loop_if_large
-from swarm.rpc.retry import Backoff, retry
 from swarm.rpc.servers import current_peer
 from swarm.v1 import control_pb2
 from swarm.v1.control_pb2_grpc import ControlServicer
@@ -34,12 +34,12 @@ from orchestrator.api.health_history import HealthHistory
 from orchestrator.api.nodes.agents import AgentChannel
 from orchestrator.api.nodes.reads import AgentReader, AskSessions, no_sessions
 from orchestrator.api.volumes.on_nodes import NodeVolumes
-from orchestrator.consensus import Consensus
-from orchestrator.delivery.releases.carrying import Carrier
-from orchestrator.services.gate import check_transaction
-from orchestrator.store import Change, Snapshot, Store, StoreObject, Transactions
-from orchestrator.store.threads import in_thread
-from orchestrator.teams.sight import seen_by
+from orchestrator.core.consensus import Consensus
+from orchestrator.core.services.gate import check_transaction
+from orchestrator.core.store import Change, Snapshot, Store, StoreObject, Transactions
+from orchestrator.core.store.threads import in_thread
+from orchestrator.core.teams.sight import seen_by
+from orchestrator.features.delivery.releases.carrying import Carrier
 
 READ_TIMEOUT = 5.0  # seconds to confirm leadership with a majority
 WRITE_TIMEOUT = 10.0  # seconds to commit

@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 
-from swarm.addresses import join_address
-from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.identity.peers import Role
 from swarm.identity.tokens import new_secret
+from swarm.network.addresses import join_address
 from swarm.rpc.servers import current_peer
 from swarm.specs.https.console import console_spec
 from swarm.v1 import control_pb2, types_pb2
@@ -22,26 +22,26 @@ from orchestrator.api.site_calls import (
     check_console_change,
     constraint_warnings,
 )
-from orchestrator.findings.network.encryption import mesh_progress
-from orchestrator.identity import rotation, unlock_key
-from orchestrator.identity.authority import Subject, join_token
-from orchestrator.identity.certificates import (
+from orchestrator.core.identity import rotation, unlock_key
+from orchestrator.core.identity.authority import Subject, join_token
+from orchestrator.core.identity.certificates import (
     check_may_allow_snapshots,
     check_may_save_snapshot,
     record_certificate,
     revoke_certificates,
 )
-from orchestrator.identity.membership import manager_addresses, require_cluster, split_advertised
-from orchestrator.identity.named_proxies import check_unambiguous, remember_names
-from orchestrator.identity.signing import new_authority, sign
-from orchestrator.images import catalog
-from orchestrator.objects import backups
-from orchestrator.objects.encryption import check_encryption_change
-from orchestrator.services.guard_warnings import console_warnings, trusted_warnings
-from orchestrator.services.routes import check_secrets
-from orchestrator.store import Change, Snapshot, Update, copy_of, features
-from orchestrator.store.hidden import without_hidden
-from orchestrator.teams.sight import hide_private
+from orchestrator.core.identity.membership import manager_addresses, require_cluster, split_advertised
+from orchestrator.core.identity.named_proxies import check_unambiguous, remember_names
+from orchestrator.core.identity.signing import new_authority, sign
+from orchestrator.core.images import catalog
+from orchestrator.core.objects import backups
+from orchestrator.core.objects.encryption import check_encryption_change
+from orchestrator.core.services.guard_warnings import console_warnings, trusted_warnings
+from orchestrator.core.services.routes import check_secrets
+from orchestrator.core.store import Change, Snapshot, Update, copy_of, features
+from orchestrator.core.store.hidden import without_hidden
+from orchestrator.core.teams.sight import hide_private
+from orchestrator.features.findings.network.encryption import mesh_progress
 from orchestrator.validation.clusters import check_cluster_spec
 
 _CERTIFICATE_ROLES = {"admin": Role.ADMIN, "viewer": Role.VIEWER, "server": Role.SERVER}

@@ -11,9 +11,9 @@ from collections.abc import AsyncIterator
 from contextlib import aclosing
 
 import grpc
-from swarm.clock import timestamp
-from swarm.errors import NotLeader, SwarmError
-from swarm.packing import packed
+from swarm.basics.clock import timestamp
+from swarm.basics.errors import NotLeader, SwarmError
+from swarm.basics.packing import packed
 from swarm.rpc.servers import RpcServer, current_peer
 from swarm.v1 import control_pb2, types_pb2
 from swarm.v1.control_pb2_grpc import ControlStub, add_ControlServicer_to_server
@@ -32,12 +32,12 @@ from orchestrator.api.restores.calls import RestoreCalls
 from orchestrator.api.site_calls import SiteCalls
 from orchestrator.api.stacks.image_updates import ImageUpdates
 from orchestrator.api.volumes import moves
-from orchestrator.objects import backups, networks, plain
-from orchestrator.queries.lookup import find, find_network, find_node, find_task
-from orchestrator.scheduler.volumes.given import give
-from orchestrator.store import Change, Snapshot, kinds
-from orchestrator.store.hidden import without_hidden
-from orchestrator.teams.sight import hide_private
+from orchestrator.core.objects import backups, networks, plain
+from orchestrator.core.queries.lookup import find, find_network, find_node, find_task
+from orchestrator.core.scheduler.volumes.given import give
+from orchestrator.core.store import Change, Snapshot, kinds
+from orchestrator.core.store.hidden import without_hidden
+from orchestrator.core.teams.sight import hide_private
 from orchestrator.validation.clusters import check_node_spec
 from orchestrator.validation.networks import check_network_spec
 

@@ -11,13 +11,13 @@ from __future__ import annotations
 import base64
 
 import grpc
-from swarm.errors import FailedPrecondition, PermissionDenied, from_rpc
+from swarm.basics.errors import FailedPrecondition, PermissionDenied, from_rpc
 from swarm.specs.images.registries import registry_name
 from swarm.v1 import types_pb2
 from swarm.v1.node_pb2_grpc import ImagesStub
 
-from orchestrator.objects.logins import check_login_spec, check_registry
-from orchestrator.store import Snapshot, features, kinds
+from orchestrator.core.objects.logins import check_login_spec, check_registry
+from orchestrator.core.store import Snapshot, features, kinds
 
 # All logins together must fit into one message to a node.
 CHECK_TIMEOUT = 25.0  # seconds for the agent to ask a registry

@@ -1,4 +1,4 @@
-"""Lists events. `orchestrator.store.history` keeps them."""
+"""Lists events. `orchestrator.core.store.history` keeps them."""
 
 from __future__ import annotations
 
@@ -6,13 +6,13 @@ import asyncio
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mapping
 
 from google.protobuf.timestamp_pb2 import Timestamp
-from swarm.clock import seconds_of
+from swarm.basics.clock import seconds_of
 from swarm.v1 import overview_pb2
 from swarm.v1.types_pb2 import Event
 
 from orchestrator.api.listing import MAX_PAGE_BYTES, Predicate, matching
-from orchestrator.store import kinds
-from orchestrator.store.history import History
+from orchestrator.core.store import kinds
+from orchestrator.core.store.history import History
 
 
 async def list_events(

@@ -8,22 +8,22 @@ from collections import defaultdict
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 
-from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound
+from swarm.basics.ids import id_source
+from swarm.basics.names import MONITORING_STACK, STACK_LABEL
 from swarm.identity.peers import Peer
-from swarm.ids import id_source
-from swarm.names import MONITORING_STACK, STACK_LABEL
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import ForecastRequest, ForecastResponse
 
 from orchestrator.api.nodes.changes import remove_node
 from orchestrator.api.volumes.moves import follow_drain
-from orchestrator.consensus import ConsensusStatus
-from orchestrator.forecast.report import Scenario, forecast, loss_of, reboot_of, summary
-from orchestrator.queries.clones import clone_owning
-from orchestrator.queries.lookup import find_node
-from orchestrator.store import Snapshot, Update, copy_of
-from orchestrator.store.tables import node_name
-from orchestrator.teams.sight import seen_by
+from orchestrator.core.consensus import ConsensusStatus
+from orchestrator.core.queries.clones import clone_owning
+from orchestrator.core.queries.lookup import find_node
+from orchestrator.core.store import Snapshot, Update, copy_of
+from orchestrator.core.store.tables import node_name
+from orchestrator.core.teams.sight import seen_by
+from orchestrator.features.forecast.report import Scenario, forecast, loss_of, reboot_of, summary
 
 EACH = "each"
 MAX_WORK = 200_000  # see `_work`; 1000 take about 0.2 s

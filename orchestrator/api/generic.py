@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from typing import Any
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
+from swarm.basics.packing import packed
 from swarm.identity.authorization import ActionTarget, authorize
-from swarm.packing import packed
 from swarm.rpc.servers import current_peer
 from swarm.v1 import control_pb2
 
 from orchestrator.api.listing import matching, page
 from orchestrator.api.lists import COMMON_FILTERS, by_name
-from orchestrator.objects.plain import PLAIN
-from orchestrator.store import Kind, Snapshot, kinds
-from orchestrator.store.hidden import without_hidden
+from orchestrator.core.objects.plain import PLAIN
+from orchestrator.core.store import Kind, Snapshot, kinds
+from orchestrator.core.store.hidden import without_hidden
 
 
 def called(method: str, name: str) -> Kind[Any]:

@@ -14,16 +14,16 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from swarm.cancellation import run_shielded
-from swarm.clock import Clock, timestamp
+from swarm.basics.clock import Clock, timestamp
+from swarm.concurrency.cancellation import run_shielded
 from swarm.host.durable import write_atomically
 from swarm.specs.scheduling.modes import is_job
 from swarm.v1 import control_pb2
 
 from orchestrator.api.listing import fitting
-from orchestrator.controllers.progress import TaskCounts
-from orchestrator.store import Snapshot, Store
-from orchestrator.store.threads import in_thread
+from orchestrator.core.controllers.progress import TaskCounts
+from orchestrator.core.store import Snapshot, Store
+from orchestrator.core.store.threads import in_thread
 
 log = logging.getLogger(__name__)
 

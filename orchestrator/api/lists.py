@@ -15,13 +15,13 @@ from swarm.v1 import control_pb2, types_pb2
 from orchestrator.api.listing import Predicate, fitting, matcher, matching, ordered_page, page
 from orchestrator.api.progress import summarize
 from orchestrator.api.views import members
-from orchestrator.consensus import ConsensusStatus
-from orchestrator.controllers.progress import TaskCounts
-from orchestrator.controllers.stall_reason import reason_of
-from orchestrator.queries.lookup import name_of_task
-from orchestrator.store import Snapshot
-from orchestrator.store.states import is_ended, is_live, is_wanted
-from orchestrator.store.tables import node_name
+from orchestrator.core.consensus import ConsensusStatus
+from orchestrator.core.controllers.progress import TaskCounts
+from orchestrator.core.controllers.stall_reason import reason_of
+from orchestrator.core.queries.lookup import name_of_task
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import is_ended, is_live, is_wanted
+from orchestrator.core.store.tables import node_name
 
 _ROLES = {types_pb2.NODE_ROLE_MANAGER: "manager", types_pb2.NODE_ROLE_WORKER: "worker"}
 _STATES = {

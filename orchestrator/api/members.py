@@ -13,11 +13,11 @@ from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
-from swarm.errors import NotFound, ResourceExhausted
+from swarm.basics.errors import NotFound, ResourceExhausted
+from swarm.basics.names import DEFAULT_NETWORK, STACK_LABEL
 from swarm.identity.authorization import DEPLOYING_CALLS, is_member
 from swarm.identity.peers import Peer
 from swarm.images.rights import check_image
-from swarm.names import DEFAULT_NETWORK, STACK_LABEL
 from swarm.rpc.large import off_loop_if_large
 from swarm.rpc.servers import current_peer
 from swarm.specs.https.routes import take_labels
@@ -27,13 +27,11 @@ from swarm.v1.image_catalog_pb2 import PublishImageRequest, UnpublishImageReques
 from swarm.v1.types_pb2 import ServiceSpec
 
 from orchestrator.api import generic
-from orchestrator.objects import plain
-from orchestrator.queries.lookup import find
-from orchestrator.services.quotas import foreseen_obstacles
-from orchestrator.stacks.messages import from_contents, size_problem
-from orchestrator.stacks.model import CurrentObjects
-from orchestrator.store import Kind, Remove, Store, kinds
-from orchestrator.teams.admission import (
+from orchestrator.core.objects import plain
+from orchestrator.core.queries.lookup import find
+from orchestrator.core.services.quotas import foreseen_obstacles
+from orchestrator.core.store import Kind, Remove, Store, kinds
+from orchestrator.core.teams.admission import (
     check_policy,
     check_spec,
     owning_team,
@@ -41,10 +39,12 @@ from orchestrator.teams.admission import (
     stack_obstacles,
     team_specs,
 )
-from orchestrator.teams.builds import check_source, check_tag
-from orchestrator.teams.images import image_rights
-from orchestrator.teams.obstacles import refusal
-from orchestrator.teams.sight import seen_by
+from orchestrator.core.teams.builds import check_source, check_tag
+from orchestrator.core.teams.images import image_rights
+from orchestrator.core.teams.obstacles import refusal
+from orchestrator.core.teams.sight import seen_by
+from orchestrator.stacks.messages import from_contents, size_problem
+from orchestrator.stacks.model import CurrentObjects
 
 
 def with_member_checks(servicer: object, store: Store) -> object:

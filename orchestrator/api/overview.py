@@ -14,13 +14,13 @@ from typing import Any
 import grpc
 from swarm.audit.methods import TYPES
 from swarm.audit.queue import AuditQueue
-from swarm.cancellation import raise_if_cancelled
-from swarm.clock import Clock
-from swarm.errors import NotLeader, PermissionDenied, from_rpc
+from swarm.basics.clock import Clock
+from swarm.basics.errors import NotLeader, PermissionDenied, from_rpc
+from swarm.basics.ids import IdSource
+from swarm.concurrency.cancellation import raise_if_cancelled
+from swarm.concurrency.retry import Backoff, retry
 from swarm.identity.authorization import is_member
 from swarm.identity.peers import LOCAL_PEER, Peer
-from swarm.ids import IdSource
-from swarm.rpc.retry import Backoff, retry
 from swarm.rpc.servers import RpcServer, current_peer
 from swarm.v1 import dashboards_pb2, monitoring_pb2, overview_pb2, teams_pb2, traffic_pb2, types_pb2
 from swarm.v1.audit_pb2 import AuditRecord
@@ -39,24 +39,24 @@ from orchestrator.api.nodes.running import ask_what_runs
 from orchestrator.api.services.explain import explain_service
 from orchestrator.api.traffic import read_traffic
 from orchestrator.api.usage_history import read_node_usage, read_usage
-from orchestrator.consensus import Consensus, Member
-from orchestrator.controllers.progress import TaskCounts
-from orchestrator.findings import Observed, all_findings
-from orchestrator.findings.cluster.leaderless import missing_tasks
-from orchestrator.findings.cluster.managers import voters
-from orchestrator.findings.finding import STEP
-from orchestrator.findings.observer import Observer
-from orchestrator.findings.storage.backups import backup_ages
-from orchestrator.findings.teams import seen_findings
-from orchestrator.forecast.maintenance import maintenance_of
-from orchestrator.identity.membership import require_cluster
-from orchestrator.identity.monitoring import set_monitoring
-from orchestrator.notifications.notifier import Notifier
-from orchestrator.queries.lookup import find, find_node, find_service
-from orchestrator.services.quotas import team_usage
-from orchestrator.store import Snapshot, Store, Transactions, features, kinds
-from orchestrator.store.threads import in_thread
-from orchestrator.teams.sight import Sight, seen_by, seen_service_ids
+from orchestrator.core.consensus import Consensus, Member
+from orchestrator.core.controllers.progress import TaskCounts
+from orchestrator.core.identity.membership import require_cluster
+from orchestrator.core.identity.monitoring import set_monitoring
+from orchestrator.core.queries.lookup import find, find_node, find_service
+from orchestrator.core.services.quotas import team_usage
+from orchestrator.core.store import Snapshot, Store, Transactions, features, kinds
+from orchestrator.core.store.threads import in_thread
+from orchestrator.core.teams.sight import Sight, seen_by, seen_service_ids
+from orchestrator.features.findings import Observed, all_findings
+from orchestrator.features.findings.cluster.leaderless import missing_tasks
+from orchestrator.features.findings.cluster.managers import voters
+from orchestrator.features.findings.finding import STEP
+from orchestrator.features.findings.observer import Observer
+from orchestrator.features.findings.storage.backups import backup_ages
+from orchestrator.features.findings.teams import seen_findings
+from orchestrator.features.forecast.maintenance import maintenance_of
+from orchestrator.features.notifications.notifier import Notifier
 
 READ_TIMEOUT = 5.0  # seconds to confirm leadership with a majority
 RECORD_TIMEOUT = 5.0  # seconds for one attempt to record an event

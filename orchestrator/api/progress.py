@@ -1,18 +1,18 @@
-"""Converts the progress of a service to messages. `orchestrator.controllers.progress` measures it."""
+"""Converts the progress of a service to messages. `orchestrator.core.controllers.progress` measures it."""
 
 from __future__ import annotations
 
-from swarm.clock import duration
-from swarm.names import STACK_LABEL
+from swarm.basics.clock import duration
+from swarm.basics.names import STACK_LABEL
 from swarm.v1 import control_pb2, types_pb2
 from swarm.v1.stacks_pb2 import RELEASE_STATE_SUPERSEDED
 from swarm.v1.traffic_pb2 import Traffic
 
 from orchestrator.api.listing import fitting
-from orchestrator.controllers.own_progress import measure_own
-from orchestrator.controllers.progress import RolloutProgress, TaskCounts, measure, measure_canary
-from orchestrator.services.edits import change_at, change_by
-from orchestrator.store import Snapshot
+from orchestrator.core.controllers.own_progress import measure_own
+from orchestrator.core.controllers.progress import RolloutProgress, TaskCounts, measure, measure_canary
+from orchestrator.core.services.edits import change_at, change_by
+from orchestrator.core.store import Snapshot
 
 MAX_TASKS = 2000  # in one message; failed and pending tasks come first
 

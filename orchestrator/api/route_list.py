@@ -5,17 +5,17 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from functools import cache
 
-from swarm.clock import timestamp
+from swarm.basics.clock import timestamp
 from swarm.identity.peers import Peer
 from swarm.specs.https.console import CONSOLE_ID
 from swarm.specs.https.routes import default_port, route_name
 from swarm.v1.control_pb2 import ListRequest, ListRoutesResponse, RouteSummary
 
 from orchestrator.api.listing import Predicate, matching, ordered_page
-from orchestrator.https.state import CertificateState, certificate_state
-from orchestrator.https.upkeep import deciding_routes
-from orchestrator.store import Snapshot
-from orchestrator.teams.sight import seen_routed
+from orchestrator.core.store import Snapshot
+from orchestrator.core.teams.sight import seen_routed
+from orchestrator.features.https.state import CertificateState, certificate_state
+from orchestrator.features.https.upkeep import deciding_routes
 
 _FILTERS: Mapping[str, Predicate[RouteSummary]] = {
     "name": lambda summary, value: summary.name.startswith(value),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from swarm.errors import AlreadyExists, FailedPrecondition, NotFound
+from swarm.basics.errors import AlreadyExists, FailedPrecondition, NotFound
 from swarm.host.labs import in_lab
 from swarm.rpc.servers import current_peer
 from swarm.specs.https.console import console_spec
@@ -17,15 +17,15 @@ from swarm.v1.site_certificates_pb2 import SiteCertificate, SiteProblem
 
 from orchestrator.api.calls import Calls, Context, require_written
 from orchestrator.api.route_list import list_routes
-from orchestrator.https import internal_ca, orders, staging
-from orchestrator.https.issuers import directory_of
-from orchestrator.identity.membership import require_cluster
-from orchestrator.queries.proxies import proxy_nodes
-from orchestrator.queries.routes import all_routed
-from orchestrator.services.routes import check_routes
-from orchestrator.store import Snapshot, kinds
-from orchestrator.store.hidden import without_hidden
-from orchestrator.store.tables import node_name
+from orchestrator.core.identity.membership import require_cluster
+from orchestrator.core.queries.proxies import proxy_nodes
+from orchestrator.core.queries.routes import all_routed
+from orchestrator.core.services.routes import check_routes
+from orchestrator.core.store import Snapshot, kinds
+from orchestrator.core.store.hidden import without_hidden
+from orchestrator.core.store.tables import node_name
+from orchestrator.features.https import internal_ca, orders, staging
+from orchestrator.features.https.issuers import directory_of
 from orchestrator.validation.acme import OFF
 
 

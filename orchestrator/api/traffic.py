@@ -7,16 +7,16 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from swarm.errors import SwarmError
-from swarm.traffic import PLACEHOLDER, WINDOW, add_service
+from swarm.basics.errors import SwarmError
+from swarm.rules.traffic import PLACEHOLDER, WINDOW, add_service
 from swarm.v1.traffic_pb2 import Traffic, TrafficRequest
 from swarm.v1.traffic_pb2_grpc import NodeProxyStub
 from swarm.v1.types_pb2 import Node
 
 from orchestrator.api.nodes.agents import AgentChannel, Answer, call_agents
-from orchestrator.queries.proxies import proxy_nodes
-from orchestrator.store import Snapshot
-from orchestrator.store.tables import node_name
+from orchestrator.core.queries.proxies import proxy_nodes
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.tables import node_name
 
 TIMEOUT = 2.0  # seconds for one proxy
 

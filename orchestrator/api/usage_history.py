@@ -5,16 +5,16 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable
 
-from swarm.errors import SwarmError
+from swarm.basics.errors import SwarmError
 from swarm.monitoring.usage import PERIOD, WHOLE_HOST, summed
 from swarm.rpc import reads
 from swarm.v1.monitoring_pb2 import UsageHistory, UsageHistoryRequest
 from swarm.v1.types_pb2 import Node, Service
 
 from orchestrator.api.nodes.reads import AgentReader
-from orchestrator.queries.proxies import proxy_nodes
-from orchestrator.store import Snapshot
-from orchestrator.store.tables import node_name
+from orchestrator.core.queries.proxies import proxy_nodes
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.tables import node_name
 
 TIMEOUT = 3.0  # seconds for one node
 SAMPLING = 5.0  # seconds after the end of a period in which only some nodes may have its point

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from swarm.v1 import control_pb2, types_pb2
 
-from orchestrator.consensus import ConsensusStatus
-from orchestrator.store import Events, Snapshot, Watch, kinds
+from orchestrator.core.consensus import ConsensusStatus
+from orchestrator.core.store import Events, Snapshot, Watch, kinds
 
 
 def info(snapshot: Snapshot, status: ConsensusStatus, node_id: str, version: str) -> control_pb2.GetInfoResponse:

@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
-from swarm.errors import NotFound, Unavailable
+from swarm.basics.errors import NotFound, Unavailable
 from swarm.host.restic import DATA_TIMEOUT, METADATA_TIMEOUT
 from swarm.rpc.streams import converse
 from swarm.v1 import node_pb2
@@ -17,8 +17,8 @@ from swarm.v1.types_pb2 import Node, RouteCheck, VolumeSpec
 
 from orchestrator.api.nodes.agents import AgentChannel, call_agent
 from orchestrator.api.volumes.on_nodes import REMOVE_TIMEOUT
-from orchestrator.delivery.clones.keeping import ChooseImages, OnProgress
-from orchestrator.store.tables import node_name
+from orchestrator.core.store.tables import node_name
+from orchestrator.features.delivery.clones.keeping import ChooseImages, OnProgress
 
 CALL_TIMEOUT = 30.0  # seconds
 

@@ -12,20 +12,20 @@ from collections.abc import Iterator
 from dataclasses import KW_ONLY, dataclass
 from functools import partial
 
-from swarm.clock import Clock, seconds_of
-from swarm.errors import SwarmError
+from swarm.basics.clock import Clock, seconds_of
+from swarm.basics.errors import SwarmError
+from swarm.concurrency.task_groups import first_failure
 from swarm.host.restic import DATA_TIMEOUT, Restic
-from swarm.rpc.task_groups import first_failure
 from swarm.v1.node_pb2 import CheckBackupsRequest
 from swarm.v1.node_pb2_grpc import NodeVolumesStub
 from swarm.v1.types_pb2 import Cluster, ReadBack, Volume
 
 from orchestrator.api.nodes.agents import AgentChannel, call_agent
 from orchestrator.backups.jobs import PERIOD, Job, run_jobs
-from orchestrator.controllers.volumes import read_back
-from orchestrator.controllers.volumes.backups import RETRY, Subject, repository_of, subjects
-from orchestrator.controllers.volumes.read_back import PARTS, progress_of
-from orchestrator.store import Change, Snapshot, Store, Transactions, Update, copy_of, kinds
+from orchestrator.core.controllers.volumes import read_back
+from orchestrator.core.controllers.volumes.backups import RETRY, Subject, repository_of, subjects
+from orchestrator.core.controllers.volumes.read_back import PARTS, progress_of
+from orchestrator.core.store import Change, Snapshot, Store, Transactions, Update, copy_of, kinds
 
 log = logging.getLogger(__name__)
 

@@ -12,23 +12,23 @@ from dataclasses import dataclass
 from functools import partial
 
 from swarm.audit.calls import acting_for
-from swarm.errors import DeadlineExceeded, SwarmError
-from swarm.names import SNAPSHOT_LABEL
-from swarm.rpc.task_groups import first_failure
+from swarm.basics.errors import DeadlineExceeded, SwarmError
+from swarm.basics.names import SNAPSHOT_LABEL
+from swarm.concurrency.supervision import ROUTINE, Supervisor
+from swarm.concurrency.task_groups import first_failure
 from swarm.specs.syntax import wording
-from swarm.supervision import ROUTINE, Supervisor
 from swarm.v1.node_pb2 import CloneVolumesRequest, CloneVolumesResponse
 from swarm.v1.stacks_pb2 import RELEASE_STATE_FAILED, Release
 from swarm.v1.types_pb2 import Node
 
-from orchestrator.delivery.clones.keeping import Nodes
-from orchestrator.delivery.releases.carrying import Carrier
-from orchestrator.delivery.releases.history import Commits, end, saved
-from orchestrator.objects.snapshots import are_snapshots_due, plan_snapshots
-from orchestrator.store import Snapshot, copy_of, kinds
-from orchestrator.store.jobs import Job, run_jobs
-from orchestrator.store.tables import node_name
-from orchestrator.store.threads import in_thread
+from orchestrator.core.objects.snapshots import are_snapshots_due, plan_snapshots
+from orchestrator.core.store import Snapshot, copy_of, kinds
+from orchestrator.core.store.jobs import Job, run_jobs
+from orchestrator.core.store.tables import node_name
+from orchestrator.core.store.threads import in_thread
+from orchestrator.features.delivery.clones.keeping import Nodes
+from orchestrator.features.delivery.releases.carrying import Carrier
+from orchestrator.features.delivery.releases.history import Commits, end, saved
 
 
 @dataclass

@@ -16,13 +16,13 @@ from functools import partial
 from typing import TypeVar
 
 from swarm.audit.calls import acting_for
-from swarm.cancellation import raise_if_cancelled, run_shielded
-from swarm.errors import Conflict, DeadlineExceeded, OutcomeUnknown, SwarmError, Unavailable
+from swarm.basics.errors import Conflict, DeadlineExceeded, OutcomeUnknown, SwarmError, Unavailable
+from swarm.concurrency.cancellation import raise_if_cancelled, run_shielded
+from swarm.concurrency.retry import Backoff, retry
+from swarm.concurrency.supervision import Supervisor
+from swarm.concurrency.task_groups import first_failure
 from swarm.host.restic import DATA_TIMEOUT
-from swarm.rpc.retry import Backoff, retry
 from swarm.rpc.streams import converse
-from swarm.rpc.task_groups import first_failure
-from swarm.supervision import Supervisor
 from swarm.v1.control_pb2 import VolumeTransfer
 from swarm.v1.node_pb2_grpc import NodeVolumesStub
 from swarm.v1.stacks_pb2 import Stack, StackRestore
@@ -31,15 +31,15 @@ from orchestrator.api.calls import CONFLICTS
 from orchestrator.api.nodes.agents import AgentChannel, call_agent
 from orchestrator.api.restores import steps
 from orchestrator.api.restores.trial import try_restore
-from orchestrator.controllers.volumes.backups import repository_of
-from orchestrator.delivery.releases.carrying import Carrier
-from orchestrator.delivery.releases.history import Commits
-from orchestrator.objects.backups import backed_up
-from orchestrator.queries.lookup import find_node
-from orchestrator.queries.restores import is_running
-from orchestrator.store import Snapshot, kinds
-from orchestrator.store.jobs import Job, run_jobs
-from orchestrator.store.threads import in_thread
+from orchestrator.core.controllers.volumes.backups import repository_of
+from orchestrator.core.objects.backups import backed_up
+from orchestrator.core.queries.lookup import find_node
+from orchestrator.core.queries.restores import is_running
+from orchestrator.core.store import Snapshot, kinds
+from orchestrator.core.store.jobs import Job, run_jobs
+from orchestrator.core.store.threads import in_thread
+from orchestrator.features.delivery.releases.carrying import Carrier
+from orchestrator.features.delivery.releases.history import Commits
 
 log = logging.getLogger(__name__)
 

@@ -16,22 +16,22 @@ from dataclasses import KW_ONLY, dataclass
 from functools import partial
 from pathlib import Path
 
-from swarm.clock import Clock, timestamp
-from swarm.errors import Conflict, ResourceExhausted, SwarmError
+from swarm.basics.clock import Clock, timestamp
+from swarm.basics.errors import Conflict, ResourceExhausted, SwarmError
+from swarm.basics.names import SNAPSHOT_IMAGES_SUFFIX
 from swarm.host.restic import Restic
-from swarm.names import SNAPSHOT_IMAGES_SUFFIX
+from swarm.rules.volume_versions import of_latest
 from swarm.specs.storage.backup_sets import kept_sets
 from swarm.v1.control_pb2 import Backup, BackupRepository
 from swarm.v1.node_pb2_grpc import NodeVolumesStub
 from swarm.v1.types_pb2 import NODE_STATE_READY, BackupPlan, BackupSet, BackupStatus, Cluster, Contents, Volume
-from swarm.volume_versions import of_latest
 
 from orchestrator.api.nodes.agents import AgentChannel, call_agent
 from orchestrator.backups.jobs import PERIOD, Job, run_jobs
 from orchestrator.backups.sets import Attempt, BackupSets
-from orchestrator.controllers.volumes.backup_dates import next_date
-from orchestrator.controllers.volumes.backup_sets import DueSet, due_sets
-from orchestrator.controllers.volumes.backups import (
+from orchestrator.core.controllers.volumes.backup_dates import next_date
+from orchestrator.core.controllers.volumes.backup_sets import DueSet, due_sets
+from orchestrator.core.controllers.volumes.backups import (
     Subject,
     due_at,
     is_state_outdated,
@@ -40,8 +40,8 @@ from orchestrator.controllers.volumes.backups import (
     repository_of,
     secret_id,
 )
-from orchestrator.scheduler.volumes.contents import awaited_node, has_unknown_backups, not_given
-from orchestrator.store import Change, Snapshot, Store, Transactions, Update, copy_of, kinds
+from orchestrator.core.scheduler.volumes.contents import awaited_node, has_unknown_backups, not_given
+from orchestrator.core.store import Change, Snapshot, Store, Transactions, Update, copy_of, kinds
 
 log = logging.getLogger(__name__)
 

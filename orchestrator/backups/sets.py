@@ -8,25 +8,25 @@ from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple
 
-from swarm.clock import Clock, timestamp
-from swarm.errors import FailedPrecondition, SwarmError, Unavailable, kind_named
-from swarm.feature_levels import BACKUP_SETS, level_of_node
+from swarm.basics.clock import Clock, timestamp
+from swarm.basics.errors import FailedPrecondition, SwarmError, Unavailable, kind_named
 from swarm.host.restic import DATA_TIMEOUT
 from swarm.rpc.streams import converse
+from swarm.rules.feature_levels import BACKUP_SETS, level_of_node
 from swarm.v1.control_pb2 import Backup, BackupRepository
 from swarm.v1.node_pb2 import BackUpTogetherRequest, BackUpTogetherResponse
 from swarm.v1.node_pb2_grpc import NodeVolumesStub
 from swarm.v1.types_pb2 import BackupSet, Node, Volume
 
 from orchestrator.api.nodes.agents import AgentChannel, call_agent
-from orchestrator.controllers.volumes.backup_dates import next_date
-from orchestrator.controllers.volumes.backup_sets import DueSet, has_sets
-from orchestrator.controllers.volumes.backups import repository_of
-from orchestrator.delivery.releases.contents import captured, drift, stack_of
+from orchestrator.core.controllers.volumes.backup_dates import next_date
+from orchestrator.core.controllers.volumes.backup_sets import DueSet, has_sets
+from orchestrator.core.controllers.volumes.backups import repository_of
+from orchestrator.core.store import Snapshot, Store
+from orchestrator.core.store.tables import node_name
+from orchestrator.core.store.threads import in_thread
+from orchestrator.features.delivery.releases.contents import captured, drift, stack_of
 from orchestrator.stacks.states import has_run
-from orchestrator.store import Snapshot, Store
-from orchestrator.store.tables import node_name
-from orchestrator.store.threads import in_thread
 
 
 class Outcome(NamedTuple):

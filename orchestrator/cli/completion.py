@@ -83,7 +83,7 @@ def containers_and_services(ctx: typer.Context, incomplete: str) -> list[str]:
 
 def _names(client: Session, kind: str) -> Iterable[str]:
     """`image`: the images of the cluster's services. `constraint`: the constraints that at least one node meets now."""
-    from swarm.packing import unpacked
+    from swarm.basics.packing import unpacked
     from swarm.v1.control_pb2 import ListRequest
 
     def first_page(method: Callable[[Any], Any], kind: str = "") -> Any:

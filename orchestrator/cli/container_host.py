@@ -10,7 +10,7 @@ from collections.abc import Callable
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, cast
 
-from swarm.names import NODE_METADATA_KEY
+from swarm.basics.names import NODE_METADATA_KEY
 
 if TYPE_CHECKING:
     import grpc
@@ -82,14 +82,14 @@ class ContainerHost:
         return lambda channel: make_stub(_ToNode(channel, self.node) if self.node else channel)
 
     def has_defaults(self, level: int) -> bool:
-        """See `swarm.feature_levels.has_defaults`. A worker's own daemon knows them too. A host in no swarm has none."""
+        """See `swarm.rules.feature_levels.has_defaults`. A worker's own daemon knows them too. A host in no swarm has none."""
         if self._is_here:
             from swarm.v1.node_pb2 import GetStateRequest
             from swarm.v1.node_pb2_grpc import LocalNodeStub
 
             state = self.session.daemon(LocalNodeStub).call(lambda stub: stub.GetState, GetStateRequest())
             return bool(state.defaults_level >= level)
-        from swarm.feature_levels import has_defaults
+        from swarm.rules.feature_levels import has_defaults
         from swarm.v1.control_pb2 import GetClusterRequest
 
         return has_defaults(
@@ -108,7 +108,7 @@ def container_named(session: Session, node: str, reference: str) -> tuple[Contai
 
     The name of a service takes precedence over the beginning of a container's id.
     Raises SwarmError if `node` is given and does not have it, or if there is no manager to look for a task."""
-    from swarm.errors import NotFound, SwarmError
+    from swarm.basics.errors import NotFound, SwarmError
 
     host = ContainerHost(session, node)
     if node:
@@ -127,7 +127,7 @@ def container_named(session: Session, node: str, reference: str) -> tuple[Contai
 
 def _is_service(session: Session, name: str) -> bool:
     """Whether a service has exactly this name. False if no manager responds."""
-    from swarm.errors import SwarmError
+    from swarm.basics.errors import SwarmError
     from swarm.v1.control_pb2 import GetRequest
 
     if not session.has_managers:
@@ -141,7 +141,7 @@ def _is_service(session: Session, name: str) -> bool:
 
 def check_running(container: LocalContainer) -> None:
     """Raises FailedPrecondition."""
-    from swarm.errors import FailedPrecondition
+    from swarm.basics.errors import FailedPrecondition
 
     from orchestrator.docker.containers import is_up
 
@@ -175,7 +175,7 @@ class _ToNode:
 
 def session_caller(client: Session, opening: Opening, node: str) -> Caller[InsideStub]:
     """The caller that can open the session. Replaces the name of a container by its id."""
-    from swarm.errors import InvalidArgument
+    from swarm.basics.errors import InvalidArgument
 
     found = container_named(client, node, opening.reference)
     if found is None:

@@ -13,7 +13,7 @@ from orchestrator.client import labs
 from orchestrator.client.target import Target
 
 if TYPE_CHECKING:
-    from swarm.errors import SwarmError
+    from swarm.basics.errors import SwarmError
     from swarm.v1.control_pb2 import Filter, Replica
     from swarm.v1.control_pb2_grpc import ControlStub
 
@@ -124,7 +124,7 @@ def filters(words: Iterable[str] | None) -> list[Filter]:
 
 def one_of(known: Mapping[str, T], word: str, flag: str) -> T:
     """The value of a flag's word. Raises InvalidArgument."""
-    from swarm.errors import InvalidArgument
+    from swarm.basics.errors import InvalidArgument
 
     if word not in known:
         raise InvalidArgument(f"{flag} {word!r} is not known; write one of {', '.join(known)}")
@@ -133,7 +133,7 @@ def one_of(known: Mapping[str, T], word: str, flag: str) -> T:
 
 def for_each(references: Iterable[str], action: Callable[[str], None]) -> None:
     """Calls `action` for each reference, and continues after errors. Then exits with the exit code of the first error."""
-    from swarm.errors import SwarmError
+    from swarm.basics.errors import SwarmError
 
     from orchestrator.cli.formatting import output
 

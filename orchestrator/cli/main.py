@@ -3,7 +3,7 @@
 To start quickly, this module imports only what every command needs. The commands are in `orchestrator.cli.commands` and are
 imported when they run (`lazy`). gRPC is imported for the first call, and rich only for output to a terminal.
 
-Every error results in one sentence on stderr and an exit code from `swarm.errors` (docs/reference/exit-codes.md).
+Every error results in one sentence on stderr and an exit code from `swarm.basics.errors` (docs/reference/exit-codes.md).
 `SWARMCTL_DEBUG=1` adds the traceback.
 """
 
@@ -543,7 +543,7 @@ def _report(error: Exception, fail: Callable[[str, int], int]) -> int:
         sys.stderr.write(visible(text.getvalue()))
         return int(getattr(error, "exit_code", EXIT_USAGE))
     # No import is necessary: if the error is a SwarmError, its module is loaded already.
-    errors = sys.modules.get("swarm.errors")
+    errors = sys.modules.get("swarm.basics.errors")
     if errors is not None and isinstance(error, errors.SwarmError):
         return fail(str(error), error.exit_code)
     if isinstance(error, UnicodeEncodeError) and error.encoding == "utf-8":  # an argument contains invalid UTF-8

@@ -15,9 +15,9 @@ from typing import Any
 import grpc
 from google.protobuf.message import Message
 from swarm.audit.accounts import Account, own_account
-from swarm.cancellation import raise_if_cancelled
-from swarm.errors import SwarmError, Unauthenticated, Unavailable, from_rpc
-from swarm.names import MANAGER_TLS_NAME
+from swarm.basics.errors import SwarmError, Unauthenticated, Unavailable, from_rpc
+from swarm.basics.names import MANAGER_TLS_NAME
+from swarm.concurrency.cancellation import raise_if_cancelled
 from swarm.rpc.channels import open_channel, open_local
 from swarm.rpc.streams import start_call
 

@@ -8,9 +8,9 @@ from collections.abc import AsyncIterable, AsyncIterator, Callable
 from contextlib import suppress
 from typing import Protocol
 
-from swarm.cancellation import cancel_and_wait
-from swarm.errors import SwarmError
-from swarm.pulse import Pulse
+from swarm.basics.errors import SwarmError
+from swarm.concurrency.cancellation import cancel_and_wait
+from swarm.concurrency.pulse import Pulse
 from swarm.rpc.conversation import OUTPUT
 from swarm.v1 import inside_pb2 as inside
 

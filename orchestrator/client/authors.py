@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from swarm.errors import SwarmError
+from swarm.basics.errors import SwarmError
 from swarm.v1.control_pb2 import Filter
 from swarm.v1.overview_pb2 import ListAuditRequest
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 import grpc
 from swarm.audit.accounts import own_account
-from swarm.errors import (
+from swarm.basics.errors import (
     CertificateOutdated,
     FailedPrecondition,
     InvalidArgument,
@@ -24,9 +24,9 @@ from swarm.errors import (
     Unavailable,
     from_rpc,
 )
-from swarm.feature_levels import FIRST, check_managers, needed_level
-from swarm.names import MANAGER_TLS_NAME
+from swarm.basics.names import MANAGER_TLS_NAME
 from swarm.rpc.channels import open_blocking_channel, open_blocking_local
+from swarm.rules.feature_levels import FIRST, check_managers, needed_level
 
 from orchestrator.client import labs
 from orchestrator.client.failover import (
@@ -71,7 +71,7 @@ class Caller(Generic[StubT]):
         on_retry: Callable[[str], None] | None = None,
     ) -> None:
         """With `stale`, any manager may serve reads from its replica. `level` fetches the swarm's feature level, because
-        older managers would drop fields of newer requests (`swarm.feature_levels`). `on_retry` gets a notice for
+        older managers would drop fields of newer requests (`swarm.rules.feature_levels`). `on_retry` gets a notice for
         the user if a call has to wait."""
         self._endpoints = endpoints
         self._make_stub = make_stub

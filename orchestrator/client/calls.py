@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 if TYPE_CHECKING:
     import grpc
-    from swarm.errors import SwarmError
+    from swarm.basics.errors import SwarmError
     from swarm.v1.control_pb2 import Filter, ListRequest, ListTasksResponse
     from swarm.v1.control_pb2_grpc import ControlStub
 
@@ -94,7 +94,7 @@ def task_pages(managers: Caller[ControlStub], filters: Sequence[Filter]) -> Iter
 def retry_conflicts(attempt: Callable[[], T], *also: type[SwarmError]) -> T:
     """Calls `attempt`, which reads, changes and writes an object. Repeats it if another client wrote the object
     meanwhile. `also`: other errors that mean this."""
-    from swarm.errors import Conflict
+    from swarm.basics.errors import Conflict
 
     for _ in range(MAX_CONFLICTS - 1):
         with suppress(Conflict, *also):

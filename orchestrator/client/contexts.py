@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound
 
 DEFAULT = "default"  # this host, or a lab on it; it has no file
 VARIABLE = "SWARM_CONTEXT"

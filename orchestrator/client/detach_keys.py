@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 
 _CONTROL_CHARACTERS = "@[\\]^_"
 

@@ -6,7 +6,7 @@ manager and resumes the session. No byte is lost or repeated.
 
 from __future__ import annotations
 
-from swarm.errors import Unavailable
+from swarm.basics.errors import Unavailable
 from swarm.rpc import conversation as frames
 from swarm.rpc.conversation import MAX_CONTENT, Conversation, Frame
 from swarm.v1 import inside_pb2 as inside

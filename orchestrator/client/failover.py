@@ -25,7 +25,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from swarm.errors import (
+from swarm.basics.errors import (
     KIND_METADATA_KEY,
     CertificateOutdated,
     DeadlineExceeded,
@@ -38,8 +38,8 @@ from swarm.errors import (
     connection_reason,
     from_rpc,
 )
-from swarm.ids import IdSource, id_source
-from swarm.rpc.retry import Backoff
+from swarm.basics.ids import IdSource, id_source
+from swarm.concurrency.retry import Backoff
 
 from orchestrator.client.target import THIS_HOST, Endpoint
 

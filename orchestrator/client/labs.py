@@ -17,12 +17,12 @@ from typing import TYPE_CHECKING, Any
 from orchestrator.client import sudo
 
 if TYPE_CHECKING:
-    from swarm.errors import FailedPrecondition, NotFound
+    from swarm.basics.errors import FailedPrecondition, NotFound
 
 RUN_ROOT = Path("/run/swarm-lab")
 DEFAULT_LAB = "default"
 DESCRIPTION = "lab.json"
-NODE_SOCKET = "swarmd.sock"  # same as in swarm.names, which is slow to import
+NODE_SOCKET = "swarmd.sock"  # same as in swarm.basics.names, which is slow to import
 CONNECT_TIMEOUT = 1.0
 
 in_use = ContextVar("lab", default="")  # the lab to which the running command talks
@@ -45,7 +45,7 @@ def read_hosts(name: str, root: Path | None = None) -> list[dict[str, Any]]:
     except FileNotFoundError as error:
         raise no_lab(name, root) from error
     except (ValueError, KeyError, TypeError) as error:
-        from swarm.errors import InvalidArgument
+        from swarm.basics.errors import InvalidArgument
 
         raise InvalidArgument(
             f"{path} cannot be understood ({error}); `{command('down', name)}` and `lab up` write it again"
@@ -70,7 +70,7 @@ def implied(root: Path | None = None, *, flag: str = "--lab") -> str | None:
     if len(there) > 1:
         there = [name for name in there if answering(_hosts_or_none(name, root))] or there
     if len(there) > 1:
-        from swarm.errors import FailedPrecondition
+        from swarm.basics.errors import FailedPrecondition
 
         raise FailedPrecondition(
             f"there are several labs on this machine: {', '.join(there)}; say which with {flag} NAME or SWARM_LAB"
@@ -80,7 +80,7 @@ def implied(root: Path | None = None, *, flag: str = "--lab") -> str | None:
 
 def no_lab(name: str, root: Path | None = None) -> NotFound:
     """The error if no lab has this name."""
-    from swarm.errors import NotFound
+    from swarm.basics.errors import NotFound
 
     others = described(root)
     there = f" (there is {', '.join(others)})" if others else ""
@@ -89,14 +89,14 @@ def no_lab(name: str, root: Path | None = None) -> NotFound:
 
 def no_host(lab: str, host: str, known: Iterable[str]) -> NotFound:
     """The error if the lab has no host with this name."""
-    from swarm.errors import NotFound
+    from swarm.basics.errors import NotFound
 
     return NotFound(f"lab {lab!r} has no host {host!r}; its hosts are {', '.join(known)}")
 
 
 def not_running(lab: str, host: str) -> FailedPrecondition:
     """The error if the host is powered off."""
-    from swarm.errors import FailedPrecondition
+    from swarm.basics.errors import FailedPrecondition
 
     return FailedPrecondition(
         f"host {host!r} of lab {lab!r} is not running; boot it with `{command('start', lab, host)}`"
@@ -130,7 +130,7 @@ def sudo_advice() -> str:
 
 
 def _hosts_or_none(name: str, root: Path | None) -> list[dict[str, Any]]:
-    from swarm.errors import SwarmError
+    from swarm.basics.errors import SwarmError
 
     try:
         return read_hosts(name, root)

@@ -7,9 +7,9 @@ from contextlib import suppress
 from copy import deepcopy
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from swarm.errors import FailedPrecondition, NotFound
-from swarm.log_lines import Line, LineReader
-from swarm.packing import packed, unpacked
+from swarm.basics.errors import FailedPrecondition, NotFound
+from swarm.basics.packing import packed, unpacked
+from swarm.rules.log_lines import Line, LineReader
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 

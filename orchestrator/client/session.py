@@ -7,8 +7,8 @@ from contextlib import closing, suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, cast
 
-from swarm.addresses import split_address
-from swarm.errors import FailedPrecondition, SwarmError, Unavailable
+from swarm.basics.errors import FailedPrecondition, SwarmError, Unavailable
+from swarm.network.addresses import split_address
 
 from orchestrator.client import labs
 from orchestrator.client.caller import Caller, StubT

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from swarm.errors import FailedPrecondition, InvalidArgument, Unavailable
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, Unavailable
 
 TIMEOUT = 30  # seconds for the host to respond; it does not limit a password prompt
 FAILED = 255  # the exit code of ssh for its own errors

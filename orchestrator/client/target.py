@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from swarm.addresses import join_address
+from swarm.network.addresses import join_address
 
 from orchestrator.client import labs
 from orchestrator.client.labs import NODE_SOCKET
@@ -196,6 +196,6 @@ def _exists(path: Path) -> bool:
 
 
 def _invalid(sentence: str) -> Exception:
-    from swarm.errors import InvalidArgument
+    from swarm.basics.errors import InvalidArgument
 
     return InvalidArgument(sentence)

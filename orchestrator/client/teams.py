@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from swarm.errors import FailedPrecondition, InvalidArgument, PermissionDenied
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, PermissionDenied
 from swarm.specs.teams.ownership import owns_name
 from swarm.v1.teams_pb2 import TeamSpec
 

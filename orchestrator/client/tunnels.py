@@ -20,8 +20,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
-from swarm.errors import FailedPrecondition, InvalidArgument, Unavailable
-from swarm.names import CONTROL_SOCKET, NODE_SOCKET
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, Unavailable
+from swarm.basics.names import CONTROL_SOCKET, NODE_SOCKET
 
 from orchestrator.client import ssh
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from swarm.addresses import split_address
-from swarm.errors import FailedPrecondition, SwarmError, is_unknown_method
-from swarm.feature_levels import FINISH_UPGRADE, USER_LOGINS
+from swarm.basics.errors import FailedPrecondition, SwarmError, is_unknown_method
+from swarm.network.addresses import split_address
+from swarm.rules.feature_levels import FINISH_UPGRADE, USER_LOGINS
 from swarm.v1 import control_pb2 as control
 from swarm.v1.types_pb2 import Cluster
 from swarm.v1.users_pb2 import Access, ListAccessRequest, UserSpec

@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable
 from typing import Generic, TypeVar
 
-from swarm.errors import SwarmError
+from swarm.basics.errors import SwarmError
 
 log = logging.getLogger(__name__)
 

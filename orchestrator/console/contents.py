@@ -7,7 +7,7 @@ from contextlib import closing
 from functools import lru_cache
 from typing import TYPE_CHECKING, TypeVar
 
-from swarm.errors import NotFound, PermissionDenied
+from swarm.basics.errors import NotFound, PermissionDenied
 from swarm.v1.monitoring_pb2 import UsageHistory
 
 from orchestrator.client.objects import network_names

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
-from swarm.clock import seconds_of
+from swarm.basics.clock import seconds_of
 from swarm.v1.control_pb2 import HealthPoint
 
 from orchestrator.console.markup import Markup, tag

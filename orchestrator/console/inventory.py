@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from swarm.names import STACK_LABEL
+from swarm.basics.names import STACK_LABEL
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2 as types

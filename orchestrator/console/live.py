@@ -12,7 +12,7 @@ import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 from typing import Any, NamedTuple
 
-from swarm.errors import SwarmError, Unavailable
+from swarm.basics.errors import SwarmError, Unavailable
 
 from orchestrator.console.markup import Markup, Page, tag
 

@@ -9,9 +9,9 @@ from datetime import UTC, datetime
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
-from swarm.clock import rfc3339_fixed, timestamp
-from swarm.errors import InvalidArgument, NotFound, SwarmError
-from swarm.log_lines import Line
+from swarm.basics.clock import rfc3339_fixed, timestamp
+from swarm.basics.errors import InvalidArgument, NotFound, SwarmError
+from swarm.rules.log_lines import Line
 from swarm.v1 import control_pb2 as control
 
 from orchestrator.client.objects import resumed_logs

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from html import escape
 
-from swarm.escaping import visible
+from swarm.text.escaping import visible
 
 _SEPARATORS = re.compile(r"(?<=[_/:])(?=\w)|(?=\.)")
 _TIME_STYLES = {

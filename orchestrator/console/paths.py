@@ -6,7 +6,7 @@ import re
 from collections.abc import Mapping
 from urllib.parse import urlencode
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 
 FRONT = "./"
 

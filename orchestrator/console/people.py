@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from swarm.errors import SwarmError, is_unknown_method
+from swarm.basics.errors import SwarmError, is_unknown_method
 from swarm.specs.teams.ownership import owns_name
 from swarm.v1.control_pb2 import ServiceSummary
 from swarm.v1.teams_pb2 import ListTeamUsageRequest, TeamSpec, TeamUsage

@@ -11,8 +11,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple
 
-from swarm.errors import FailedPrecondition, NotFound, Unavailable
-from swarm.names import DEFAULT_NETWORK, PREDEFINED_NETWORKS, STACK_LABEL
+from swarm.basics.errors import FailedPrecondition, NotFound, Unavailable
+from swarm.basics.names import DEFAULT_NETWORK, PREDEFINED_NETWORKS, STACK_LABEL
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import overview_pb2 as overview
 from swarm.v1 import types_pb2 as types

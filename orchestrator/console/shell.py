@@ -10,10 +10,10 @@ import re
 from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing, suppress
 
-from swarm.cancellation import cancel_and_wait
-from swarm.errors import InvalidArgument, SwarmError
-from swarm.escaping import visible
+from swarm.basics.errors import InvalidArgument, SwarmError
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.http.messages import Stream
+from swarm.text.escaping import visible
 from swarm.v1 import inside_pb2 as inside
 from swarm.v1.control_pb2 import GetInfoRequest
 from swarm.v1.control_pb2_grpc import ControlStub

@@ -12,7 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 from urllib.parse import parse_qsl, urlencode
 
-from swarm.errors import (
+from swarm.basics.errors import (
     DeadlineExceeded,
     InternalError,
     InvalidArgument,

@@ -6,10 +6,10 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from swarm.errors import FailedPrecondition, Unavailable
-from swarm.names import and_more
+from swarm.basics.errors import FailedPrecondition, Unavailable
+from swarm.basics.names import and_more
+from swarm.rules.traffic import count, errors, summary, total
 from swarm.specs.https.routes import route_name
-from swarm.traffic import count, errors, summary, total
 from swarm.v1 import types_pb2 as types
 from swarm.v1.traffic_pb2 import Responses, ServiceTraffic, Traffic, TrafficRequest
 

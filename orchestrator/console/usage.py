@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple
 
-from swarm.errors import FailedPrecondition, SwarmError
+from swarm.basics.errors import FailedPrecondition, SwarmError
 from swarm.v1 import inside_pb2 as inside
 from swarm.v1.monitoring_pb2 import UsageHistory, UsageHistoryRequest
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Sequence
 
-from swarm.errors import InvalidArgument
-from swarm.filters import Filters
+from swarm.basics.errors import InvalidArgument
+from swarm.rules.filters import Filters
 from swarm.v1.build_cache_pb2 import BuildCacheRecord
 
 from orchestrator.docker.parts import Json

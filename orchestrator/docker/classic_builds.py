@@ -6,7 +6,7 @@ import codecs
 import re
 from collections.abc import Iterator, Sequence
 
-from swarm.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition
 from swarm.http.messages import Pairs
 from swarm.v1.builds_pb2 import StepProgress
 

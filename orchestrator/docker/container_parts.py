@@ -5,7 +5,7 @@ from __future__ import annotations
 import operator
 from collections.abc import Iterable, Iterator
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.specs.networking.ports import MAX_CONTAINER_PORTS, at_most, port_range, ports_of
 from swarm.specs.syntax import fields
 from swarm.v1 import containers_pb2 as containers

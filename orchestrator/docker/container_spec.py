@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from itertools import permutations
 from typing import Any
 
-from swarm.errors import InvalidArgument
-from swarm.names import MINIMUM_MEMORY, NO_NETWORK, PREDEFINED_NETWORKS, split_link
+from swarm.basics.errors import InvalidArgument
+from swarm.basics.names import MINIMUM_MEMORY, NO_NETWORK, PREDEFINED_NETWORKS, split_link
 from swarm.specs.containers.log_drivers import OPTIONS
 from swarm.specs.containers.restart_rules import check_restart_rule
 from swarm.specs.images.references import is_bare_id

@@ -1,6 +1,6 @@
 """Containers in Docker's JSON: list, filters and inspect. Pure.
 
-The input is a `LocalContainer`, also for a task (`swarm.task_containers`). Strict clients refuse a document if a field is
+The input is a `LocalContainer`, also for a task (`swarm.rules.task_containers`). Strict clients refuse a document if a field is
 missing or has another type, so every response starts from the defaults below.
 """
 
@@ -15,11 +15,11 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from swarm.clock import seconds_of
-from swarm.errors import InvalidArgument, NoSuchContainer
-from swarm.filters import Filters, check_words, has_name, is_true, matches
-from swarm.ids import container_id
-from swarm.names import MASKED_PATHS, READ_ONLY_PATHS, split_link
+from swarm.basics.clock import seconds_of
+from swarm.basics.errors import InvalidArgument, NoSuchContainer
+from swarm.basics.ids import container_id
+from swarm.basics.names import MASKED_PATHS, READ_ONLY_PATHS, split_link
+from swarm.rules.filters import Filters, check_words, has_name, is_true, matches
 from swarm.specs.networking.ports import exposed_ports, ports_of
 from swarm.specs.syntax.wording import enum_word
 from swarm.v1 import containers_pb2 as containers

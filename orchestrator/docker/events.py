@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from swarm.filters import Filters, matches
+from swarm.rules.filters import Filters, matches
 from swarm.v1 import containers_pb2 as containers
 
 from orchestrator.docker.images import as_typed

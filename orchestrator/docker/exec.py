@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.v1 import inside_pb2 as inside
 
 from orchestrator.docker.parts import Json, parsing, refuse_unknown

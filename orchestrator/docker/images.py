@@ -12,9 +12,9 @@ import re
 from collections.abc import Iterable, Iterator
 from datetime import datetime
 
-from swarm.clock import seconds_of
-from swarm.errors import NotFound
-from swarm.filters import Filters, has_reference, is_true, matches
+from swarm.basics.clock import seconds_of
+from swarm.basics.errors import NotFound
+from swarm.rules.filters import Filters, has_reference, is_true, matches
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 

@@ -6,7 +6,7 @@ import json
 import re
 from typing import Any
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 
 # Each parsed value takes up to 200 bytes of memory, and `{},` only three in a request. A published port has six values.
 MAX_VALUES = 200_000

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.specs.containers.settings import ATIME_OPTIONS
 from swarm.specs.syntax.fields import PROPAGATIONS, propagation
 from swarm.specs.syntax.quantities import byte_count

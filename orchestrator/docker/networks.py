@@ -6,9 +6,9 @@ import copy
 import json
 from collections.abc import Mapping
 
-from swarm.errors import InvalidArgument
-from swarm.filters import Filters, has_name, is_true, matches
-from swarm.names import INGRESS_NETWORK
+from swarm.basics.errors import InvalidArgument
+from swarm.basics.names import INGRESS_NETWORK
+from swarm.rules.filters import Filters, has_name, is_true, matches
 from swarm.specs.networking.networks import BUILTIN, mtu_of
 from swarm.specs.networking.options import bridge_warnings
 from swarm.v1 import containers_pb2 as containers

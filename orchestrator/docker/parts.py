@@ -8,8 +8,8 @@ from typing import Any, NamedTuple
 
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.message import Message
-from swarm.errors import InvalidArgument
-from swarm.names import some_of
+from swarm.basics.errors import InvalidArgument
+from swarm.basics.names import some_of
 from swarm.specs.containers.file_paths import mode_of
 from swarm.specs.containers.settings import ATIME_OPTIONS
 from swarm.specs.networking.networks import attachment_to, target_of

@@ -6,8 +6,8 @@ from typing import Any
 
 from google.protobuf import json_format
 from google.protobuf.message import Message
-from swarm.errors import InvalidArgument
-from swarm.names import is_capability
+from swarm.basics.errors import InvalidArgument
+from swarm.basics.names import is_capability
 from swarm.specs.images.plugins import configured, environment
 from swarm.v1.plugins_pb2 import Plugin, PluginConfig
 

@@ -12,8 +12,8 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any
 
-from swarm.errors import InvalidArgument
-from swarm.names import PREDEFINED_NETWORKS
+from swarm.basics.errors import InvalidArgument
+from swarm.basics.names import PREDEFINED_NETWORKS
 from swarm.specs.containers.log_drivers import LogDriver
 from swarm.specs.containers.restart_rules import check_restart_rule
 from swarm.specs.containers.settings import CONTAINER

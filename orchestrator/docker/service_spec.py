@@ -11,7 +11,7 @@ import json
 from collections.abc import Iterator
 
 from google.protobuf.message import Message
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.specs.containers.file_paths import files_of
 from swarm.specs.containers.secret_variables import bind_secrets
 from swarm.specs.https.routes import route_labels, route_secrets, take_labels

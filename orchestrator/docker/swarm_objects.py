@@ -6,7 +6,7 @@ import base64
 import ipaddress
 from collections.abc import Iterable, Mapping
 
-from swarm.names import ENROLMENT_PORT, PREDEFINED_NETWORKS, VXLAN_PORT
+from swarm.basics.names import ENROLMENT_PORT, PREDEFINED_NETWORKS, VXLAN_PORT
 from swarm.specs.scheduling.modes import is_job
 from swarm.specs.syntax.wording import enum_word
 from swarm.v1 import control_pb2 as control

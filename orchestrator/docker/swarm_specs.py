@@ -10,8 +10,8 @@ import re
 from copy import deepcopy
 from typing import Any
 
-from swarm.errors import InvalidArgument
-from swarm.names import ENROLMENT_PORT
+from swarm.basics.errors import InvalidArgument
+from swarm.basics.names import ENROLMENT_PORT
 from swarm.specs.networking.networks import set_options
 from swarm.v1 import node_pb2 as node
 from swarm.v1 import types_pb2 as types

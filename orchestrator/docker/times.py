@@ -7,7 +7,7 @@ import re
 from datetime import UTC, datetime
 
 from google.protobuf.timestamp_pb2 import Timestamp
-from swarm.clock import rfc3339, seconds_of
+from swarm.basics.clock import rfc3339, seconds_of
 from swarm.specs.syntax.quantities import duration
 
 NEVER = "0001-01-01T00:00:00Z"

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import re
 
-from swarm.clock import timestamp
-from swarm.errors import InvalidArgument
+from swarm.basics.clock import timestamp
+from swarm.basics.errors import InvalidArgument
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import inside_pb2 as inside
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Container
 
-from swarm.filters import Filters, has_name, is_true, matches
+from swarm.rules.filters import Filters, has_name, is_true, matches
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 

@@ -33,8 +33,8 @@ LAST_ACCEPTED = 0.1  # seconds in which a connection that was accepted at the la
 
 
 async def serve() -> None:
+    from swarm.basics.names import CONTROL_SOCKET, NODE_SOCKET
     from swarm.http.server import HttpServer
-    from swarm.names import CONTROL_SOCKET, NODE_SOCKET
 
     from orchestrator.client.target import THIS_HOST, Endpoint
     from orchestrator.docker_api.apis import LIMITS, api_of_node

@@ -6,7 +6,7 @@ import logging
 import pwd
 
 from swarm.audit.accounts import Account, on_this_host
-from swarm.errors import PermissionDenied, SwarmError, Unauthenticated
+from swarm.basics.errors import PermissionDenied, SwarmError, Unauthenticated
 from swarm.http.messages import Request
 from swarm.identity.peers import LOCAL_PEER, Peer
 

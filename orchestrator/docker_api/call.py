@@ -12,11 +12,11 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from google.protobuf.timestamp_pb2 import Timestamp
-from swarm.clock import timestamp
-from swarm.errors import InvalidArgument, SwarmError
-from swarm.filters import Filters
+from swarm.basics.clock import timestamp
+from swarm.basics.errors import InvalidArgument, SwarmError
 from swarm.http.messages import HttpError, Pairs, Request
 from swarm.rpc.channels import MAX_MESSAGE_BYTES
+from swarm.rules.filters import Filters
 from swarm.v1.containers_pb2 import LocalEvent
 
 from orchestrator.docker.loose import Loose, read_body

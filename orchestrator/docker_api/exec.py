@@ -11,8 +11,8 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
 
-from swarm.cancellation import cancel_and_wait
-from swarm.errors import Conflict, FailedPrecondition, NotFound, SwarmError
+from swarm.basics.errors import Conflict, FailedPrecondition, NotFound, SwarmError
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.http.messages import Document, RawStream
 from swarm.identity.authorization import Action, allowed
 from swarm.v1 import inside_pb2 as inside

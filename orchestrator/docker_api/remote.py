@@ -17,12 +17,12 @@ from typing import TYPE_CHECKING, Any
 
 import grpc
 from google.protobuf.message import Message
-from swarm.errors import InvalidArgument, NotManager
-from swarm.feature_levels import FIRST, check_managers, needed_level
+from swarm.basics.errors import InvalidArgument, NotManager
 from swarm.identity.authorization import ActionTarget, authorize
 from swarm.identity.peers import LOCAL_PEER, Peer
 from swarm.identity.redaction import redacted
 from swarm.rpc.channels import MAX_MESSAGE_BYTES
+from swarm.rules.feature_levels import FIRST, check_managers, needed_level
 
 from orchestrator.client.aio import AsyncCaller
 from orchestrator.client.failover import Policy

@@ -12,7 +12,7 @@ from dataclasses import replace
 from http import HTTPStatus
 from typing import Any, NamedTuple
 
-from swarm.errors import (
+from swarm.basics.errors import (
     AlreadyExists,
     CommandNotExecutable,
     Conflict,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import time
 
-from swarm.errors import InvalidArgument, ManagerLocked, SwarmError
+from swarm.basics.errors import InvalidArgument, ManagerLocked, SwarmError
 from swarm.http.messages import Document
 from swarm.specs.images.registries import PUBLIC_REGISTRY
 from swarm.v1 import control_pb2 as control

@@ -20,8 +20,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
-from swarm.cancellation import cancel_and_wait, raise_if_cancelled
-from swarm.errors import PermissionDenied, SwarmError, Unauthenticated, Unavailable
+from swarm.basics.errors import PermissionDenied, SwarmError, Unauthenticated, Unavailable
+from swarm.concurrency.cancellation import cancel_and_wait, raise_if_cancelled
 from swarm.http.messages import PIECE, Document, Request
 from swarm.http.server import HttpServer
 from swarm.identity.authorization import Action, authorize

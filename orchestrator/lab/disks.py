@@ -12,7 +12,7 @@ import os
 from dataclasses import dataclass
 from pathlib import Path
 
-from swarm.errors import DeadlineExceeded, FailedPrecondition
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition
 from swarm.host import durable, process
 
 from orchestrator.lab import wiring

@@ -9,9 +9,9 @@ from __future__ import annotations
 import time
 from pathlib import Path
 
-from swarm.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition
+from swarm.basics.names import VXLAN_PORT, WIREGUARD_PORTS
 from swarm.host import process
-from swarm.names import VXLAN_PORT, WIREGUARD_PORTS
 
 from orchestrator.client import labs
 from orchestrator.lab import links, memory, wiring

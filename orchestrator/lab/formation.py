@@ -13,9 +13,9 @@ from dataclasses import dataclass
 from typing import TypeVar
 
 import grpc
-from swarm.addresses import join_address
-from swarm.errors import DeadlineExceeded, FailedPrecondition, SwarmError, Unavailable, first_error, from_rpc
-from swarm.names import ENROLMENT_PORT
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, SwarmError, Unavailable, first_error, from_rpc
+from swarm.basics.names import ENROLMENT_PORT
+from swarm.network.addresses import join_address
 from swarm.rpc.channels import open_local
 from swarm.v1 import control_pb2, control_pb2_grpc, node_pb2, types_pb2
 

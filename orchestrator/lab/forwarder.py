@@ -16,9 +16,9 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from swarm.addresses import join_address
-from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
+from swarm.basics.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
 from swarm.host import process
+from swarm.network.addresses import join_address
 
 from orchestrator.client import lab_ports, labs
 from orchestrator.client.lab_ports import HTTPS

@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import grpc
-from swarm.errors import DeadlineExceeded, InternalError, SwarmError, from_rpc
+from swarm.basics.errors import DeadlineExceeded, InternalError, SwarmError, from_rpc
 from swarm.host.cgroups import members
 from swarm.host.durable import write_atomically
 from swarm.host.labs import IN_LAB, MEMORY

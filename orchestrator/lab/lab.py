@@ -15,7 +15,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 
-from swarm.errors import AlreadyExists, DeadlineExceeded, FailedPrecondition, InvalidArgument, SwarmError
+from swarm.basics.errors import AlreadyExists, DeadlineExceeded, FailedPrecondition, InvalidArgument, SwarmError
 from swarm.host.labs import OWNER
 from swarm.v1 import control_pb2, types_pb2
 from swarm.v1.overview_pb2 import Finding

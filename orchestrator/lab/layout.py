@@ -23,9 +23,9 @@ from dataclasses import asdict, dataclass, replace
 from enum import StrEnum
 from pathlib import Path
 
-from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, ResourceExhausted
+from swarm.basics.errors import AlreadyExists, FailedPrecondition, InvalidArgument, ResourceExhausted
+from swarm.basics.names import CONTROL_SOCKET, NODE_SOCKET
 from swarm.host.durable import write_atomically
-from swarm.names import CONTROL_SOCKET, NODE_SOCKET
 
 from orchestrator.client import labs
 from orchestrator.client.labs import DESCRIPTION, no_host

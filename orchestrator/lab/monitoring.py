@@ -10,7 +10,7 @@ import tempfile
 from pathlib import Path
 
 import typer
-from swarm.errors import FailedPrecondition, SwarmError
+from swarm.basics.errors import FailedPrecondition, SwarmError
 
 from orchestrator.client.labs import DEFAULT_LAB
 from orchestrator.client.sudo import as_root

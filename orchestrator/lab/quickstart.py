@@ -30,11 +30,11 @@ from pathlib import Path
 from typing import Any
 
 import typer
-from swarm.addresses import join_address
-from swarm.errors import DeadlineExceeded, FailedPrecondition, NotFound, SwarmError, Unavailable
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, NotFound, SwarmError, Unavailable
 from swarm.host import process
 from swarm.host.durable import write_atomically
 from swarm.host.tls import client_context
+from swarm.network.addresses import join_address
 
 from orchestrator.client import contexts, labs, sudo
 from orchestrator.client.labs import DEFAULT_LAB, NODE_SOCKET

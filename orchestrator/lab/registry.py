@@ -12,7 +12,7 @@ import socket
 import sys
 from pathlib import Path
 
-from swarm.errors import DeadlineExceeded, InternalError
+from swarm.basics.errors import DeadlineExceeded, InternalError
 from swarm.host import process
 from swarm.host.durable import write_atomically
 from swarm.identity.peers import TlsFiles

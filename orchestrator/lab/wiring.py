@@ -17,9 +17,9 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from swarm.errors import InternalError, SwarmError
+from swarm.basics.errors import InternalError, SwarmError
 from swarm.host import process
-from swarm.subnets import SHORTEST_ROUTE
+from swarm.network.subnets import SHORTEST_ROUTE
 
 from orchestrator.lab.layout import CGROUP_ROOT, HOME, HOME_ROUTER, LabHost, LabLayout
 

@@ -1,7 +1,7 @@
 """`python -m orchestrator.manager init | run | recover | restore | rejoin | inspect`: see `options` for the arguments.
 
 All commands except `run` print one line of JSON. `init` prints {"node_id", "cluster_id"}. If a command fails, it prints
-one sentence on stderr and exits with a code from `swarm.errors`. Two codes are added here: 11 if this manager's data on
+one sentence on stderr and exits with a code from `swarm.basics.errors`. Two codes are added here: 11 if this manager's data on
 disk is damaged, and 12 if a newer version wrote it.
 """
 
@@ -17,10 +17,10 @@ import sys
 from collections.abc import Sequence
 from dataclasses import replace
 
-from swarm.clock import SystemClock
-from swarm.errors import InternalError, ResourceExhausted, SwarmError, is_disk_full
+from swarm.basics.clock import SystemClock
+from swarm.basics.errors import InternalError, ResourceExhausted, SwarmError, is_disk_full
+from swarm.basics.ids import id_source
 from swarm.host import footprint, logs
-from swarm.ids import id_source
 from swarm.rpc import loop
 
 from orchestrator.manager.options import InitOptions, OfflineOptions, RunOptions, parse
@@ -84,8 +84,8 @@ def _run(options: RunOptions) -> None:
 
 
 async def _manager(options: RunOptions) -> None:
+    from swarm.concurrency.supervision import Supervisor
     from swarm.host import stalls
-    from swarm.supervision import Supervisor
     from swarm.v1.audit_pb2 import AuditRecord
 
     from orchestrator.manager.autolock import wait_until_unlocked
@@ -100,9 +100,9 @@ async def _manager(options: RunOptions) -> None:
 
 def exit_code(error: SwarmError) -> int:
     """The exit code of the process if it fails with `error`."""
-    from orchestrator.raft.replay import JournalDamaged
-    from orchestrator.raft.snapshots import SnapshotDamaged
-    from orchestrator.store.features import NewerVersion
+    from orchestrator.core.raft.replay import JournalDamaged
+    from orchestrator.core.raft.snapshots import SnapshotDamaged
+    from orchestrator.core.store.features import NewerVersion
 
     if isinstance(error, NewerVersion):
         return EXIT_TOO_OLD

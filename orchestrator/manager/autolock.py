@@ -19,20 +19,20 @@ from typing import Any
 
 import grpc
 from swarm.audit.calls import Record
-from swarm.cancellation import cancel_and_wait, raise_if_cancelled
-from swarm.clock import Clock
+from swarm.basics.clock import Clock
+from swarm.basics.errors import FailedPrecondition, ManagerLocked, SwarmError
+from swarm.concurrency.cancellation import cancel_and_wait, raise_if_cancelled
 from swarm.enrolment.renewal import Renewal, renew_at
-from swarm.errors import FailedPrecondition, ManagerLocked, SwarmError
 from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import Peer, TlsMaterial
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import control_pb2, types_pb2
 from swarm.v1.control_pb2_grpc import ManagerLockServicer, add_ManagerLockServicer_to_server
 
-from orchestrator.identity import unlock_key
+from orchestrator.core.identity import unlock_key
+from orchestrator.core.store import Store, kinds
 from orchestrator.manager.keys import ManagerKeys
 from orchestrator.manager.options import ManagerPaths
-from orchestrator.store import Store, kinds
 
 log = logging.getLogger(__name__)
 

@@ -8,10 +8,10 @@ from collections import defaultdict
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
-from swarm import traffic
-from swarm.clock import Clock
-from swarm.errors import SwarmError
+from swarm.basics.clock import Clock
+from swarm.basics.errors import SwarmError
 from swarm.rpc import reads
+from swarm.rules import traffic
 from swarm.v1.inside_pb2 import LookRequest, TaskUsage
 from swarm.v1.traffic_pb2 import Traffic
 from swarm.v1.types_pb2 import Service
@@ -19,9 +19,9 @@ from swarm.v1.types_pb2 import Service
 from orchestrator.api.nodes.inside import asked_usage
 from orchestrator.api.nodes.reads import AgentReader
 from orchestrator.api.traffic import read_traffic
-from orchestrator.controllers import scaling
-from orchestrator.controllers.scaling import INTERVAL, REQUEST_WINDOW, Load, Wish
-from orchestrator.store import Change, Snapshot, Store, Transactions
+from orchestrator.core.controllers import scaling
+from orchestrator.core.controllers.scaling import INTERVAL, REQUEST_WINDOW, Load, Wish
+from orchestrator.core.store import Change, Snapshot, Store, Transactions
 
 log = logging.getLogger(__name__)
 

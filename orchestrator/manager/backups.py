@@ -9,9 +9,9 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from swarm.errors import ResourceExhausted, is_disk_full
+from swarm.basics.errors import ResourceExhausted, is_disk_full
 
-from orchestrator.raft import RaftNode
+from orchestrator.core.raft import RaftNode
 
 SAVE_TIMEOUT = 60.0  # seconds to write the snapshot
 CHUNK_BYTES = 1 << 20

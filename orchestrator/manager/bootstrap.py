@@ -14,16 +14,16 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from google.protobuf.message import DecodeError
-from swarm.addresses import join_address
-from swarm.clock import Clock
-from swarm.errors import AlreadyExists, FailedPrecondition, InternalError, InvalidArgument
+from swarm.basics.clock import Clock
+from swarm.basics.errors import AlreadyExists, FailedPrecondition, InternalError, InvalidArgument
+from swarm.basics.ids import IdSource
 from swarm.host import durable
-from swarm.ids import IdSource
+from swarm.network.addresses import join_address
 from swarm.v1 import store_pb2, types_pb2
 
+from orchestrator.core.store import Change, Store, Transactions
+from orchestrator.core.store.changes import from_action, to_action
 from orchestrator.manager.options import InitOptions, ManagerPaths
-from orchestrator.store import Change, Store, Transactions
-from orchestrator.store.changes import from_action, to_action
 from orchestrator.validation.clusters import DEFAULTS_LEVELS
 
 log = logging.getLogger(__name__)
@@ -42,8 +42,8 @@ def initialize(options: InitOptions, *, clock: Clock, ids: IdSource) -> dict[str
     """
     from swarm.identity.keys import new_key_and_request
 
-    from orchestrator.identity.authority import RootAuthority
-    from orchestrator.identity.membership import bootstrap_objects
+    from orchestrator.core.identity.authority import RootAuthority
+    from orchestrator.core.identity.membership import bootstrap_objects
 
     paths = options.paths
     if paths.certificates.exists() or paths.raft.exists():

@@ -13,18 +13,18 @@ from dataclasses import dataclass
 from typing import Any
 
 import grpc
-from swarm.cancellation import raise_if_cancelled
-from swarm.clock import Clock, timestamp
-from swarm.errors import SwarmError, Unavailable, from_rpc
+from swarm.basics.clock import Clock, timestamp
+from swarm.basics.errors import SwarmError, Unavailable, from_rpc
+from swarm.concurrency.cancellation import raise_if_cancelled
 from swarm.v1.raft_pb2 import HashStateRequest, ManagerTime, ManagerTimeRequest, StateHashes
 from swarm.v1.raft_pb2_grpc import ManagerStateServicer, ManagerStateStub
 
-from orchestrator.consensus import Consensus, Member
-from orchestrator.findings.finding import Compared
-from orchestrator.store import Store
-from orchestrator.store.hashes import METHOD, Difference, difference, hashes_of
-from orchestrator.store.store import MAX_RECORDED
-from orchestrator.store.threads import in_thread
+from orchestrator.core.consensus import Consensus, Member
+from orchestrator.core.store import Store
+from orchestrator.core.store.hashes import METHOD, Difference, difference, hashes_of
+from orchestrator.core.store.store import MAX_RECORDED
+from orchestrator.core.store.threads import in_thread
+from orchestrator.features.findings.finding import Compared
 
 log = logging.getLogger(__name__)
 

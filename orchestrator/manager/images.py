@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import grpc
-from swarm.errors import from_rpc
+from swarm.basics.errors import from_rpc
 from swarm.rpc.channels import open_local
 from swarm.v1 import node_pb2
 from swarm.v1.node_pb2_grpc import ImagesStub

@@ -18,18 +18,18 @@ from collections.abc import Callable, Sequence
 from dataclasses import KW_ONLY, dataclass
 from pathlib import Path
 
-from swarm.addresses import join_address, split_address
-from swarm.cancellation import cancel_and_wait, raise_if_cancelled
-from swarm.errors import SwarmError
+from swarm.basics.errors import SwarmError
+from swarm.concurrency.cancellation import cancel_and_wait, raise_if_cancelled
+from swarm.concurrency.pulse import Pulse
+from swarm.concurrency.retry import Backoff
+from swarm.concurrency.task_groups import first_failure
 from swarm.identity.peers import TlsMaterial
-from swarm.pulse import Pulse
-from swarm.rpc.retry import Backoff
-from swarm.rpc.task_groups import first_failure
+from swarm.network.addresses import join_address, split_address
 from swarm.v1.node_pb2 import LocalState
 
-from orchestrator.raft import RaftNode
-from orchestrator.raft.admission import join_cluster
-from orchestrator.store import features
+from orchestrator.core.raft import RaftNode
+from orchestrator.core.raft.admission import join_cluster
+from orchestrator.core.store import features
 
 log = logging.getLogger(__name__)
 

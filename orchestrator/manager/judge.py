@@ -14,14 +14,14 @@ import logging
 from dataclasses import astuple, dataclass, field, replace
 from functools import partial
 
-from swarm.clock import Clock
-from swarm.errors import DeadlineExceeded, SwarmError
+from swarm.basics.clock import Clock
+from swarm.basics.errors import DeadlineExceeded, SwarmError
 from swarm.v1.traffic_pb2 import TrafficRequest
 from swarm.v1.types_pb2 import Service
 
 from orchestrator.api.nodes.agents import MAX_CONCURRENT, AgentChannel
 from orchestrator.api.traffic import call_proxies, read_traffic
-from orchestrator.controllers.judging import (
+from orchestrator.core.controllers.judging import (
     INTERVAL,
     Trial,
     Windows,
@@ -31,7 +31,7 @@ from orchestrator.controllers.judging import (
     trial_of,
     verdicts,
 )
-from orchestrator.store import Store, Transactions, kinds
+from orchestrator.core.store import Store, Transactions, kinds
 
 log = logging.getLogger(__name__)
 

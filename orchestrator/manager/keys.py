@@ -17,12 +17,12 @@ import logging
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.host import durable
 from swarm.identity.peers import Role, TlsFiles, TlsMaterial
 
+from orchestrator.core.raft.sealing import Sealed, Sealer
 from orchestrator.manager.options import ManagerPaths
-from orchestrator.raft.sealing import Sealed, Sealer
 
 log = logging.getLogger(__name__)
 

@@ -14,12 +14,12 @@ import logging
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 
-from swarm.cancellation import cancel_and_wait
-from swarm.clock import Clock
-from swarm.supervision import Loop, Supervisor
-from swarm.timers import until_clock_is_set
+from swarm.basics.clock import Clock
+from swarm.concurrency.cancellation import cancel_and_wait
+from swarm.concurrency.supervision import Loop, Supervisor
+from swarm.concurrency.timers import until_clock_is_set
 
-from orchestrator.consensus import Leadership
+from orchestrator.core.consensus import Leadership
 from orchestrator.manager.bootstrap import ClusterLost
 
 log = logging.getLogger(__name__)

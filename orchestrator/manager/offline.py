@@ -25,27 +25,24 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
-from swarm.addresses import join_address
-from swarm.clock import Clock, timestamp
-from swarm.errors import FailedPrecondition, InternalError, InvalidArgument
-from swarm.feature_levels import RESTORED_LABEL
+from swarm.basics.clock import Clock, timestamp
+from swarm.basics.errors import FailedPrecondition, InternalError, InvalidArgument
+from swarm.basics.ids import IdSource
 from swarm.host.durable import write_atomically
 from swarm.identity.peers import Role
-from swarm.ids import IdSource
+from swarm.network.addresses import join_address
+from swarm.rules.feature_levels import RESTORED_LABEL
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.consensus import Member
-from orchestrator.controllers.volumes.removed_nodes import remember_volumes
-from orchestrator.identity import unlock_key
-from orchestrator.identity.joins import check_data_path
-from orchestrator.identity.membership import new_node, require_cluster, split_advertised
-from orchestrator.identity.revocation import revoke
-from orchestrator.manager.keys import ManagerKeys, has_log
-from orchestrator.manager.options import ManagerPaths, OfflineOptions
-from orchestrator.manager.pidfile import locked
-from orchestrator.queries.standby import is_on_standby
-from orchestrator.raft.disk import LocalDirectory
-from orchestrator.store import (
+from orchestrator.core.consensus import Member
+from orchestrator.core.controllers.volumes.removed_nodes import remember_volumes
+from orchestrator.core.identity import unlock_key
+from orchestrator.core.identity.joins import check_data_path
+from orchestrator.core.identity.membership import new_node, require_cluster, split_advertised
+from orchestrator.core.identity.revocation import revoke
+from orchestrator.core.queries.standby import is_on_standby
+from orchestrator.core.raft.disk import LocalDirectory
+from orchestrator.core.store import (
     Change,
     Create,
     Remove,
@@ -57,7 +54,10 @@ from orchestrator.store import (
     features,
     kinds,
 )
-from orchestrator.store.persistence import load
+from orchestrator.core.store.persistence import load
+from orchestrator.manager.keys import ManagerKeys, has_log
+from orchestrator.manager.options import ManagerPaths, OfflineOptions
+from orchestrator.manager.pidfile import locked
 
 log = logging.getLogger(__name__)
 
@@ -99,7 +99,7 @@ def recover(options: OfflineOptions, ids: IdSource) -> dict[str, Any]:
 
     Raises FailedPrecondition if this host is no manager, AlreadyExists if a manager is running.
     """
-    from orchestrator.raft import recovery
+    from orchestrator.core.raft import recovery
 
     paths = options.paths
     keys = keys_of(paths)
@@ -123,7 +123,7 @@ def recover(options: OfflineOptions, ids: IdSource) -> dict[str, Any]:
 
 def _dry_run(paths: ManagerPaths, member: Member, keys: ManagerKeys) -> Any:
     """Tries the recovery on a copy. Opening a log modifies it, and a running manager may be using the original."""
-    from orchestrator.raft import recovery
+    from orchestrator.core.raft import recovery
 
     for attempt in range(COPY_ATTEMPTS):
         with tempfile.TemporaryDirectory(prefix="recovery-", dir=paths.manager) as directory:
@@ -179,7 +179,7 @@ def inspect(path: Path) -> dict[str, Any]:
 
 
 def _read(path: Path) -> tuple[Any, Snapshot]:
-    from orchestrator.raft import recovery
+    from orchestrator.core.raft import recovery
 
     summary = recovery.inspect(path)
     snapshot, *_ = load(summary.index, recovery.state_of(path))
@@ -193,7 +193,7 @@ def restore(options: OfflineOptions, clock: Clock, ids: IdSource) -> dict[str, A
 
     Raises FailedPrecondition if this host is a worker or belongs to another cluster, AlreadyExists if a manager runs.
     """
-    from orchestrator.raft import recovery
+    from orchestrator.core.raft import recovery
 
     paths, path = options.paths, options.file
     assert path is not None
@@ -235,7 +235,7 @@ def _new_identity(options: OfflineOptions, cluster: types.Cluster, clock: Clock,
     """Creates a key, and a certificate from the snapshot's CA."""
     from swarm.identity.keys import new_key_and_request
 
-    from orchestrator.identity.authority import RootAuthority
+    from orchestrator.core.identity.authority import RootAuthority
 
     authority, node_id = RootAuthority.from_cluster(cluster), ids()
     keys = new_key_and_request(options.hostname)

@@ -7,8 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from swarm.identity.peers import TlsFiles
-from swarm.names import (
+from swarm.basics.names import (
     CLUSTER_PORT,
     CONTROL_SOCKET,
     ENROLMENT_PORT,
@@ -18,6 +17,7 @@ from swarm.names import (
     RUN_DIRECTORY,
     STATE_DIRECTORY,
 )
+from swarm.identity.peers import TlsFiles
 
 
 @dataclass(frozen=True)

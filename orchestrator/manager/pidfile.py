@@ -12,7 +12,7 @@ from collections.abc import Generator
 from contextlib import contextmanager
 from pathlib import Path
 
-from swarm.errors import AlreadyExists
+from swarm.basics.errors import AlreadyExists
 
 
 @contextmanager

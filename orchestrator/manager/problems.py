@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from swarm.supervision import Supervisor
+from swarm.concurrency.supervision import Supervisor
 from swarm.v1.types_pb2 import NodeDescription
 
 

@@ -22,21 +22,21 @@ from collections.abc import Iterable
 from functools import partial
 
 import grpc
-from swarm.addresses import join_address, split_address
 from swarm.audit.queue import LAST_SEND_TIMEOUT, AuditQueue
-from swarm.clock import SystemClock
-from swarm.errors import FailedPrecondition, HistoryCut, SwarmError
+from swarm.basics.clock import SystemClock
+from swarm.basics.errors import FailedPrecondition, HistoryCut, SwarmError
+from swarm.basics.ids import id_source, stocked_id_source
+from swarm.basics.names import MANAGER_PROBLEMS, MONITORING_PORT
+from swarm.concurrency.supervision import Loop, Supervisor
 from swarm.host import durable, footprint
 from swarm.host.labs import in_lab
 from swarm.identity.peers import Peer, Role, check_authority, check_not_revoked
 from swarm.identity.tokens import new_secret
-from swarm.ids import id_source, stocked_id_source
 from swarm.monitoring.service import MetricsService
-from swarm.names import MANAGER_PROBLEMS, MONITORING_PORT
+from swarm.network.addresses import join_address, split_address
 from swarm.rpc.probe import Probe
 from swarm.rpc.servers import RpcServer
 from swarm.rpc.silence import examine
-from swarm.supervision import Loop, Supervisor
 from swarm.v1.audit_pb2 import AuditRecord
 from swarm.v1.control_pb2_grpc import add_ManagerLockServicer_to_server
 from swarm.v1.dispatcher_pb2_grpc import add_SessionReadsServicer_to_server
@@ -70,24 +70,33 @@ from orchestrator.backups.read_back import BackupReader
 from orchestrator.backups.release_snapshots import ReleaseSnapshots
 from orchestrator.backups.restores import StackRestores
 from orchestrator.backups.scheduled import ScheduledBackups
-from orchestrator.consensus import Leadership, Member
-from orchestrator.controllers.loop import BARRIER_TIMEOUT, ControlLoop
-from orchestrator.delivery.clones.keeping import CloneKeeper
-from orchestrator.delivery.requests.approval import conclude
-from orchestrator.delivery.requests.keeping import keep_requests
-from orchestrator.delivery.sources.budget import Workspaces
-from orchestrator.delivery.sources.follower import SourceFollower
-from orchestrator.delivery.sources.workers import ConfinedWorkers
-from orchestrator.dispatcher.reads.service import SessionReads
-from orchestrator.dispatcher.service import DispatcherService
-from orchestrator.findings.observer import Observer
-from orchestrator.https.keeper import CertificateKeeper
-from orchestrator.https.records import RecordKeeper
-from orchestrator.identity.certificates import UnlistedCertificates
-from orchestrator.identity.enrolment import CertificatesService, EnrolmentService
-from orchestrator.identity.revocation import check_history, is_demoted, is_revoked
-from orchestrator.identity.rotation import RotationKeeper
-from orchestrator.identity.users.rights import check_rights_are_current, with_rights
+from orchestrator.core.consensus import Leadership, Member
+from orchestrator.core.controllers.loop import BARRIER_TIMEOUT, ControlLoop
+from orchestrator.core.dispatcher.reads.service import SessionReads
+from orchestrator.core.dispatcher.service import DispatcherService
+from orchestrator.core.identity.certificates import UnlistedCertificates
+from orchestrator.core.identity.enrolment import CertificatesService, EnrolmentService
+from orchestrator.core.identity.revocation import check_history, is_demoted, is_revoked
+from orchestrator.core.identity.rotation import RotationKeeper
+from orchestrator.core.identity.users.rights import check_rights_are_current, with_rights
+from orchestrator.core.queries.standby import may_serve_original
+from orchestrator.core.raft import RaftConfig, RaftNode
+from orchestrator.core.raft.admission import supported_level
+from orchestrator.core.raft.config import CompactionPolicy
+from orchestrator.core.store import Store, Transactions, collector, features
+from orchestrator.core.store.events import leader_event
+from orchestrator.core.store.faults import Faults
+from orchestrator.core.teams.sight import hides
+from orchestrator.features.delivery.clones.keeping import CloneKeeper
+from orchestrator.features.delivery.requests.approval import conclude
+from orchestrator.features.delivery.requests.keeping import keep_requests
+from orchestrator.features.delivery.sources.budget import Workspaces
+from orchestrator.features.delivery.sources.follower import SourceFollower
+from orchestrator.features.delivery.sources.workers import ConfinedWorkers
+from orchestrator.features.findings.observer import Observer
+from orchestrator.features.https.keeper import CertificateKeeper
+from orchestrator.features.https.records import RecordKeeper
+from orchestrator.features.notifications.notifier import Notifier
 from orchestrator.manager.autolock import AutoLock, NotLocked, announce_ready
 from orchestrator.manager.autoscaler import Autoscaler
 from orchestrator.manager.backups import Backups
@@ -106,17 +115,8 @@ from orchestrator.manager.problems import publish_problems
 from orchestrator.manager.roles import RoleKeeper
 from orchestrator.manager.serving import until_served
 from orchestrator.manager.upgrades import FeatureKeeper
-from orchestrator.notifications.notifier import Notifier
 from orchestrator.prometheus.monitoring_port import MonitoringPort
 from orchestrator.prometheus.server import ManagerMetrics
-from orchestrator.queries.standby import may_serve_original
-from orchestrator.raft import RaftConfig, RaftNode
-from orchestrator.raft.admission import supported_level
-from orchestrator.raft.config import CompactionPolicy
-from orchestrator.store import Store, Transactions, collector, features
-from orchestrator.store.events import leader_event
-from orchestrator.store.faults import Faults
-from orchestrator.teams.sight import hides
 
 log = logging.getLogger(__name__)
 

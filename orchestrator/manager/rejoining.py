@@ -11,19 +11,19 @@ import sys
 from contextlib import suppress
 from typing import Any
 
+from swarm.basics.errors import FailedPrecondition, PermissionDenied
 from swarm.enrolment import rejoining
 from swarm.enrolment.renewal import Files
-from swarm.errors import FailedPrecondition, PermissionDenied
 from swarm.v1.types_pb2 import Cluster
 
-from orchestrator.identity.membership import node_validity
+from orchestrator.core.identity.membership import node_validity
+from orchestrator.core.raft import recovery
+from orchestrator.core.store import Store
 from orchestrator.manager.clocks.certificate import sign_again
 from orchestrator.manager.keys import has_log
 from orchestrator.manager.offline import keys_of
 from orchestrator.manager.options import OfflineOptions
 from orchestrator.manager.pidfile import locked
-from orchestrator.raft import recovery
-from orchestrator.store import Store
 
 
 def rejoin(options: OfflineOptions, now: float) -> dict[str, Any]:

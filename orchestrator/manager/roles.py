@@ -15,12 +15,12 @@ from __future__ import annotations
 import logging
 from dataclasses import dataclass
 
-from swarm.cancellation import raise_if_cancelled
-from swarm.errors import SwarmError
+from swarm.basics.errors import SwarmError
+from swarm.concurrency.cancellation import raise_if_cancelled
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.consensus import Consensus, ConsensusStatus
-from orchestrator.store import Snapshot, Store, Transactions, Update, copy_of, kinds
+from orchestrator.core.consensus import Consensus, ConsensusStatus
+from orchestrator.core.store import Snapshot, Store, Transactions, Update, copy_of, kinds
 
 log = logging.getLogger(__name__)
 

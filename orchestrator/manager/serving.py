@@ -8,9 +8,9 @@ from collections.abc import Awaitable, Callable
 
 from swarm.v1.types_pb2 import ServiceSpec
 
-from orchestrator.https.orders import serving
-from orchestrator.https.upkeep import deciding_routes
-from orchestrator.store import Snapshot, Store, kinds
+from orchestrator.core.store import Snapshot, Store, kinds
+from orchestrator.features.https.orders import serving
+from orchestrator.features.https.upkeep import deciding_routes
 
 TIMEOUT = 3.0  # seconds; the update is stored, so a slow proxy only gets it later
 

@@ -14,14 +14,14 @@ import logging
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import KW_ONLY, dataclass
 
-from swarm.cancellation import raise_if_cancelled
-from swarm.errors import SwarmError
-from swarm.feature_levels import UPGRADE_LABEL
+from swarm.basics.errors import SwarmError
+from swarm.concurrency.cancellation import raise_if_cancelled
+from swarm.rules.feature_levels import UPGRADE_LABEL
 
-from orchestrator.consensus import Member
-from orchestrator.identity.membership import require_cluster
-from orchestrator.identity.named_proxies import remember_names
-from orchestrator.store import Store, Transactions, Update, copy_of, features
+from orchestrator.core.consensus import Member
+from orchestrator.core.identity.membership import require_cluster
+from orchestrator.core.identity.named_proxies import remember_names
+from orchestrator.core.store import Store, Transactions, Update, copy_of, features
 
 log = logging.getLogger(__name__)
 

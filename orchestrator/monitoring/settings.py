@@ -10,8 +10,8 @@ from typing import Any
 from urllib.parse import urlsplit
 
 import yaml
-from swarm.errors import InvalidArgument
-from swarm.names import MONITORING_SERVER_NAME
+from swarm.basics.errors import InvalidArgument
+from swarm.basics.names import MONITORING_SERVER_NAME
 
 RULES = Path(__file__).with_name("rules.yaml")
 DASHBOARDS = sorted(Path(__file__).with_name("dashboards").glob("*.json"))

@@ -9,8 +9,8 @@ from collections.abc import Mapping, Sequence
 from pathlib import PurePosixPath
 from typing import NamedTuple
 
-from swarm.errors import InvalidArgument
-from swarm.names import HOST_GATEWAY, MONITORING_PORT, MONITORING_STACK, PROMETHEUS_PORT
+from swarm.basics.errors import InvalidArgument
+from swarm.basics.names import HOST_GATEWAY, MONITORING_PORT, MONITORING_STACK, PROMETHEUS_PORT
 from swarm.specs.https.routes import ADMINS, parse_route, show_route
 
 from orchestrator.monitoring import settings

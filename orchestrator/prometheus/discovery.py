@@ -9,15 +9,15 @@ import json
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
-from swarm.addresses import join_address
-from swarm.names import AGENT_METRICS_PORT, MANAGER_METRICS_PORT, STACK_LABEL, task_name
+from swarm.basics.names import AGENT_METRICS_PORT, MANAGER_METRICS_PORT, STACK_LABEL, task_name
+from swarm.network.addresses import join_address
+from swarm.rules.task_causes import has_left
 from swarm.specs.syntax.wording import enum_word
-from swarm.task_causes import has_left
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.store import Snapshot
-from orchestrator.store.states import is_live
-from orchestrator.store.tables import bare_address, node_name
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import is_live
+from orchestrator.core.store.tables import bare_address, node_name
 
 PORT_LABEL, PATH_LABEL = "prometheus.port", "prometheus.path"  # of services or their containers
 AGENT_JOB, MANAGER_JOB = "swarm-agent", "swarm-manager"

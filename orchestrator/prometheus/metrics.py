@@ -10,28 +10,28 @@ import math
 from collections import Counter
 from collections.abc import Sequence
 
-from swarm.clock import seconds_of
+from swarm.basics.clock import seconds_of
+from swarm.basics.names import STACK_LABEL
 from swarm.identity.keys import expiry
 from swarm.monitoring import table
 from swarm.monitoring.exposition import Page
-from swarm.names import STACK_LABEL
+from swarm.rules.task_causes import has_left
 from swarm.specs.scheduling.modes import is_job
 from swarm.specs.syntax.wording import enum_word
-from swarm.task_causes import has_left
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.consensus import Consensus
-from orchestrator.controllers.progress import TaskCounts
-from orchestrator.controllers.volumes.backup_dates import backed_up_at
-from orchestrator.controllers.volumes.read_back import progress_of
-from orchestrator.https.state import certificate_states
+from orchestrator.core.consensus import Consensus
+from orchestrator.core.controllers.progress import TaskCounts
+from orchestrator.core.controllers.volumes.backup_dates import backed_up_at
+from orchestrator.core.controllers.volumes.read_back import progress_of
+from orchestrator.core.queries.clones import clone_owning
+from orchestrator.core.scheduler.volumes.placement import copies_of
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.kinds import KINDS, VOLUME
+from orchestrator.core.store.tables import node_name
+from orchestrator.features.https.state import certificate_states
 from orchestrator.prometheus.counters import TaskCounters
-from orchestrator.queries.clones import clone_owning
-from orchestrator.scheduler.volumes.placement import copies_of
-from orchestrator.store import Snapshot
-from orchestrator.store.kinds import KINDS, VOLUME
-from orchestrator.store.tables import node_name
 
 MAX_TEXT = 500  # characters of a label
 _NONE: Counter[types.TaskState.ValueType] = Counter()

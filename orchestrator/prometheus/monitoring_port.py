@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 
 import grpc
-from swarm.errors import SwarmError
+from swarm.basics.errors import SwarmError
 from swarm.http.listener import Page, listen, respond
 from swarm.http.messages import Document, Limits, Request, plain
 from swarm.http.server import HttpServer
@@ -22,9 +22,9 @@ from swarm.v1.monitoring_pb2_grpc import MetricsStub
 from swarm.v1.types_pb2 import MonitoringKeys, Node
 
 from orchestrator.api.nodes.agents import call_agent
+from orchestrator.core.store import Store, kinds
 from orchestrator.prometheus import discovery
 from orchestrator.prometheus.server import discovery_page
-from orchestrator.store import Store, kinds
 
 SCRAPE_TIMEOUT = 9.0  # seconds; Prometheus waits for 10
 LIMITS = Limits(connections=256, response=SCRAPE_TIMEOUT + 1, idle=60.0)

@@ -6,18 +6,18 @@ import asyncio
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
-from swarm.clock import Clock
+from swarm.basics.clock import Clock
 from swarm.http.listener import HttpListener, Page
 from swarm.http.messages import Document
 from swarm.identity.peers import TlsFiles
 from swarm.monitoring.exposition import load
 
-from orchestrator.consensus import Consensus
-from orchestrator.findings.observer import Observer
+from orchestrator.core.consensus import Consensus
+from orchestrator.core.store import Store
+from orchestrator.core.store.threads import in_thread
+from orchestrator.features.findings.observer import Observer
 from orchestrator.prometheus import discovery
 from orchestrator.prometheus.counters import TaskCounters
-from orchestrator.store import Store
-from orchestrator.store.threads import in_thread
 
 
 class ManagerMetrics:

@@ -14,11 +14,11 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_int
 from pathlib import Path
 from typing import Any
 
-from swarm.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition
+from swarm.basics.names import RUN_DIRECTORY, STATE_DIRECTORY
 from swarm.identity.keys import is_signed_by_holder
 from swarm.identity.peers import peer_from_certificate
-from swarm.names import RUN_DIRECTORY, STATE_DIRECTORY
-from swarm.subnets import SHORTEST_ROUTE
+from swarm.network.subnets import SHORTEST_ROUTE
 
 from orchestrator.servers import systems
 from orchestrator.servers.installation import layout

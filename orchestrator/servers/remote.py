@@ -21,7 +21,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
-from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, SwarmError, Unavailable
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, SwarmError, Unavailable
 
 from orchestrator.client import ssh
 

@@ -6,10 +6,10 @@ from collections.abc import Collection, Iterable, Iterator
 from copy import deepcopy
 from pathlib import PurePosixPath
 
-from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, SwarmError
-from swarm.feature_levels import DECLARATIONS, FINISH_UPGRADE, ONE_LINE_CHECKS, PODS, has_defaults
-from swarm.mesh import asks_for_encryption
-from swarm.names import CLONE_LABEL, PREDEFINED_NETWORKS, QUORUM_LABEL, some_of
+from swarm.basics.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, SwarmError
+from swarm.basics.names import CLONE_LABEL, PREDEFINED_NETWORKS, QUORUM_LABEL, some_of
+from swarm.network.mesh import asks_for_encryption
+from swarm.rules.feature_levels import DECLARATIONS, FINISH_UPGRADE, ONE_LINE_CHECKS, PODS, has_defaults
 from swarm.specs.containers.task_parts import configs_of, containers_of
 from swarm.specs.https.conflicts import route_conflicts
 from swarm.specs.https.secrets import check_contents

@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import Protocol
 
-from swarm.clock import seconds_of
-from swarm.errors import SwarmError, kind_named
+from swarm.basics.clock import seconds_of
+from swarm.basics.errors import SwarmError, kind_named
 from swarm.v1.types_pb2 import ServiceSpec
 
 from orchestrator.stacks.model import CurrentObjects, Stack

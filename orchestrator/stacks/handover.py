@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from ipaddress import IPv4Network
 
-from swarm.names import UNFINISHED_DEPLOY
+from swarm.basics.names import UNFINISHED_DEPLOY
 from swarm.specs.https.conflicts import RouteConflict, route_conflicts
 from swarm.specs.https.proxies import PROXY_PORTS
 from swarm.specs.networking.ports import PortKey, port_key

@@ -1,4 +1,4 @@
-"""Orders the hooks of Helm by `depends_on`. `orchestrator.delivery.releases.hooks` decides which of them a release runs.
+"""Orders the hooks of Helm by `depends_on`. `delivery.releases.hooks` decides which of them a release runs.
 
 The order depends on the event: one job may run after an installation, and before each upgrade.
 """
@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from copy import deepcopy
 
-from swarm.names import HOOK_LABEL, HOOK_WEIGHT_LABEL
+from swarm.basics.names import HOOK_LABEL, HOOK_WEIGHT_LABEL
 from swarm.specs.manifests import is_hook, is_of_manifest, phases_of
 from swarm.specs.scheduling.modes import is_job
 from swarm.v1 import types_pb2 as types

@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from hashlib import sha256
 from typing import Any
 
-from swarm.names import CLONE_LABEL, DEFAULT_CAPABILITIES, NO_NETWORK, RAW_SOCKETS, STACK_LABEL, capability_name
+from swarm.basics.names import CLONE_LABEL, DEFAULT_CAPABILITIES, NO_NETWORK, RAW_SOCKETS, STACK_LABEL, capability_name
 from swarm.specs.clone_form import take_clone_form
 from swarm.specs.containers.secret_variables import SCHEME, secrets_of
 from swarm.specs.containers.task_parts import configs_of, containers_of

@@ -7,8 +7,8 @@ from copy import deepcopy
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
-from swarm.feature_levels import STACK_RELEASES
-from swarm.names import STACK_LABEL
+from swarm.basics.names import STACK_LABEL
+from swarm.rules.feature_levels import STACK_RELEASES
 from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import ReleasePolicy
 

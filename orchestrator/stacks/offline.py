@@ -8,7 +8,7 @@ from ipaddress import IPv4Network
 from itertools import combinations
 from typing import Any
 
-from swarm.errors import AlreadyExists, InvalidArgument, NotFound, SwarmError
+from swarm.basics.errors import AlreadyExists, InvalidArgument, NotFound, SwarmError
 from swarm.specs.https.proxies import publishes_proxy_port
 from swarm.specs.storage.volumes import volume_mounts
 from swarm.specs.syntax.checks import check_labels, check_name, in_field

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from copy import deepcopy
 
-from swarm.feature_levels import DEPLOYMENT_HINTS, FINISH_UPGRADE, POD_LIFECYCLE, PODS
-from swarm.names import HOOK_LABEL, HOOK_WEIGHT_LABEL, some_of
+from swarm.basics.names import HOOK_LABEL, HOOK_WEIGHT_LABEL, some_of
+from swarm.rules.feature_levels import DEPLOYMENT_HINTS, FINISH_UPGRADE, POD_LIFECYCLE, PODS
 from swarm.specs.manifests import clear_later_settings, is_hook, is_of_manifest
 from swarm.specs.networking.networks import partner_of
 from swarm.v1.types_pb2 import ServiceSpec

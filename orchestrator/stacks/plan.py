@@ -11,9 +11,9 @@ from copy import deepcopy
 from dataclasses import dataclass, replace
 from typing import Any, ClassVar
 
-from swarm.errors import FailedPrecondition, SwarmError
-from swarm.feature_levels import CREATES_BIND_SOURCES, FINISH_UPGRADE, TAKES_ROUTES
-from swarm.names import CLONE_LABEL, STACK_LABEL
+from swarm.basics.errors import FailedPrecondition, SwarmError
+from swarm.basics.names import CLONE_LABEL, STACK_LABEL
+from swarm.rules.feature_levels import CREATES_BIND_SOURCES, FINISH_UPGRADE, TAKES_ROUTES
 from swarm.specs.containers.secret_variables import secrets_of
 from swarm.specs.containers.task_parts import configs_of, containers_of
 from swarm.specs.https.conflicts import RouteConflict, route_conflicts

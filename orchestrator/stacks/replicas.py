@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarm.names import UNFINISHED_DEPLOY
+from swarm.basics.names import UNFINISHED_DEPLOY
 from swarm.specs.networking.networks import partner_of
 from swarm.specs.scheduling.modes import current_replicas, mode_name
 from swarm.v1.types_pb2 import Service, ServiceSpec

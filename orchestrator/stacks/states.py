@@ -20,7 +20,7 @@ A rollback is a release too. If it breaks a service that worked, it is ROLLED_BA
 
 from __future__ import annotations
 
-from swarm.advice import swarmctl
+from swarm.text.advice import swarmctl
 from swarm.v1.stacks_pb2 import (
     RELEASE_STATE_PENDING,
     RELEASE_STATE_SERVED,
@@ -30,7 +30,7 @@ from swarm.v1.stacks_pb2 import (
     StackRequest,
 )
 
-OPEN_STAGES = (  # of requests; `orchestrator.delivery.requests.states` moves those
+OPEN_STAGES = (  # of requests; `orchestrator.features.delivery.requests.states` moves those
     StackRequest.STAGE_QUEUED,
     StackRequest.STAGE_BUILDING,
     StackRequest.STAGE_REHEARSING,

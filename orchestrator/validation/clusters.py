@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from swarm.mesh import SHORTEST_KEY_ROTATION, SMALLEST_PATH_MTU
-from swarm.names import WIREGUARD_PORTS
+from swarm.basics.names import WIREGUARD_PORTS
+from swarm.network.mesh import SHORTEST_KEY_ROTATION, SMALLEST_PATH_MTU
 from swarm.specs.https.console import check_console_route
 from swarm.specs.https.proxies import check_proxy_spec
 from swarm.specs.https.routes import check_route

@@ -5,8 +5,8 @@ from __future__ import annotations
 import ipaddress
 from collections.abc import Iterable
 
-from swarm.mesh import ENCRYPTED_OPTION
-from swarm.names import PREDEFINED_NETWORKS
+from swarm.basics.names import PREDEFINED_NETWORKS
+from swarm.network.mesh import ENCRYPTED_OPTION
 from swarm.specs.networking.options import check_overlay_options
 from swarm.specs.syntax.checks import check_labels, check_name, check_range, refuse
 from swarm.v1 import types_pb2

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 
-from swarm.names import QUORUM_LABEL
+from swarm.basics.names import QUORUM_LABEL
 from swarm.specs.scheduling.declarations import quorum_of
 from swarm.specs.storage.slot_volumes import is_named_by
 from swarm.specs.storage.writers import written_volumes

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.specs.scheduling.schedules import next_firing
 from swarm.specs.teams.egress import HOST, parse_destination
 from swarm.v1.stacks_pb2 import RehearsalSpec

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from swarm.errors import FailedPrecondition, InvalidArgument
-from swarm.names import capability_name, is_capability, is_container_sysctl
+from swarm.basics.errors import FailedPrecondition, InvalidArgument
+from swarm.basics.names import capability_name, is_capability, is_container_sysctl
 from swarm.specs.scheduling.modes import mode_name, most_replicas
 from swarm.specs.storage.volumes import is_directory, is_single_writer, volume_mounts
 from swarm.specs.templates import is_for_slot

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import re
 
+from swarm.basics.names import DEFAULT_NETWORK, INGRESS_NETWORK, PREDEFINED_NETWORKS, capability_name, is_capability
 from swarm.images.rights import check_repository, parse_repository
-from swarm.names import DEFAULT_NETWORK, INGRESS_NETWORK, PREDEFINED_NETWORKS, capability_name, is_capability
 from swarm.specs.containers.log_drivers import DEFAULT_SIZE
 from swarm.specs.networking.domains import WILDCARD, check_stored, parse_domain
 from swarm.specs.scheduling.constraints import parse_constraint

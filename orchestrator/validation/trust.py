@@ -7,7 +7,7 @@ import json
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
-from swarm.errors import ResourceExhausted
+from swarm.basics.errors import ResourceExhausted
 from swarm.specs.images.trust import covered_prefix
 from swarm.specs.syntax.checks import check_text, refuse
 from swarm.v1.trust_pb2 import TrustRuleSpec

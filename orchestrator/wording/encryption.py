@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 
-from swarm.names import some_of
+from swarm.basics.names import some_of
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.wording.objects import name_of

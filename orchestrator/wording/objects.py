@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import datetime
 
-from swarm.errors import InvalidArgument
-from swarm.names import some_of
-from swarm.task_causes import cause_of
+from swarm.basics.errors import InvalidArgument
+from swarm.basics.names import some_of
+from swarm.rules.task_causes import cause_of
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 

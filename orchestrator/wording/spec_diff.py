@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from google.protobuf.message import Message
-from swarm.names import some_of, task_name
+from swarm.basics.names import some_of, task_name
 from swarm.specs.containers.settings import CONTAINER, Environment
 from swarm.specs.containers.task_parts import containers_of
 from swarm.specs.services import SECTIONS

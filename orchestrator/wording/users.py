@@ -6,8 +6,8 @@ from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from google.protobuf.timestamp_pb2 import Timestamp
-from swarm.clock import seconds_of
-from swarm.errors import InvalidArgument
+from swarm.basics.clock import seconds_of
+from swarm.basics.errors import InvalidArgument
 from swarm.v1.users_pb2 import Access, Credential, Membership, Rights, User
 
 from orchestrator.wording import words

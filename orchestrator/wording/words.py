@@ -6,8 +6,8 @@ import re
 import textwrap
 from functools import lru_cache
 
-from swarm.escaping import visible
 from swarm.specs.syntax.wording import cpus, duration, enum_word, memory
+from swarm.text.escaping import visible
 
 __all__ = [
     "about", "ago", "cpus", "duration", "enum_word", "memory", "plural", "short_id", "short_image", "shorten", "size",

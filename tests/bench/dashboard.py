@@ -17,7 +17,7 @@ from pathlib import Path
 from playwright.sync_api import Page, sync_playwright
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.store import Create, SetTaskStatus
+from orchestrator.core.store import Create, SetTaskStatus
 from tests.support.chromium import CHROMIUM
 from tests.support.lab import SWARMCTL
 from tests.unit.orchestrator.api.support import ServedApi, web

@@ -17,8 +17,8 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
-from orchestrator.dispatcher.leader.fitness import RELAPSE_RECOVERY
-from orchestrator.queries.tunnels import SETTLED
+from orchestrator.core.dispatcher.leader.fitness import RELAPSE_RECOVERY
+from orchestrator.core.queries.tunnels import SETTLED
 from tests.bench.ours import usable
 from tests.bench.reporting import say
 from tests.bench.scale.swarm import large_swarm, until

@@ -27,8 +27,8 @@ from functools import partial
 from multiprocessing.connection import Connection
 from pathlib import Path
 
-from swarm.cancellation import cancel_and_wait
-from swarm.clock import SystemClock
+from swarm.basics.clock import SystemClock
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.rpc.channels import open_channel
 from swarm.rpc.servers import RpcServer
 from swarm.v1.copies_pb2 import CopyTransfer
@@ -45,7 +45,7 @@ from agent.volumes.replication.service import NodeCopiesService
 from agent.volumes.replication.transfer import CopyTarget
 from agent.volumes.store import VolumeStore
 from tests.integration.agent.volumes.replication.test_copies import AUTHORITY
-from tests.unit.orchestrator.identity.certificates import WORKER
+from tests.unit.orchestrator.core.identity.certificates import WORKER
 
 MB, RATE = 10**6, 125 << 20
 EVERY, ROUNDS = 15, 4  # seconds, and rounds in each run

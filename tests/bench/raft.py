@@ -17,7 +17,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from orchestrator.raft import Timings
+from orchestrator.core.raft import Timings
 from tests.bench.raft_cluster import Cluster, Remote, cluster, until
 
 TASKS = 100_000

@@ -19,19 +19,19 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-from swarm.clock import SystemClock, timestamp
-from swarm.errors import SwarmError
+from swarm.basics.clock import SystemClock, timestamp
+from swarm.basics.errors import SwarmError
+from swarm.basics.ids import id_source
 from swarm.host import footprint, logs
 from swarm.identity.peers import TlsFiles
-from swarm.ids import id_source
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.consensus import Member
-from orchestrator.controllers.loop import ControlLoop
-from orchestrator.raft import RaftConfig, RaftNode
-from orchestrator.store import Change, Create, Remove, SetTaskStatus, Store, Transactions, collector, kinds
-from orchestrator.store.states import is_final
+from orchestrator.core.consensus import Member
+from orchestrator.core.controllers.loop import ControlLoop
+from orchestrator.core.raft import RaftConfig, RaftNode
+from orchestrator.core.store import Change, Create, Remove, SetTaskStatus, Store, Transactions, collector, kinds
+from orchestrator.core.store.states import is_final
 from tests.support.json_lines import serve
 
 TIMEOUT = 60.0  # seconds of one commit under load

@@ -19,11 +19,11 @@ from itertools import count
 from pathlib import Path
 
 import grpc
-from swarm.clock import timestamp
+from swarm.basics.clock import timestamp
+from swarm.basics.names import MANAGER_TLS_NAME, STACK_LABEL
 from swarm.identity.peers import TlsFiles
-from swarm.names import MANAGER_TLS_NAME, STACK_LABEL
-from swarm.reports import MAX_DESCRIPTION_BYTES, MAX_STATUS_BYTES
 from swarm.rpc.channels import MAX_MESSAGE_BYTES, open_blocking_channel
+from swarm.rules.reports import MAX_DESCRIPTION_BYTES, MAX_STATUS_BYTES
 from swarm.specs import services
 from swarm.specs.containers.pre_start import MAX_STEPS
 from swarm.specs.syntax.setting import MAX_ITEMS
@@ -33,7 +33,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2_grpc import ControlStub
 from swarm.v1.dispatcher_pb2_grpc import DispatcherStub
 
-from orchestrator.dispatcher.session_service import STATUS_BATCH_LIMIT
+from orchestrator.core.dispatcher.session_service import STATUS_BATCH_LIMIT
 from orchestrator.stacks import messages
 from orchestrator.stacks.states import has_served
 from tests.bench import timed_manager

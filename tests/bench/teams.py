@@ -17,7 +17,7 @@ from swarm.v1.teams_pb2 import Team, TeamSpec
 
 from orchestrator.client.session import Session
 from orchestrator.client.target import Target
-from orchestrator.store import Create
+from orchestrator.core.store import Create
 from tests.support.members import served_to_members
 from tests.unit.orchestrator.api.support import ServedApi, web
 

@@ -21,8 +21,8 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 
-from swarm.cancellation import cancel_and_wait
-from swarm.clock import SystemClock
+from swarm.basics.clock import SystemClock
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.rpc.servers import RpcServer
 from swarm.v1.copies_pb2 import CopyTransfer
 from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server
@@ -31,7 +31,7 @@ from agent.volumes.replication.capture import LIMITS
 from agent.volumes.replication.rounds import copy_round
 from agent.volumes.replication.service import NodeCopiesService
 from tests.integration.agent.volumes.replication.test_copies import AUTHORITY, Copying
-from tests.unit.orchestrator.identity.certificates import WORKER
+from tests.unit.orchestrator.core.identity.certificates import WORKER
 
 MB, PAGE = 10**6, 8192
 RNG = random.Random(0)

@@ -17,8 +17,8 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from swarm.clock import SystemClock
-from swarm.errors import SwarmError
+from swarm.basics.clock import SystemClock
+from swarm.basics.errors import SwarmError
 
 from agent.images.build.run.network import BuildNetworks
 from agent.network import drift

@@ -17,9 +17,9 @@ from typing import Any
 
 import grpc
 import pytest
-from swarm import names
-from swarm.cancellation import raise_if_cancelled
-from swarm.errors import NotFound, SwarmError, Unauthenticated, from_rpc
+from swarm.basics import names
+from swarm.basics.errors import NotFound, SwarmError, Unauthenticated, from_rpc
+from swarm.concurrency.cancellation import raise_if_cancelled
 from swarm.identity.authorization import ALLOWED
 from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import Role, TlsFiles, TlsMaterial

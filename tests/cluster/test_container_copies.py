@@ -14,7 +14,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from swarm.errors import InvalidArgument, NotFound, PermissionDenied, SwarmError
+from swarm.basics.errors import InvalidArgument, NotFound, PermissionDenied, SwarmError
 
 from agent.exec import files
 from agent.exec.files import FileView

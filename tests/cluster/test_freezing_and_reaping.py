@@ -6,7 +6,7 @@ import asyncio
 import os
 
 import pytest
-from swarm.errors import DeadlineExceeded
+from swarm.basics.errors import DeadlineExceeded
 
 from agent.runtime import cgroups
 from tests.cluster.runtime_bench import Bench

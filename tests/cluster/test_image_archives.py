@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from swarm.errors import NotFound
+from swarm.basics.errors import NotFound
 from swarm.images.documents import digest_of
 
 from agent.images.storage.importing import add_image

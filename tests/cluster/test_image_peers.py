@@ -21,9 +21,9 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from swarm.cancellation import cancel_and_wait
-from swarm.clock import SystemClock
-from swarm.errors import InternalError, InUse, PermissionDenied, ResourceExhausted, Unavailable
+from swarm.basics.clock import SystemClock
+from swarm.basics.errors import InternalError, InUse, PermissionDenied, ResourceExhausted, Unavailable
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.identity.peers import TlsFiles
 from swarm.images.documents import digest_of
 from swarm.rpc.channels import open_channel
@@ -42,11 +42,11 @@ from agent.images.store import BuildahImages
 from agent.services.image_peers import MAX_UPLOADS_TO_ONE, ImagePeersService
 from orchestrator.api.forwarding.channels import PeerChannels, agent_address
 from orchestrator.api.images.tracker import TrackerService, agent_has_image, permitted
-from orchestrator.store import Remove, kinds
+from orchestrator.core.store import Remove, kinds
 from tests.cluster import registry as registries
 from tests.support.image_world import World
 from tests.support.waiting import until
-from tests.unit.orchestrator.identity.certificates import TestAuthority
+from tests.unit.orchestrator.core.identity.certificates import TestAuthority
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0 or shutil.which("buildah") is None, reason="needs root and buildah")
 

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.errors import (
+from swarm.basics.errors import (
     FailedPrecondition,
     InUse,
     InvalidArgument,

@@ -9,7 +9,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from swarm.errors import DeadlineExceeded, FailedPrecondition
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition
 
 from orchestrator.lab import lab as labs
 from tests.support.lab import TestLab, isolate, temporary_lab

@@ -13,7 +13,7 @@ from dnslib import RCODE, DNSRecord
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
 from agent.network.dns.protocol import RESOLVER_ADDRESS
-from orchestrator.dispatcher.assignments.large_services import VARIABLE
+from orchestrator.core.dispatcher.assignments.large_services import VARIABLE
 from tests.cluster.network_lab import BACKEND, INGRESS, Host, Lab, laboratory, port, run
 from tests.support.lab import MONITOR, TestLab, temporary_lab
 from tests.support.waiting import eventually, until

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 import pytest
-from swarm.errors import Unavailable
+from swarm.basics.errors import Unavailable
 from swarm.images.documents import digest_of
 from swarm.v1.image_peers_pb2 import FetchImageResponse
 

@@ -12,7 +12,7 @@ from ipaddress import ip_address
 from pathlib import Path
 
 import pytest
-from swarm.addresses import join_address
+from swarm.network.addresses import join_address
 
 from orchestrator.lab import hosts, wiring
 from tests.support.lab import TestLab, temporary_lab

@@ -22,10 +22,10 @@ HERE = pathlib.Path(__file__).parent
 def inject():
     while not hasattr(sys.modules.get("orchestrator.manager.process"), "Manager"):
         time.sleep(0.05)
-    from orchestrator.controllers import core
-    from orchestrator.findings.workloads import services
+    from orchestrator.core.controllers import core
+    from orchestrator.features.findings.workloads import services
     from orchestrator.manager import comparison
-    from orchestrator.store import Store
+    from orchestrator.core.store import Store
 
     reconcile, check, snapshot = core.reconcile_service, services.crashing_release, Store.snapshot
     mark = HERE / ("alter-" + re.search(r"/(m[123])\\b", " ".join(sys.argv))[1])

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.errors import InUse
+from swarm.basics.errors import InUse
 
 from agent.images.reference import parse
 from agent.images.storage.importing import add_image

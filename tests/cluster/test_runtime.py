@@ -14,7 +14,14 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from swarm.errors import AlreadyExists, CommandNotFound, DeadlineExceeded, FailedPrecondition, InvalidArgument, NotFound
+from swarm.basics.errors import (
+    AlreadyExists,
+    CommandNotFound,
+    DeadlineExceeded,
+    FailedPrecondition,
+    InvalidArgument,
+    NotFound,
+)
 from swarm.host.process import run
 from swarm.rpc import conversation as talk
 

@@ -130,12 +130,12 @@ _LIFE, _SECRETS = "tests/cluster/test_service_life.py", "tests/cluster/test_secr
 _SCENARIOS = "tests/simulation/control_plane/test_scenarios.py"
 _JOBS = "tests/simulation/control_plane/test_jobs.py"
 _RESTARTS, _HEALTH = (
-    "tests/unit/orchestrator/controllers/test_restarts.py",
+    "tests/unit/orchestrator/core/controllers/test_restarts.py",
     "tests/unit/agent/containers/test_settings_and_health.py",
 )
 _SPECS, _SCHEDULER = (
     "tests/unit/orchestrator/cli/commands/service/test_specs.py",
-    "tests/unit/orchestrator/scheduler/test_scheduler.py",
+    "tests/unit/orchestrator/core/scheduler/test_scheduler.py",
 )
 _REVISIONS = "tests/unit/orchestrator/cli/commands/service/test_revisions.py"
 _HERE = "tests/cluster/test_service_flags.py"

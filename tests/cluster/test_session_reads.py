@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 
 import pytest
-from swarm.names import AGENT_PORT
+from swarm.basics.names import AGENT_PORT
 
-from orchestrator.dispatcher.reads.service import VARIABLE
+from orchestrator.core.dispatcher.reads.service import VARIABLE
 from tests.cluster.encryption.test_mesh import drop_incoming
 from tests.support.lab import SWARMCTL, TestLab, temporary_lab
 from tests.support.terminal import Terminal

@@ -14,7 +14,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, NotFound
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, NotFound
 from swarm.host import attaching
 from swarm.v1.containers_pb2 import HostAccess
 

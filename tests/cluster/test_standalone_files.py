@@ -9,7 +9,7 @@ import tarfile
 from pathlib import Path
 
 import pytest
-from swarm.errors import InUse, NotFound
+from swarm.basics.errors import InUse, NotFound
 
 from agent.host import mounting
 from agent.host.layout import Owner

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import grpc
 import pytest
+from swarm.basics.names import MANAGER_TLS_NAME
 from swarm.identity.peers import TlsFiles
-from swarm.names import MANAGER_TLS_NAME
 from swarm.rpc.channels import open_channel
 from swarm.v1.control_pb2_grpc import ControlStub
 from swarm.v1.image_catalog_pb2 import PublishImageRequest

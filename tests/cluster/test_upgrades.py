@@ -13,11 +13,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.feature_levels import CLONES
+from swarm.rules.feature_levels import CLONES
 from swarm.version import VERSION
 
+from orchestrator.core.store import features
 from orchestrator.lab.quickstart import BUSYBOX
-from orchestrator.store import features
 from tests.cluster.encryption.wire import capture
 from tests.support.lab import TestLab
 from tests.support.older_labs import feature_level, lab_of, restart

@@ -7,8 +7,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from swarm.basics.names import ENROLMENT_PORT
 from swarm.identity.tls_chain import shown_chain
-from swarm.names import ENROLMENT_PORT
 
 from tests.support.lab import TestLab, temporary_lab
 from tests.support.laptop import TIMEOUT, Laptop

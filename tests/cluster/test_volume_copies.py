@@ -7,8 +7,8 @@ import os
 import re
 from pathlib import Path
 
-from swarm.clock import duration
-from swarm.packing import packed
+from swarm.basics.clock import duration
+from swarm.basics.packing import packed
 from swarm.rpc.channels import open_blocking_local
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types

@@ -23,8 +23,8 @@ from itertools import count
 from pathlib import Path
 
 import pytest
-from swarm.cancellation import cancel_and_wait
-from swarm.clock import SystemClock, seconds_of
+from swarm.basics.clock import SystemClock, seconds_of
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.host import durable
 from swarm.rpc.servers import RpcServer
 from swarm.v1.copies_pb2 import CopyTransfer

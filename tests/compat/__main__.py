@@ -16,7 +16,7 @@ from collections import Counter
 from pathlib import Path
 from xml.etree import ElementTree
 
-from swarm.errors import SwarmError
+from swarm.basics.errors import SwarmError
 
 from tests.compat.host import lone_host
 

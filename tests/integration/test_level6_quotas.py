@@ -10,14 +10,14 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.store_pb2 import Command, CommandResult
 from swarm.v1.teams_pb2 import Quota, Team, TeamSpec
 
-from orchestrator.store import Create, Store, Update, copy_of
-from orchestrator.store.changes import to_action
+from orchestrator.core.store import Create, Store, Update, copy_of
+from orchestrator.core.store.changes import to_action
 from tests.support.releases import Program
 
 REPLAY = """
 import sys
 from swarm.v1.store_pb2 import CommandResult
-from orchestrator.store import Store
+from orchestrator.core.store import Store
 store = Store()
 for index, line in enumerate(open(sys.argv[1]), 1):
     print(CommandResult.FromString(store.apply(index, bytes.fromhex(line))).error_kind or "ok")

@@ -66,7 +66,9 @@ def test_a_change_touches_the_shards_that_name_its_files_or_else_all():
     assert names() == set()
     assert names("agent/proxy/sites.py", "tests/cluster/test_dns.py") == {*always, "https", "networks"}
     assert names("tests/cluster/test_new.py") == {*always, "services"}
-    assert names("proto/swarm/errors.py") == names("tests/cluster/conftest.py") == {shard.name for shard in SHARDS}
+    assert (
+        names("proto/swarm/basics/errors.py") == names("tests/cluster/conftest.py") == {shard.name for shard in SHARDS}
+    )
 
 
 @pytest.fixture

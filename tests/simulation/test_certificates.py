@@ -8,21 +8,21 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 import pytest
-from swarm.clock import seconds_of
-from swarm.errors import ResourceExhausted
-from swarm.ids import id_source
+from swarm.basics.clock import seconds_of
+from swarm.basics.errors import ResourceExhausted
+from swarm.basics.ids import id_source
 from swarm.specs.https.routes import parse_route
 from swarm.v1 import types_pb2 as types
 from swarm.v1.acme_pb2 import AcmeResult, Issued
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.site_certificates_pb2 import SiteCertificate, SiteProblem
 
-from orchestrator.findings.routes.sites import site_findings
-from orchestrator.https import orders
-from orchestrator.https.issuers import INTERNAL, LETS_ENCRYPT, directory_of
-from orchestrator.https.orders import DAY, HOUR, MINUTE, WEEK
-from orchestrator.https.upkeep import upkeep
-from orchestrator.store import Change, Create, Remove, Store, Update, copy_of, kinds
+from orchestrator.core.store import Change, Create, Remove, Store, Update, copy_of, kinds
+from orchestrator.features.findings.routes.sites import site_findings
+from orchestrator.features.https import orders
+from orchestrator.features.https.issuers import INTERNAL, LETS_ENCRYPT, directory_of
+from orchestrator.features.https.orders import DAY, HOUR, MINUTE, WEEK
+from orchestrator.features.https.upkeep import upkeep
 
 SHOP = "shop.example.com"
 OTHER = "https://ca.example.org/directory"

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.errors import SwarmError
+from swarm.basics.errors import SwarmError
 from swarm.v1.containers_pb2 import LocalContainer, RestartRule
 
 from agent.containers.engine import Engine

@@ -6,11 +6,11 @@ import random
 
 import pytest
 
-from orchestrator.findings.workloads.images import image_findings
-from orchestrator.images import catalog
-from orchestrator.images.holders import FETCH_TIMEOUT, MAX_HOLDERS, ImageHolders
-from orchestrator.store import Remove, kinds
-from tests.unit.orchestrator.images.swarm import Swarm
+from orchestrator.core.images import catalog
+from orchestrator.core.images.holders import FETCH_TIMEOUT, MAX_HOLDERS, ImageHolders
+from orchestrator.core.store import Remove, kinds
+from orchestrator.features.findings.workloads.images import image_findings
+from tests.unit.orchestrator.core.images.swarm import Swarm
 
 STEPS = 300
 

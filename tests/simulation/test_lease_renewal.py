@@ -11,15 +11,15 @@ import random
 
 import grpc
 import pytest
-from swarm.clock import duration
+from swarm.basics.clock import duration
 from swarm.identity.peers import TlsMaterial
-from swarm.leases import LEASE
+from swarm.specs.scheduling.leases import LEASE
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
 from agent.session import client
 from agent.session.renewal import LEASE_PERIOD
-from orchestrator.dispatcher.liveness import LEADER_BEAT, LEADERLESS_PERIODS
-from orchestrator.dispatcher.session_service import LEADER_TIMEOUT
+from orchestrator.core.dispatcher.liveness import LEADER_BEAT, LEADERLESS_PERIODS
+from orchestrator.core.dispatcher.session_service import LEADER_TIMEOUT
 from tests.support.virtual_time import VirtualLoop
 
 MANAGERS = ("m1", "m2", "m3")

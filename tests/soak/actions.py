@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
-from orchestrator.delivery.requests.states import FIRST_RETRY
+from orchestrator.features.delivery.requests.states import FIRST_RETRY
 from tests.soak import advice, observing, rules
 from tests.soak.clients import ORDERS, UPLOADS, Clients, stored, version_of, write
 from tests.soak.facts import Push, Report, Span

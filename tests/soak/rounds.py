@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from itertools import groupby
 
-from swarm.errors import SwarmError
+from swarm.basics.errors import SwarmError
 
 from tests.soak import advice, album, faults, judging, observing, plan, rules, usage
 from tests.soak.actions import Team, volumes_of

@@ -20,10 +20,10 @@ class Shard:
     sources: str = ""  # patterns of the files that it tests most; without any, every change touches it
 
 
-_RELEASES = "orchestrator/stacks/* orchestrator/delivery/* orchestrator/backups/*"
-_CORE = "orchestrator/controllers/* orchestrator/scheduler/* orchestrator/allocator/* orchestrator/services/*"
+_RELEASES = "orchestrator/stacks/* orchestrator/features/delivery/* orchestrator/backups/*"
+_CORE = " ".join(f"orchestrator/core/{name}/*" for name in ("controllers", "scheduler", "allocator", "services"))
 _NODES = (
-    "orchestrator/raft/* orchestrator/manager/* orchestrator/dispatcher/* orchestrator/identity/* agent/node/* "
+    "orchestrator/core/raft/* orchestrator/manager/* orchestrator/core/dispatcher/* orchestrator/core/identity/* agent/node/* "
     "agent/session/*"
 )
 _SERVERS = "orchestrator/servers/* tests/support/servers/*"
@@ -31,11 +31,11 @@ _SERVERS = "orchestrator/servers/* tests/support/servers/*"
 SHARDS = (
     Shard("unit", "unit/*"),
     Shard("integration", "integration/*"),
-    Shard("raft", "simulation/raft/*", "orchestrator/raft/*"),
+    Shard("raft", "simulation/raft/*", "orchestrator/core/raft/*"),
     Shard(
         "control-plane",
         "simulation/control_plane/*",
-        f"{_CORE} {_RELEASES} orchestrator/findings/* orchestrator/forecast/* orchestrator/dispatcher/*",
+        f"{_CORE} {_RELEASES} orchestrator/features/findings/* orchestrator/features/forecast/* orchestrator/core/dispatcher/*",
     ),
     Shard(
         "swarm",
@@ -73,7 +73,9 @@ SHARDS = (
     Shard("servers", "cluster/servers/*test_*", f"{_SERVERS} agent/node/*"),
     Shard("soak", "cluster/test_soak.py", f"{_RELEASES} tests/soak/* compose-examples/production/*"),
     Shard(
-        "ageing", "cluster/test_ageing.py", "agent/node/cleanup.py agent/images/* agent/logs/* orchestrator/images/*"
+        "ageing",
+        "cluster/test_ageing.py",
+        "agent/node/cleanup.py agent/images/* agent/logs/* orchestrator/core/images/*",
     ),
     Shard(
         "postgres-ha", "cluster/test_examples_postgres_ha.py", "compose-examples/postgres-ha/* compose-examples/base/*"
@@ -84,22 +86,22 @@ SHARDS = (
     Shard(
         "https",
         "cluster/https/*test_*",
-        "agent/proxy/* orchestrator/https/* orchestrator/console/* docs/guides/*",
+        "agent/proxy/* orchestrator/features/https/* orchestrator/console/* docs/guides/*",
     ),
     Shard(
         "networks",
         "cluster/encryption/*test_* cluster/ipv6/*test_* cluster/*_networks.py cluster/test_dns.py cluster/test_drift.py "
         "cluster/test_forwarding.py cluster/test_overlay.py cluster/test_providers.py cluster/test_published_ports.py "
         "cluster/test_vip.py cluster/test_outside_clients.py",
-        "agent/network/* orchestrator/allocator/*",
+        "agent/network/* orchestrator/core/allocator/*",
     ),
     Shard(
         "teams",
         "cluster/test_team* cluster/test_attacks.py cluster/test_audit.py cluster/test_contexts.py cluster/test_users.py",
-        "orchestrator/teams/* orchestrator/identity/*",
+        "orchestrator/core/teams/* orchestrator/core/identity/*",
     ),
     Shard("guides-data", "cluster/test_data_guides.py", f"{_RELEASES} docs/guides/*"),
-    Shard("guides", "cluster/test_*_guide.py", f"{_RELEASES} orchestrator/findings/* docs/guides/*"),
+    Shard("guides", "cluster/test_*_guide.py", f"{_RELEASES} orchestrator/features/findings/* docs/guides/*"),
     Shard("rehearsals", "cluster/test_clone* cluster/test_rehearsal*", _RELEASES),
     Shard(
         "stacks",
@@ -111,7 +113,7 @@ SHARDS = (
         "images",
         "cluster/differential/test_* cluster/test_build* cluster/test_*image* cluster/test_layer* cluster/test_patches.py "
         "cluster/test_registry*",
-        "agent/images/* orchestrator/images/*",
+        "agent/images/* orchestrator/core/images/*",
     ),
     Shard(
         "volumes",
@@ -125,11 +127,11 @@ SHARDS = (
         "cluster/test_runtime.py cluster/differential/engine/test_*",
         "agent/containers/* agent/runtime/* agent/standalone/* agent/exec/* agent/logs/* orchestrator/docker*",
     ),
-    Shard("bad-network", "cluster/test_bad_network.py", f"{_NODES} orchestrator/controllers/* agent/network/*"),
+    Shard("bad-network", "cluster/test_bad_network.py", f"{_NODES} orchestrator/core/controllers/* agent/network/*"),
     Shard(
         "leases",
         "cluster/test_leases.py",
-        "agent/tasks/* agent/volumes/* orchestrator/controllers/* orchestrator/dispatcher/*",
+        "agent/tasks/* agent/volumes/* orchestrator/core/controllers/* orchestrator/core/dispatcher/*",
     ),
     Shard("thin-links", "cluster/test_thin_links.py", "proto/swarm/rpc/* agent/images/* agent/volumes/replication/*"),
     Shard(
@@ -149,8 +151,8 @@ SHARDS = (
         "cluster/test_dashboard.py cluster/test_monitoring.py cluster/test_doctor.py cluster/test_status.py "
         "cluster/test_system.py cluster/test_overview.py cluster/test_log* cluster/test_labs.py cluster/test_readme.py "
         "cluster/test_guide.py cluster/test_bad_links.py",
-        "orchestrator/monitoring/* orchestrator/prometheus/* orchestrator/findings/* orchestrator/notifications/* "
-        "agent/logs/* docs/* *.md",
+        "orchestrator/monitoring/* orchestrator/prometheus/* orchestrator/features/findings/* "
+        "orchestrator/features/notifications/* agent/logs/* docs/* *.md",
     ),
     Shard(
         "pods",

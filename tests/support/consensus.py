@@ -5,9 +5,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from swarm.errors import Unavailable
+from swarm.basics.errors import Unavailable
 
-from orchestrator.consensus import (
+from orchestrator.core.consensus import (
     Committed,
     ConsensusStatus,
     Leadership,

@@ -19,10 +19,10 @@ from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import TlsFiles
 from swarm.v1 import types_pb2
 
-from orchestrator.identity.authority import RootAuthority
+from orchestrator.core.identity.authority import RootAuthority
+from orchestrator.core.raft import recovery
+from orchestrator.core.store.persistence import load
 from orchestrator.lab import hosts
-from orchestrator.raft import recovery
-from orchestrator.store.persistence import load
 from tests.support.lab import TestLab, fill
 from tests.support.waiting import eventually
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.images.publishing import image_of
+from orchestrator.core.images.publishing import image_of
+from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of, features
 from orchestrator.manager.bootstrap import with_defaults
-from orchestrator.store import Change, Create, Snapshot, Update, copy_of, features
 
 
 class World:

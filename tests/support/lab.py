@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from swarm.addresses import join_address
+from swarm.network.addresses import join_address
 from swarm.v1 import control_pb2
 
 from orchestrator.lab import amounts, faults, hosts, lab

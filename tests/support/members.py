@@ -13,10 +13,10 @@ from swarm.identity.peers import Peer, Role, TlsFiles, TlsMaterial
 from swarm.rpc.servers import RpcServer
 
 from orchestrator.api.users.sessions import UsersService
-from orchestrator.identity.authority import Subject
-from orchestrator.teams.sight import hides
+from orchestrator.core.identity.authority import Subject
+from orchestrator.core.teams.sight import hides
 from tests.unit.orchestrator.api.support import ServedApi
-from tests.unit.orchestrator.identity.certificates import TestAuthority
+from tests.unit.orchestrator.core.identity.certificates import TestAuthority
 
 _MEMBERS = {"ann": ("shop", True), "bob": ("blog", True), "eve": ("shop", False)}
 

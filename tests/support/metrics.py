@@ -6,7 +6,7 @@ import ssl
 import subprocess
 import urllib.request
 
-from swarm.addresses import join_address
+from swarm.network.addresses import join_address
 
 from orchestrator.lab.layout import LabHost
 

@@ -16,7 +16,7 @@ from joserfc.jwk import RSAKey
 from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import Role
 
-from orchestrator.identity.authority import RootAuthority, Subject
+from orchestrator.core.identity.authority import RootAuthority, Subject
 from tests.support import programs
 
 if TYPE_CHECKING:

@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import grpc
-from swarm.errors import KIND_METADATA_KEY, DeadlineExceeded, OutcomeUnknown, SwarmError, from_rpc
+from swarm.basics.errors import KIND_METADATA_KEY, DeadlineExceeded, OutcomeUnknown, SwarmError, from_rpc
 from swarm.rpc.channels import open_local
 from swarm.v1 import control_pb2, types_pb2
 from swarm.v1.control_pb2_grpc import ControlStub

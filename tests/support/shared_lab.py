@@ -16,8 +16,8 @@ from pathlib import Path
 
 from swarm.v1 import control_pb2
 
-from orchestrator.raft import recovery
-from orchestrator.store import Snapshot, kinds, persistence
+from orchestrator.core.raft import recovery
+from orchestrator.core.store import Snapshot, kinds, persistence
 from tests.support import inventory
 from tests.support.lab import TestLab, temporary_lab
 from tests.support.waiting import eventually

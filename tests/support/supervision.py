@@ -9,9 +9,9 @@ from collections import Counter
 from collections.abc import Collection
 from fnmatch import fnmatchcase
 
-from swarm.cancellation import cancel_and_wait
-from swarm.clock import SystemClock
-from swarm.supervision import Errors, Loop, Supervisor
+from swarm.basics.clock import SystemClock
+from swarm.concurrency.cancellation import cancel_and_wait
+from swarm.concurrency.supervision import Errors, Loop, Supervisor
 
 from tests.support.registered_loops import registered_loops
 from tests.support.waiting import until

@@ -17,15 +17,15 @@ import typer
 from google.protobuf import descriptor_pool, message_factory
 from google.protobuf.descriptor_pb2 import FileDescriptorSet
 from grpc_tools import protoc
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.identity import authorization
 
 from orchestrator.cli import main
 from orchestrator.cli.objects.generic import ChangeFlags, NewFlags, ObjectCommands
 from orchestrator.cli.startup.lazy import object_group
-from orchestrator.objects.plain import PLAIN, Checks
-from orchestrator.store import kinds
-from orchestrator.store.kinds import Kind
+from orchestrator.core.objects.plain import PLAIN, Checks
+from orchestrator.core.store import kinds
+from orchestrator.core.store.kinds import Kind
 
 HERE = Path(__file__).parent
 PROTO = HERE.parents[1] / "proto"
@@ -72,7 +72,7 @@ class InLabels:
         self._labels["widget"] = value
 
 
-# 1. orchestrator/store/kinds.py
+# 1. orchestrator/core/store/kinds.py
 WIDGET: Kind[Any] = Kind(
     "widget",
     Widget,
@@ -91,7 +91,7 @@ def check_widget_spec(spec: Any) -> None:
         raise InvalidArgument("colour: a widget needs one")
 
 
-# 4. orchestrator/objects/plain.py
+# 4. orchestrator/core/objects/plain.py
 CHECKS = Checks(spec=check_widget_spec, filters={"colour": lambda widget, value: widget.spec.colour == value})
 
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 import typer
-from swarm.errors import (
+from swarm.basics.errors import (
     AlreadyExists,
     Conflict,
     FailedPrecondition,
@@ -20,9 +20,9 @@ from swarm.errors import (
     PermissionDenied,
     Unavailable,
 )
+from swarm.basics.packing import packed
 from swarm.identity.authorization import ActionTarget, authorize
 from swarm.identity.peers import Peer, Role
-from swarm.packing import packed
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
@@ -32,7 +32,7 @@ from agent.session.mirror import Mirror
 from agent.session.mirror_file import MirrorFile
 from agent.session.objects import NamedObjects
 from orchestrator.cli import completion, main
-from orchestrator.store import Create, Remove, Store, Transactions, Update, copy_of, features, kinds
+from orchestrator.core.store import Create, Remove, Store, Transactions, Update, copy_of, features, kinds
 from tests.support import widget
 from tests.support.clock import ManualClock
 from tests.support.consensus import LocalConsensus

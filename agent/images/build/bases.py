@@ -7,7 +7,7 @@ from contextlib import AbstractAsyncContextManager
 from difflib import get_close_matches
 from typing import Any, Protocol
 
-from swarm.errors import FailedPrecondition, NotFound, SwarmError, kind_named
+from swarm.basics.errors import FailedPrecondition, NotFound, SwarmError, kind_named
 from swarm.specs.images.registries import registry_name
 from swarm.v1.types_pb2 import LoginSpec
 

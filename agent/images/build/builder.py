@@ -16,8 +16,8 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from swarm.cancellation import run_shielded
-from swarm.errors import InternalError, InUse, SwarmError
+from swarm.basics.errors import InternalError, InUse, SwarmError
+from swarm.concurrency.cancellation import run_shielded
 from swarm.v1.builds_pb2 import BuildOptions, BuildOutput
 
 from agent.host import mounting

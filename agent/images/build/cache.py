@@ -27,7 +27,7 @@ from collections.abc import AsyncIterator, Callable, Collection, Iterable, Itera
 from dataclasses import dataclass
 from pathlib import Path
 
-from swarm.cancellation import run_shielded
+from swarm.concurrency.cancellation import run_shielded
 from swarm.host import durable
 
 from agent.host.disk import remove_tree, tree_sizes

@@ -9,9 +9,9 @@ from contextlib import AsyncExitStack, contextmanager
 from dataclasses import replace
 from pathlib import Path
 
+from swarm.basics.errors import InternalError, InvalidArgument, SwarmError, kind_named
 from swarm.builds.dockerfile.instruction import Location
-from swarm.errors import InternalError, InvalidArgument, SwarmError, kind_named
-from swarm.rpc.task_groups import first_failure
+from swarm.concurrency.task_groups import first_failure
 
 from agent.host.disk import disk_error, within_room
 from agent.images.build import graph, keys

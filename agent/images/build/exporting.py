@@ -7,8 +7,8 @@ import time
 from collections.abc import Sequence
 from contextlib import aclosing
 
+from swarm.concurrency.task_groups import first_failure
 from swarm.host import durable
-from swarm.rpc.task_groups import first_failure
 from swarm.v1.builds_pb2 import BuildOutput, BuildResult
 
 from agent.images.build.cache import BuildCache

@@ -8,8 +8,8 @@ import itertools
 from collections.abc import AsyncGenerator, Coroutine, Iterator
 from typing import Any
 
-from swarm.cancellation import stopped
-from swarm.errors import DeadlineExceeded
+from swarm.basics.errors import DeadlineExceeded
+from swarm.concurrency.cancellation import stopped
 from swarm.v1.builds_pb2 import BuildOutput, StepProgress
 
 MAX_WAITING = 32  # pieces of output that the client has not read

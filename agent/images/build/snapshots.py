@@ -14,7 +14,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from swarm.cancellation import run_shielded
+from swarm.concurrency.cancellation import run_shielded
 
 from agent.host import mounting
 from agent.host.disk import remove_tree

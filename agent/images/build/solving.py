@@ -8,11 +8,11 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from swarm.basics.errors import InvalidArgument, SwarmError, kind_named
 from swarm.builds.dockerfile import parsing
 from swarm.builds.dockerfile.instruction import Location
-from swarm.errors import InvalidArgument, SwarmError, kind_named
+from swarm.concurrency.task_groups import first_failure
 from swarm.images.rights import check_image
-from swarm.rpc.task_groups import first_failure
 from swarm.v1.builds_pb2 import BuildOptions, BuildResult
 
 from agent.images.build import graph, platforms

@@ -6,9 +6,9 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 
+from swarm.basics.errors import InvalidArgument, PermissionDenied
 from swarm.builds.patterns import escape
 from swarm.builds.urls import is_git, is_url, without_credentials
-from swarm.errors import InvalidArgument, PermissionDenied
 from swarm.specs.teams.ownership import Allowance, who_can
 from swarm.v1.builds_pb2 import BuildOptions
 

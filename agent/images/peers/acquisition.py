@@ -15,9 +15,9 @@ import math
 from collections.abc import Awaitable, Callable
 from typing import Any, Protocol, TypeVar
 
-from swarm.cancellation import cancel_and_wait, raise_if_cancelled
-from swarm.errors import DeadlineExceeded, PermissionDenied, ResourceExhausted, SwarmError, Unavailable
-from swarm.names import some_of
+from swarm.basics.errors import DeadlineExceeded, PermissionDenied, ResourceExhausted, SwarmError, Unavailable
+from swarm.basics.names import some_of
+from swarm.concurrency.cancellation import cancel_and_wait, raise_if_cancelled
 from swarm.specs.containers.health import DEFAULT_START_TIMEOUT
 from swarm.v1.image_peers_pb2 import ImageAdvice, ImagePeer, OwnImage
 from swarm.v1.image_peers_pb2 import LocateImageRequest as Request

@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import IO
 
 from google.protobuf.message import DecodeError
-from swarm.errors import InvalidArgument, is_disk_full
+from swarm.basics.errors import InvalidArgument, is_disk_full
 from swarm.rpc.frames import decompressed
 from swarm.v1.image_peers_pb2 import LayerEntries, LayerEntry
 

@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
 
-from swarm.cancellation import cancel_and_wait, run_shielded
-from swarm.errors import ManagerDemoted, PermissionDenied, SwarmError, Unavailable
+from swarm.basics.errors import ManagerDemoted, PermissionDenied, SwarmError, Unavailable
+from swarm.concurrency.cancellation import cancel_and_wait, run_shielded
 from swarm.identity.peers import TlsFiles
 from swarm.rpc.channels import open_channel
 from swarm.specs.images.references import swarm_name

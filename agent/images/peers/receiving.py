@@ -22,8 +22,8 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import grpc
-from swarm.cancellation import raise_if_cancelled, run_shielded
-from swarm.errors import Busy, ResourceExhausted, Unavailable, from_rpc
+from swarm.basics.errors import Busy, ResourceExhausted, Unavailable, from_rpc
+from swarm.concurrency.cancellation import raise_if_cancelled, run_shielded
 from swarm.rpc.frames import decompressed
 from swarm.v1.image_peers_pb2 import FetchImageRequest, FetchImageResponse
 from swarm.v1.image_peers_pb2_grpc import ImagePeersStub

@@ -7,10 +7,10 @@ from collections.abc import Callable
 from typing import Any
 
 import grpc
-from swarm.cancellation import raise_if_cancelled
-from swarm.errors import Unavailable, from_rpc
+from swarm.basics.errors import Unavailable, from_rpc
+from swarm.basics.names import MANAGER_TLS_NAME
+from swarm.concurrency.cancellation import raise_if_cancelled
 from swarm.identity.peers import TlsMaterial
-from swarm.names import MANAGER_TLS_NAME
 from swarm.rpc.channels import open_channel
 from swarm.v1 import image_peers_pb2 as messages
 from swarm.v1.image_peers_pb2_grpc import ImageTrackerStub

@@ -24,7 +24,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from swarm.errors import FailedPrecondition, InternalError, PermissionDenied, SwarmError, Unavailable
+from swarm.basics.errors import FailedPrecondition, InternalError, PermissionDenied, SwarmError, Unavailable
 from swarm.host.docker_logins import IDENTITY_TOKEN
 from swarm.host.tls import client_context
 from swarm.http import client as http

@@ -21,7 +21,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
-from swarm.errors import InvalidArgument, SwarmError
+from swarm.basics.errors import InvalidArgument, SwarmError
 from swarm.host.docker_logins import docker_config, encoded, login_from, read_config, server_of
 from swarm.specs.images.registries import registry_name
 from swarm.v1.types_pb2 import LoginSpec

@@ -13,7 +13,7 @@ import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
 
-from swarm.errors import NotFound, PermissionDenied, SwarmError
+from swarm.basics.errors import NotFound, PermissionDenied, SwarmError
 
 from agent.images.messages import RateLimited, Unsupported
 

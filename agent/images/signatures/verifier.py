@@ -10,8 +10,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from google.protobuf.message import DecodeError
-from swarm.cancellation import run_shielded
-from swarm.errors import NotFound, SwarmError
+from swarm.basics.errors import NotFound, SwarmError
+from swarm.concurrency.cancellation import run_shielded
 from swarm.host import durable, operations
 from swarm.specs.images.trust import EVERY_IMAGE, enforce, is_signed, rule_for
 from swarm.v1.trust_pb2 import TrustRules, TrustRuleSpec, Verification

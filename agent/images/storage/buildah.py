@@ -18,7 +18,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, M
 from pathlib import Path
 from typing import Any
 
-from swarm.errors import (
+from swarm.basics.errors import (
     DeadlineExceeded,
     InternalError,
     ResourceExhausted,

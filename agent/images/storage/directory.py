@@ -10,8 +10,8 @@ from contextlib import aclosing, contextmanager, suppress
 from pathlib import Path
 from weakref import WeakValueDictionary
 
-from swarm.cancellation import run_shielded
-from swarm.errors import InvalidArgument, SwarmError
+from swarm.basics.errors import InvalidArgument, SwarmError
+from swarm.concurrency.cancellation import run_shielded
 from swarm.host import durable
 from swarm.identity.peers import TlsFiles
 

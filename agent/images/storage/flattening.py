@@ -16,7 +16,7 @@ from itertools import groupby
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from swarm.cancellation import run_shielded
+from swarm.concurrency.cancellation import run_shielded
 
 from agent.host.disk import check_room, disk_error
 from agent.images.storage import layer_archives

@@ -12,8 +12,8 @@ from collections.abc import Mapping, Sequence
 from hashlib import sha256
 from pathlib import Path
 
-from swarm.cancellation import run_shielded
-from swarm.errors import NotFound
+from swarm.basics.errors import NotFound
+from swarm.concurrency.cancellation import run_shielded
 from swarm.images.documents import MANIFEST, blob_path, descriptor, digest_of, manifest_of
 
 from agent.host.disk import check_room

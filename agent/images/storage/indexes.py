@@ -6,7 +6,7 @@ import secrets
 from collections.abc import Sequence
 from contextlib import suppress
 
-from swarm.errors import InvalidArgument, SwarmError
+from swarm.basics.errors import InvalidArgument, SwarmError
 
 from agent.images.storage.buildah import PULL_TIMEOUT
 from agent.images.storage.directory import Storage

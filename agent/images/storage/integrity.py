@@ -15,8 +15,8 @@ import secrets
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager, suppress
 
-from swarm.cancellation import run_shielded
-from swarm.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition
+from swarm.concurrency.cancellation import run_shielded
 from swarm.host import durable
 
 from agent.host.disk import disk_error, remove_tree, text_or_empty

@@ -24,8 +24,8 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
-from swarm.cancellation import run_shielded
-from swarm.errors import InternalError, NotFound
+from swarm.basics.errors import InternalError, NotFound
+from swarm.concurrency.cancellation import run_shielded
 from swarm.images.documents import digest_of
 
 from agent.host.mount_calls import open_in_root

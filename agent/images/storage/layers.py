@@ -24,8 +24,8 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any
 
-from swarm.cancellation import run_shielded
-from swarm.errors import InternalError
+from swarm.basics.errors import InternalError
+from swarm.concurrency.cancellation import run_shielded
 
 from agent.images.interface import Image, ImageConfig, ImageDetails, StoredImage
 from agent.images.storage import pins

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Generic, TypeVar
 
-from swarm.errors import InternalError
+from swarm.basics.errors import InternalError
 from swarm.host import durable
 
 T = TypeVar("T")

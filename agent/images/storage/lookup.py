@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 
-from swarm.errors import InUse, NotFound
+from swarm.basics.errors import InUse, NotFound
 
 from agent.images.reference import Reference, image_id
 from agent.images.storage.layers import ID_LENGTH, Layers, Record

@@ -12,9 +12,9 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 
+from swarm.basics.errors import SwarmError
 from swarm.builds.limits import DEPLOY_TIMEOUT
-from swarm.cancellation import run_shielded
-from swarm.errors import SwarmError
+from swarm.concurrency.cancellation import run_shielded
 from swarm.host import durable
 
 from agent.host.disk import disk_error, text_or_empty

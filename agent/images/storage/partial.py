@@ -13,8 +13,8 @@ from hashlib import sha256
 from itertools import count
 from pathlib import Path
 
-from swarm.cancellation import run_shielded
-from swarm.errors import InvalidArgument, ResourceExhausted
+from swarm.basics.errors import InvalidArgument, ResourceExhausted
+from swarm.concurrency.cancellation import run_shielded
 
 from agent.host.disk import disk_error, remove_tree
 

@@ -20,7 +20,7 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
-from swarm.errors import NotFound
+from swarm.basics.errors import NotFound
 from swarm.host import durable
 from swarm.images.documents import digest_of, manifest_of
 

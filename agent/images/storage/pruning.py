@@ -13,7 +13,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager
 
-from swarm.errors import InUse
+from swarm.basics.errors import InUse
 
 from agent.images.storage.layers import KEPT, Record
 

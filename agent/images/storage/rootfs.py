@@ -21,7 +21,7 @@ import shutil
 from collections.abc import AsyncGenerator
 from pathlib import Path
 
-from swarm.errors import InternalError, NotFound, SwarmError, is_disk_full, is_host_exhausted
+from swarm.basics.errors import InternalError, NotFound, SwarmError, is_disk_full, is_host_exhausted
 from swarm.host import durable
 from swarm.host.process import kill_group, run, start_helper
 

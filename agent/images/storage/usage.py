@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
 
-from swarm.clock import timestamp
+from swarm.basics.clock import timestamp
 from swarm.v1 import system_pb2 as system
 
 from agent.images.interface import CacheRecord

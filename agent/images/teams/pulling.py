@@ -18,9 +18,9 @@ from hashlib import sha256
 from io import BufferedIOBase
 from pathlib import Path
 
-from swarm.cancellation import run_shielded
-from swarm.errors import DeadlineExceeded, FailedPrecondition
-from swarm.rpc.retry import Backoff, retry
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition
+from swarm.concurrency.cancellation import run_shielded
+from swarm.concurrency.retry import Backoff, retry
 
 from agent.host.disk import disk_error, scratch, within_room
 from agent.images.peers.documents import MAX_DEPTH, Chain, follow

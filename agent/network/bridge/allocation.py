@@ -9,8 +9,8 @@ from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 
-from swarm.addresses import join_address
-from swarm.errors import InUse, InvalidArgument, NotFound, PermissionDenied, ResourceExhausted
+from swarm.basics.errors import InUse, InvalidArgument, NotFound, PermissionDenied, ResourceExhausted
+from swarm.network.addresses import join_address
 from swarm.specs.networking.options import check_bridge_options
 from swarm.specs.networking.ports import host_ip
 from swarm.v1 import containers_pb2 as containers

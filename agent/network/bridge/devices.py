@@ -8,7 +8,7 @@ from __future__ import annotations
 import socket
 from collections.abc import Iterable
 
-from swarm import names
+from swarm.basics import names
 
 from agent.network.host.devices import bridge_works, provide_bridge, remove_links
 from agent.network.host.forwarding import IPV6, Forwarding

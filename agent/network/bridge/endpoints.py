@@ -9,9 +9,9 @@ import hashlib
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
-from swarm import names
-from swarm.errors import FailedPrecondition, InvalidArgument, PermissionDenied
-from swarm.names import split_link
+from swarm.basics import names
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, PermissionDenied
+from swarm.basics.names import split_link
 from swarm.specs.networking.options import endpoint_sysctls
 from swarm.v1 import containers_pb2 as containers
 

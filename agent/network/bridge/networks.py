@@ -15,9 +15,8 @@ from dataclasses import dataclass
 from ipaddress import IPv4Network
 from pathlib import Path
 
-from swarm.cancellation import run_shielded
-from swarm.clock import Clock, timestamp
-from swarm.errors import (
+from swarm.basics.clock import Clock, timestamp
+from swarm.basics.errors import (
     AlreadyExists,
     FailedPrecondition,
     InternalError,
@@ -26,7 +25,8 @@ from swarm.errors import (
     PermissionDenied,
     ResourceExhausted,
 )
-from swarm.ids import is_id
+from swarm.basics.ids import is_id
+from swarm.concurrency.cancellation import run_shielded
 from swarm.specs.networking.networks import check_bridge_name
 from swarm.specs.networking.options import bridge_options, endpoint_sysctls
 from swarm.v1 import containers_pb2 as containers

@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
-from swarm.errors import ResourceExhausted
+from swarm.basics.errors import ResourceExhausted
 from swarm.v1 import containers_pb2 as containers
 
 from agent.network.bridge.allocation import EPHEMERAL_PORTS, check_ports, collide, refuse_port

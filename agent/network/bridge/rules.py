@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from swarm import names
+from swarm.basics import names
 
 from agent.network.host.rules import PublishedPort, bridge_sets, openings
 from agent.network.ipv6.listeners import ipv4_side

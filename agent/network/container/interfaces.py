@@ -15,8 +15,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from swarm.errors import InvalidArgument
-from swarm.names import MARK_MASK, MARK_PREFIX
+from swarm.basics.errors import InvalidArgument
+from swarm.basics.names import MARK_MASK, MARK_PREFIX
 from swarm.specs.networking.options import INTERFACE
 
 from agent.network.host.devices import enable_ipv6, remove_links, set_where_present

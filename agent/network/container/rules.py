@@ -27,8 +27,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from functools import lru_cache
 
-from swarm import names
-from swarm.names import MARK_MASK, MARK_PREFIX
+from swarm.basics import names
+from swarm.basics.names import MARK_MASK, MARK_PREFIX
 from swarm.specs.networking.ports import PortKey, mapping_key
 from swarm.v1.dispatcher_pb2 import NodePeer
 

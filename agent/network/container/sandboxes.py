@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mappin
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from swarm.errors import InternalError
+from swarm.basics.errors import InternalError
 
 from agent.host.layout import Owner
 from agent.network.container import interfaces

@@ -12,7 +12,7 @@ import logging
 from collections.abc import Mapping
 from pathlib import Path
 
-from swarm.errors import SwarmError, Unavailable, is_host_exhausted
+from swarm.basics.errors import SwarmError, Unavailable, is_host_exhausted
 from swarm.host.python import python
 
 from agent.host import processes

@@ -30,7 +30,7 @@ MAX_UDP_ADDRESSES = MAX_UDP_BYTES // ADDRESS_BYTES + 1
 REVERSE_SUFFIX = ".in-addr.arpa"
 # These types lead clients to a host, so an alias hides them. 64 and 65 are SVCB and HTTPS, which carry addresses.
 _LEADING_TYPES = (QTYPE.A, QTYPE.AAAA, QTYPE.ANY, QTYPE.CNAME, QTYPE.MX, 64, 65)
-_TASK_SUFFIX = re.compile(r"\.(\d+|[0-9a-z]{20,})$")  # a slot or the id of a node (`swarm.names.task_name`)
+_TASK_SUFFIX = re.compile(r"\.(\d+|[0-9a-z]{20,})$")  # a slot or the id of a node (`swarm.basics.names.task_name`)
 
 
 @dataclass(frozen=True)

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import chain, islice
 
-from swarm.mesh import is_mesh_address
+from swarm.network.mesh import is_mesh_address
 from swarm.v1.dispatcher_pb2 import NodePeer
 
 from agent.network.incremental import Incremental, ShardedDict, changed_keys

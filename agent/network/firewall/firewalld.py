@@ -13,7 +13,7 @@ import re
 import shutil
 import socket
 
-from swarm.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition
 from swarm.host.process import run
 
 from agent.network.firewall.table import Access

@@ -15,10 +15,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from google.protobuf.message import DecodeError
-from swarm.errors import SwarmError
+from swarm.basics.errors import SwarmError
+from swarm.basics.names import MONITORING_PORT, VXLAN_PORT
 from swarm.host.durable import write_atomically
 from swarm.host.firewalls import PREROUTING, BaseChain
-from swarm.names import MONITORING_PORT, VXLAN_PORT
 from swarm.v1.types_pb2 import FirewallSettings, HostProblem
 
 from agent.network.container.sandboxes import as_swarm_error

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
+from swarm.basics.names import AGENT_METRICS_PORT, AGENT_PORT, MARK_MASK, MARK_PREFIX
 from swarm.host.firewalls import FORWARD, INPUT, IS_MARKED, BaseChain, Packet, Rule
-from swarm.names import AGENT_METRICS_PORT, AGENT_PORT, MARK_MASK, MARK_PREFIX
 
 from agent.network.firewall.table import Access
 from agent.network.ipv6.listeners import Listener

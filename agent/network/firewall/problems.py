@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from swarm import names
+from swarm.basics import names
 from swarm.host.firewalls import FORWARD, INPUT, PREROUTING, BaseChain, Packet
 from swarm.v1.types_pb2 import HostProblem
 

@@ -16,9 +16,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
-from swarm import names
+from swarm.basics import names
+from swarm.basics.names import MARK_MASK, MARK_PREFIX
 from swarm.host.firewalls import FORWARD, INPUT, IS_MARKED
-from swarm.names import MARK_MASK, MARK_PREFIX
 
 from agent.network.firewall.addresses import Addresses
 from agent.network.ipv6.listeners import ANY, Listener

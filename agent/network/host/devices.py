@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
-from swarm.names import BRIDGE_MAC_PREFIX
+from swarm.basics.names import BRIDGE_MAC_PREFIX
 
 from agent.network.ipv6 import addresses as ipv6
 from agent.network.kernel import iproute, rtnetlink

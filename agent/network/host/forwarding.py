@@ -17,8 +17,8 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
+from swarm.basics.names import MARK_PREFIX
 from swarm.host.networking import has_source_nat
-from swarm.names import MARK_PREFIX
 
 from agent.network.host import verification
 from agent.network.kernel import rtnetlink

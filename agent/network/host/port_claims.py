@@ -13,7 +13,7 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterable, Mapping
 
-from swarm.errors import InternalError
+from swarm.basics.errors import InternalError
 from swarm.specs.networking.ports import PortKey
 
 from agent.network.host.rules import EVERYWHERE, PublishedPort

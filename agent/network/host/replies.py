@@ -15,7 +15,7 @@ import logging
 from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
 
-from swarm.names import MARK_MASK
+from swarm.basics.names import MARK_MASK
 
 from agent.network.kernel import rtnetlink
 from agent.network.kernel.netlink import NetlinkSocket

@@ -13,7 +13,7 @@ import contextlib
 from ipaddress import IPv4Interface, IPv4Network, ip_address
 from typing import NamedTuple
 
-from swarm.subnets import SHORTEST_ROUTE, is_public
+from swarm.network.subnets import SHORTEST_ROUTE, is_public
 
 from agent.network.kernel import iproute, rtnetlink
 from agent.network.kernel.netlink import NetlinkSocket

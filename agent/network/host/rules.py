@@ -23,7 +23,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
-from swarm import names
+from swarm.basics import names
 from swarm.v1 import types_pb2 as types
 
 from agent.network.host import replies

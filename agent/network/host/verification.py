@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
-from swarm.errors import InternalError
+from swarm.basics.errors import InternalError
 
 from agent.network.host.devices import BRIDGE_FILTER, filters_all_bridges, our_links
 from agent.network.kernel.nft import Nft, NftContexts, remove_tables

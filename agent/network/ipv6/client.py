@@ -16,9 +16,9 @@ import struct
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
-from swarm.errors import SwarmError
+from swarm.basics.errors import SwarmError
+from swarm.concurrency.timers import sleep_about
 from swarm.host.python import python
-from swarm.timers import sleep_about
 
 from agent.host import processes
 from agent.network.ipv6.addresses import stable_addresses

@@ -21,8 +21,8 @@ import socket
 import sys
 from pathlib import Path
 
-from swarm.addresses import join_address
 from swarm.host import footprint, logs
+from swarm.network.addresses import join_address
 
 from agent.network.ipv6.datagrams import Datagrams
 from agent.network.ipv6.listeners import MAX_MESSAGE, SOCKET, Listener

@@ -26,7 +26,7 @@ import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
-from swarm.errors import FailedPrecondition, InternalError
+from swarm.basics.errors import FailedPrecondition, InternalError
 
 from agent.network.kernel import namespaces
 from agent.network.kernel.ruleset import Table, removal

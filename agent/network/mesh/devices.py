@@ -13,9 +13,9 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from swarm.clock import Clock
-from swarm.mesh import port_of, slot_of
-from swarm.names import WIREGUARD_PORTS
+from swarm.basics.clock import Clock
+from swarm.basics.names import WIREGUARD_PORTS
+from swarm.network.mesh import port_of, slot_of
 
 from agent.network.container import interfaces
 from agent.network.container.interfaces import Tools

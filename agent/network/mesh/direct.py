@@ -13,7 +13,7 @@ import math
 import socket
 from collections.abc import Callable, Collection, Iterator
 
-from swarm.clock import Clock
+from swarm.basics.clock import Clock
 
 INTERVAL = 5.0  # seconds between two pings; WireGuard repeats a handshake as often
 LOST_AFTER = 16.0  # seconds without a reply

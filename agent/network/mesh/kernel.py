@@ -13,7 +13,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from swarm.addresses import join_address, split_address
+from swarm.network.addresses import join_address, split_address
 
 from agent.network.kernel.iproute import as_os_error
 from agent.network.mesh.wireguard import Device, Peer

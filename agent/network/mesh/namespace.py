@@ -13,8 +13,8 @@ import socket
 from collections.abc import Mapping
 from pathlib import Path
 
-from swarm import names
-from swarm.mesh import HOSTS, TUNNELS, address_in
+from swarm.basics import names
+from swarm.network.mesh import HOSTS, TUNNELS, address_in
 
 from agent.network.container import interfaces
 from agent.network.container.interfaces import Tools

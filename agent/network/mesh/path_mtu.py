@@ -10,7 +10,7 @@ import heapq
 import socket
 from collections.abc import Collection
 
-from swarm.names import WIREGUARD_PORTS
+from swarm.basics.names import WIREGUARD_PORTS
 
 from agent.network.layout import DEFAULT_MTU
 from agent.network.mesh.plan import Members, reachable_address

@@ -12,9 +12,9 @@ import ipaddress
 from collections.abc import Collection, Iterable, Iterator, Mapping, MutableMapping
 from dataclasses import dataclass, replace
 
-from swarm.addresses import join_address
-from swarm.mesh import HOSTS, TUNNELS, address_in, port_of, slot_of
-from swarm.names import WIREGUARD_PORTS
+from swarm.basics.names import WIREGUARD_PORTS
+from swarm.network.addresses import join_address
+from swarm.network.mesh import HOSTS, TUNNELS, address_in, port_of, slot_of
 from swarm.v1.dispatcher_pb2 import NodePeer
 from swarm.v1.types_pb2 import MeshPeer
 

@@ -14,11 +14,11 @@ from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from swarm.cancellation import raise_if_cancelled
-from swarm.clock import Clock
-from swarm.errors import SwarmError
-from swarm.mesh import held_generations, sending_generation, slot_of
-from swarm.pulse import Pulse
+from swarm.basics.clock import Clock
+from swarm.basics.errors import SwarmError
+from swarm.concurrency.cancellation import raise_if_cancelled
+from swarm.concurrency.pulse import Pulse
+from swarm.network.mesh import held_generations, sending_generation, slot_of
 from swarm.v1.types_pb2 import MeshPeer, MeshStatus
 
 from agent.network.container.interfaces import Tools

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from swarm.mesh import Phase, held_generations, phase_of
+from swarm.network.mesh import Phase, held_generations, phase_of
 
 CALL_TIMEOUT = 8.0  # seconds that a peer has to begin a handshake; it tries at 0, 5 and 10
 DIRECT_TIMEOUT = 30.0  # seconds that a rotation waits for direct paths with the new keys; the relay serves after that

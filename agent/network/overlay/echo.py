@@ -11,8 +11,8 @@ import contextlib
 import socket
 from collections.abc import Callable
 
-from swarm.pulse import Pulse
-from swarm.timers import sleep_about
+from swarm.concurrency.pulse import Pulse
+from swarm.concurrency.timers import sleep_about
 
 ETHER_TYPE = 0x88B5  # reserved for local use by IEEE 802
 INTERVAL = 1.0  # seconds

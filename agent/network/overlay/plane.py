@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
 
-from swarm.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition
 
 from agent.network.bridge.plane import BridgePlane
 from agent.network.container import interfaces

@@ -17,7 +17,7 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from swarm.names import VXLAN_PORT
+from swarm.basics.names import VXLAN_PORT
 
 from agent.network.kernel.namespaces import NamespaceThreads
 

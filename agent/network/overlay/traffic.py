@@ -10,7 +10,7 @@ import ipaddress
 import re
 from collections.abc import Collection, Iterable
 
-from swarm import names
+from swarm.basics import names
 
 from agent.network.kernel.nft import NftContexts
 from agent.network.kernel.ruleset import Chain, ElementSet, Table, removal, replacement

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from ipaddress import ip_address
 
-from swarm.subnets import is_public
+from swarm.network.subnets import is_public
 
 from agent.network.host.addresses import HostAddress
 

@@ -11,9 +11,9 @@ import logging
 from collections.abc import Awaitable, Callable, Sequence
 from ipaddress import ip_address
 
-from swarm.cancellation import run_shielded
+from swarm.basics.names import ADDRESS_LOST
+from swarm.concurrency.cancellation import run_shielded
 from swarm.host import durable
-from swarm.names import ADDRESS_LOST
 from swarm.v1.types_pb2 import HostProblem
 
 from agent.network.host.addresses import HostAddress, HostAddresses

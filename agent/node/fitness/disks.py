@@ -20,7 +20,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import IO
 
-from swarm.escaping import visible
+from swarm.text.escaping import visible
 from swarm.v1.types_pb2 import HostFault
 
 from agent.host.disk import text_or_empty

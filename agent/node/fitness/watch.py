@@ -8,8 +8,8 @@ from contextlib import ExitStack, closing
 from functools import partial
 from pathlib import Path
 
-from swarm import names
-from swarm.timers import sleep_about
+from swarm.basics import names
+from swarm.concurrency.timers import sleep_about
 from swarm.v1.types_pb2 import HostFault
 
 from agent.network.kernel.rtnetlink import mac_bytes

@@ -14,11 +14,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from swarm.advice import swarmctl
-from swarm.clock import timestamp
+from swarm.basics.clock import timestamp
+from swarm.basics.names import MEMORY_RAN_OUT, NO_MEMORY_RESERVE, some_of
 from swarm.host.labs import memory_in_lab
-from swarm.names import MEMORY_RAN_OUT, NO_MEMORY_RESERVE, some_of
 from swarm.specs.scheduling.schedules import show_time
+from swarm.text.advice import swarmctl
 from swarm.v1.types_pb2 import TASK_STATE_RUNNING, HostProblem, NodeDescription
 
 from agent.host.disk import text_or_empty

@@ -23,7 +23,7 @@ from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
 
-from swarm.errors import SwarmError
+from swarm.basics.errors import SwarmError
 from swarm.host.python import python
 from swarm.identity.peers import TlsFiles
 from swarm.version import VERSION

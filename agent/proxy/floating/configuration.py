@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from ipaddress import IPv4Interface, IPv6Interface, ip_address, ip_interface
 from pathlib import Path
 
-from swarm.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition
 from swarm.specs.https.proxies import HEALTH_CHECKER, HEALTH_PATH, PROXY_PORTS
 from swarm.v1.proxy_pb2 import Election
 

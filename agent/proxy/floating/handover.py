@@ -12,8 +12,8 @@ import logging
 from collections.abc import AsyncIterator, Sequence
 from ipaddress import ip_address
 
-from swarm.cancellation import run_shielded
-from swarm.errors import SwarmError
+from swarm.basics.errors import SwarmError
+from swarm.concurrency.cancellation import run_shielded
 
 from agent.network.kernel.nft import Nft
 from agent.network.kernel.ruleset import Table, removal

@@ -18,11 +18,11 @@ from collections.abc import Callable, Mapping
 from ipaddress import IPv4Interface
 from pathlib import Path
 
-from swarm.cancellation import run_shielded
-from swarm.errors import FailedPrecondition, InternalError, SwarmError
+from swarm.basics.errors import FailedPrecondition, InternalError, SwarmError
+from swarm.concurrency.cancellation import run_shielded
+from swarm.concurrency.pulse import Pulse
+from swarm.concurrency.timers import sleep_about
 from swarm.host.durable import write_atomically
-from swarm.pulse import Pulse
-from swarm.timers import sleep_about
 from swarm.v1.proxy_pb2 import Election
 from swarm.v1.types_pb2 import HostProblem
 

@@ -21,9 +21,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from swarm.log_lines import Line, Source
+from swarm.concurrency.timers import sleep_about
+from swarm.rules.log_lines import Line, Source
 from swarm.specs.https.proxies import HEALTH_CHECKER, HEALTH_PATH
-from swarm.timers import sleep_about
 from swarm.v1.node_pb2 import AccessFilter
 
 from agent.logs.reading import LogLine, read

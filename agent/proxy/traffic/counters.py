@@ -15,7 +15,7 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from swarm.traffic import BOUNDS, PLACEHOLDER, UNBOUNDED
+from swarm.rules.traffic import BOUNDS, PLACEHOLDER, UNBOUNDED
 
 BUCKETS_FILE = "latency.map"
 BUCKETS = "".join(f":{bound} {bound}\n" for bound in BOUNDS) + f"{BOUNDS[-1]}: {UNBOUNDED}\n"  # the first match counts

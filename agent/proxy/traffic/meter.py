@@ -10,12 +10,12 @@ from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
-from swarm.clock import Clock
-from swarm.errors import SwarmError
+from swarm.basics.clock import Clock
+from swarm.basics.errors import SwarmError
+from swarm.concurrency.timers import sleep_about
 from swarm.monitoring.exposition import Histogram, Page
+from swarm.rules.traffic import BOUNDS, MAX_WINDOW, bucket_range
 from swarm.specs.https.routes import route_name
-from swarm.timers import sleep_about
-from swarm.traffic import BOUNDS, MAX_WINDOW, bucket_range
 from swarm.v1.traffic_pb2 import Responses, ServiceTraffic, Traffic
 
 from agent.proxy.snapshot import ProxySnapshot, backend_name

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.v1.containers_pb2 import HostAccess
 
 SYSTEM = Path("/sys/devices/system")

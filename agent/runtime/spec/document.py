@@ -13,9 +13,8 @@ from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any
 
-from swarm.errors import FailedPrecondition, InvalidArgument
-from swarm.host.seccomp import profile
-from swarm.names import (
+from swarm.basics.errors import FailedPrecondition, InvalidArgument
+from swarm.basics.names import (
     ALL_CAPABILITIES,
     DEFAULT_CAPABILITIES,
     MASKED_PATHS,
@@ -25,6 +24,7 @@ from swarm.names import (
     is_capability,
     is_container_sysctl,
 )
+from swarm.host.seccomp import profile
 
 from agent.runtime.interface import BindMount, ContainerSettings, ExecSettings, TmpfsMount
 from agent.runtime.order import ORDINARY_WEIGHT, Rank, Share, share_of

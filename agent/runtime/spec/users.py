@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
-from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.host.paths import exists
 
 _MAX_LINKS = 40  # the kernel's limit

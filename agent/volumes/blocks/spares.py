@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from itertools import chain
 from pathlib import Path
 
-from swarm.errors import Conflict, InvalidArgument
+from swarm.basics.errors import Conflict, InvalidArgument
 from swarm.v1.copies_pb2 import FilePatch
 
 from agent.volumes.blocks import files

@@ -7,8 +7,8 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from swarm.pulse import Pulse
-from swarm.timers import sleep_about
+from swarm.concurrency.pulse import Pulse
+from swarm.concurrency.timers import sleep_about
 from swarm.v1.types_pb2 import VolumeDriver
 
 from agent.volumes.plugins.discovery import discover

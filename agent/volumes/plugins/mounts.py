@@ -26,8 +26,8 @@ from functools import cached_property
 from pathlib import Path
 from weakref import WeakValueDictionary
 
-from swarm.cancellation import run_shielded
-from swarm.errors import FailedPrecondition, NotFound, SwarmError
+from swarm.basics.errors import FailedPrecondition, NotFound, SwarmError
+from swarm.concurrency.cancellation import run_shielded
 from swarm.host import durable
 from swarm.host.paths import exists
 from swarm.specs.storage.volumes import plugin_of

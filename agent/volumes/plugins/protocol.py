@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from swarm.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition
 from swarm.host.logs import one_line
 from swarm.host.tls import client_context
 

@@ -7,10 +7,10 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from swarm import volume_versions
-from swarm.clock import Clock
-from swarm.errors import Conflict, SwarmError
+from swarm.basics.clock import Clock
+from swarm.basics.errors import Conflict, SwarmError
 from swarm.host.restic import Restic
+from swarm.rules import volume_versions
 from swarm.specs.storage.backup_sets import as_tags
 from swarm.v1.control_pb2 import BackupRepository
 from swarm.v1.node_pb2 import BackUpTogetherResponse

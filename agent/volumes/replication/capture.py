@@ -29,9 +29,9 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontext
 from pathlib import Path
 from typing import IO
 
-from swarm.cancellation import cancel_and_wait
-from swarm.clock import Clock
-from swarm.errors import DeadlineExceeded, InternalError, SwarmError
+from swarm.basics.clock import Clock
+from swarm.basics.errors import DeadlineExceeded, InternalError, SwarmError
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.host import durable
 from swarm.host.process import run
 from swarm.host.threads import in_own_thread

@@ -7,13 +7,13 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 
-from swarm.cancellation import cancel_and_wait
-from swarm.clock import Clock
-from swarm.errors import AlreadyExists, DeadlineExceeded, FailedPrecondition, ResourceExhausted
+from swarm.basics.clock import Clock
+from swarm.basics.errors import AlreadyExists, DeadlineExceeded, FailedPrecondition, ResourceExhausted
+from swarm.basics.names import STACK_LABEL
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.host import durable
 from swarm.host.paths import exists
 from swarm.host.restic import Restic
-from swarm.names import STACK_LABEL
 from swarm.v1.control_pb2 import Backup, BackupRepository
 from swarm.v1.node_pb2 import CloneVolumesRequest, CloneVolumesResponse
 from swarm.v1.types_pb2 import VolumeSpec

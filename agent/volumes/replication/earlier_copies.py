@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 from google.protobuf.timestamp_pb2 import Timestamp
-from swarm.errors import NotFound
+from swarm.basics.errors import NotFound
 
 from agent.host.disk import link_tree
 from agent.volumes.copies import LOCK_TIMEOUT

@@ -11,8 +11,8 @@ from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 
-from swarm.cancellation import run_shielded
-from swarm.errors import FailedPrecondition, SwarmError, Unavailable
+from swarm.basics.errors import FailedPrecondition, SwarmError, Unavailable
+from swarm.concurrency.cancellation import run_shielded
 from swarm.v1 import types_pb2 as types
 
 from agent.runtime.interface import ContainerPhase, Runtime

@@ -9,13 +9,13 @@ from __future__ import annotations
 
 import asyncio
 
-from swarm import volume_versions
-from swarm.clock import Clock, seconds_of
-from swarm.errors import Conflict, FailedPrecondition
+from swarm.basics.clock import Clock, seconds_of
+from swarm.basics.errors import Conflict, FailedPrecondition
+from swarm.basics.names import superseded_volume
 from swarm.host.paths import exists
-from swarm.names import superseded_volume
+from swarm.rules import volume_versions
+from swarm.rules.volume_versions import Relation, Source
 from swarm.v1 import types_pb2 as types
-from swarm.volume_versions import Relation, Source
 
 from agent.host.disk import disk_error
 from agent.volumes.copies import About

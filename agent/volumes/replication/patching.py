@@ -9,8 +9,8 @@ from collections.abc import AsyncGenerator, Coroutine
 from pathlib import Path
 from typing import Any, TypeVar
 
-from swarm.cancellation import run_shielded
-from swarm.errors import Conflict
+from swarm.basics.errors import Conflict
+from swarm.concurrency.cancellation import run_shielded
 from swarm.v1.copies_pb2 import CopyTransfer, FilePatch
 
 from agent.host.disk import disk_error

@@ -18,17 +18,17 @@ from typing import TYPE_CHECKING, Protocol
 
 import grpc
 from google.protobuf.timestamp_pb2 import Timestamp
-from swarm.addresses import with_default_port
-from swarm.cancellation import cancel_and_wait
-from swarm.clock import Clock, duration, seconds_of
-from swarm.errors import Conflict, FailedPrecondition, PermissionDenied, SwarmError
+from swarm.basics.clock import Clock, duration, seconds_of
+from swarm.basics.errors import Conflict, FailedPrecondition, PermissionDenied, SwarmError
+from swarm.basics.names import AGENT_PORT
+from swarm.concurrency.cancellation import cancel_and_wait
+from swarm.concurrency.pulse import Pulse
 from swarm.host.paths import exists
-from swarm.names import AGENT_PORT
-from swarm.pulse import Pulse
+from swarm.network.addresses import with_default_port
+from swarm.rules.volume_versions import term_of
 from swarm.specs.storage.volumes import DEFAULT_COPY_INTERVAL
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
-from swarm.volume_versions import term_of
 
 from agent.session.mirror import Mirror
 from agent.volumes.copies import About, copied_to

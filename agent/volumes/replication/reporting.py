@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from swarm.clock import seconds_of
+from swarm.basics.clock import seconds_of
 from swarm.specs.storage.volumes import DEFAULT_COPY_INTERVAL
 from swarm.v1 import types_pb2 as types
 

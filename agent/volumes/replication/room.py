@@ -12,9 +12,9 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from swarm.clock import Clock
-from swarm.errors import SwarmError
-from swarm.names import is_superseded_volume
+from swarm.basics.clock import Clock
+from swarm.basics.errors import SwarmError
+from swarm.basics.names import is_superseded_volume
 from swarm.v1.types_pb2 import NodeDescription, VolumeRoom
 
 from agent.host.disk import reserve, tree_sizes

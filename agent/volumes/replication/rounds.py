@@ -23,9 +23,9 @@ from copy import deepcopy
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from swarm.cancellation import cancel_and_wait, run_shielded
-from swarm.clock import Clock, timestamp
-from swarm.errors import Conflict, DeadlineExceeded, InternalError, ResourceExhausted, SwarmError
+from swarm.basics.clock import Clock, timestamp
+from swarm.basics.errors import Conflict, DeadlineExceeded, InternalError, ResourceExhausted, SwarmError
+from swarm.concurrency.cancellation import cancel_and_wait, run_shielded
 from swarm.v1.copies_pb2 import ComparisonRecord, CopyTransfer
 
 from agent.volumes.blocks.patches import Baseline, Patches

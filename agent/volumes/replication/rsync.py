@@ -19,8 +19,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO
 
-from swarm.cancellation import cancel_and_wait
-from swarm.errors import InternalError, ResourceExhausted
+from swarm.basics.errors import InternalError, ResourceExhausted
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.host.process import kill_group, missing_program, run, start_helper
 
 from agent.volumes.archive import DISK_FULL

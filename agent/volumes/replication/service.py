@@ -7,8 +7,8 @@ from contextlib import aclosing
 from dataclasses import dataclass
 from typing import Any
 
-from swarm.cancellation import run_shielded
-from swarm.errors import Conflict, FailedPrecondition, PermissionDenied
+from swarm.basics.errors import Conflict, FailedPrecondition, PermissionDenied
+from swarm.concurrency.cancellation import run_shielded
 from swarm.rpc.servers import current_peer
 from swarm.rpc.streams import first_of
 from swarm.v1 import types_pb2 as types

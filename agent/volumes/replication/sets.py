@@ -15,10 +15,10 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 
 import grpc
-from swarm.cancellation import cancel_and_wait
-from swarm.clock import Clock, timestamp
-from swarm.errors import DeadlineExceeded, PermissionDenied, SwarmError, Unavailable, from_rpc
-from swarm.pulse import Pulse
+from swarm.basics.clock import Clock, timestamp
+from swarm.basics.errors import DeadlineExceeded, PermissionDenied, SwarmError, Unavailable, from_rpc
+from swarm.concurrency.cancellation import cancel_and_wait
+from swarm.concurrency.pulse import Pulse
 from swarm.v1.copies_pb2 import CompleteCopiesRequest
 from swarm.v1.copies_pb2_grpc import NodeCopiesStub
 

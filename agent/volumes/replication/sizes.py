@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import suppress
 
-from swarm.errors import SwarmError
-from swarm.names import is_superseded_volume
+from swarm.basics.errors import SwarmError
+from swarm.basics.names import is_superseded_volume
+from swarm.rules.volume_versions import is_left_behind
 from swarm.v1.types_pb2 import Contents, UsedVolume
-from swarm.volume_versions import is_left_behind
 
 from agent.volumes.store import VolumeStore
 

@@ -8,7 +8,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from pathlib import Path
 
-from swarm.clock import Clock
+from swarm.basics.clock import Clock
 
 from agent.runtime.interface import ContainerPhase
 from agent.volumes.copies import About

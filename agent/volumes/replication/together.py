@@ -11,8 +11,8 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
 from contextlib import aclosing, asynccontextmanager
 from typing import TypeVar
 
-from swarm.cancellation import stopped
-from swarm.errors import Unavailable
+from swarm.basics.errors import Unavailable
+from swarm.concurrency.cancellation import stopped
 
 from agent.volumes.replication.freezing import Frozen
 

@@ -16,8 +16,7 @@ from pathlib import Path
 from typing import IO, Any, Protocol
 
 import grpc
-from swarm.cancellation import cancel_and_wait, raise_if_cancelled, run_shielded
-from swarm.errors import (
+from swarm.basics.errors import (
     DeadlineExceeded,
     FailedPrecondition,
     InternalError,
@@ -28,6 +27,7 @@ from swarm.errors import (
     from_rpc,
     sent_kind,
 )
+from swarm.concurrency.cancellation import cancel_and_wait, raise_if_cancelled, run_shielded
 from swarm.v1.copies_pb2 import ComparisonRecord, CopyTransfer, FilePatch
 from swarm.v1.copies_pb2_grpc import NodeCopiesStub
 

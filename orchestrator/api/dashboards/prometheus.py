@@ -8,15 +8,15 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 from urllib.parse import urlencode
 
-from swarm.errors import FailedPrecondition, SwarmError
-from swarm.names import PROMETHEUS_SERVICE
+from swarm.basics.errors import FailedPrecondition, SwarmError
+from swarm.basics.names import PROMETHEUS_SERVICE
 from swarm.v1 import types_pb2 as types
 from swarm.v1.dashboards_pb2 import PrometheusRequest
 from swarm.v1.monitoring_pb2_grpc import NodeUsageStub
 
 from orchestrator.api.nodes.agents import AgentChannel, call_agent
-from orchestrator.store import Snapshot
-from orchestrator.store.states import is_live
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import is_live
 
 TIMEOUT = 15  # seconds for one request
 MAX_CONCURRENT = 4  # requests of one manager, so that many open pages cannot overload Prometheus

@@ -8,17 +8,17 @@ from collections.abc import Iterable
 from functools import partial
 from typing import Any
 
-from swarm.cancellation import raise_if_cancelled
-from swarm.errors import FailedPrecondition, InvalidArgument, SwarmError
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, SwarmError
+from swarm.concurrency.cancellation import raise_if_cancelled
 from swarm.identity.peers import Peer
 from swarm.v1.dashboards_pb2 import Dashboard, DashboardRequest
 
 from orchestrator.api.dashboards import results
 from orchestrator.api.dashboards.prometheus import Ask, Prometheus
 from orchestrator.api.dashboards.scope import Scope, scope_of
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.threads import in_thread
 from orchestrator.monitoring.panels import definitions, model
-from orchestrator.store import Snapshot
-from orchestrator.store.threads import in_thread
 
 DEFAULT_SECONDS, MIN_SECONDS, MAX_SECONDS = 3600, 60, 10 * 365 * 86400
 STEPS = 120  # of a chart, at most

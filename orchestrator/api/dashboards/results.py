@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import datetime
 from typing import Any
 
-from swarm.clock import timestamp
+from swarm.basics.clock import timestamp
 from swarm.v1.dashboards_pb2 import Dashboard
 
 from orchestrator.monitoring.panels import model

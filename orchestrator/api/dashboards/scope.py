@@ -5,20 +5,20 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
-from swarm.clock import seconds_of
-from swarm.errors import InvalidArgument, NotFound, PermissionDenied
+from swarm.basics.clock import seconds_of
+from swarm.basics.errors import InvalidArgument, NotFound, PermissionDenied
+from swarm.basics.names import STACK_LABEL
 from swarm.identity.authorization import is_member
 from swarm.identity.peers import Peer
-from swarm.names import STACK_LABEL
 from swarm.specs.teams.ownership import SEPARATORS, prefixes_of
 from swarm.v1 import types_pb2 as types
 from swarm.v1.dashboards_pb2 import Dashboard, DashboardRequest
 
+from orchestrator.core.queries.lookup import find_node, find_service, name_of_task
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.tables import node_name
+from orchestrator.core.teams.sight import Sight, seen_by
 from orchestrator.monitoring.panels import definitions, model
-from orchestrator.queries.lookup import find_node, find_service, name_of_task
-from orchestrator.store import Snapshot
-from orchestrator.store.tables import node_name
-from orchestrator.teams.sight import Sight, seen_by
 
 MAX_FAILURES = 5
 MAX_STACKS = 20

@@ -14,10 +14,10 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 import grpc
-from swarm.addresses import join_address
+from swarm.basics.names import AGENT_PORT
 from swarm.identity.peers import TlsMaterial
-from swarm.mesh import agent_host
-from swarm.names import AGENT_PORT
+from swarm.network.addresses import join_address
+from swarm.network.mesh import agent_host
 from swarm.rpc.channels import open_channel
 from swarm.v1 import types_pb2
 

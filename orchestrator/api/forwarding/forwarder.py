@@ -12,7 +12,7 @@ The leader may fail during a call, or there may be no leader yet. The manager re
 Otherwise the caller gets OutcomeUnknown. If there is no leader within ELECTION_TIMEOUT, the caller gets an error that says how
 many managers are reachable.
 
-A request is refused if it has a field that older managers of the swarm would drop (`swarm.feature_levels`).
+A request is refused if it has a field that older managers of the swarm would drop (`swarm.rules.feature_levels`).
 
 The leader replaces the client's request id by the id that the store remembers (`request_ids`).
 """
@@ -30,24 +30,24 @@ from typing import Any
 
 import grpc
 from swarm.audit.calls import current_call
-from swarm.cancellation import cancel_and_wait, raise_if_cancelled
-from swarm.errors import (
+from swarm.basics.errors import (
     NotFound,
     NotLeader,
     OutcomeUnknown,
     SwarmError,
     Unavailable,
 )
-from swarm.feature_levels import check_managers
-from swarm.pulse import Pulse
+from swarm.concurrency.cancellation import cancel_and_wait, raise_if_cancelled
+from swarm.concurrency.pulse import Pulse
 from swarm.rpc.cancellable_stream import CancellableStream
 from swarm.rpc.large import off_loop_if_large
 from swarm.rpc.servers import RpcServer, current_peer, forwarded_peer_metadata, is_forwarded
+from swarm.rules.feature_levels import check_managers
 
 from orchestrator.api.forwarding.leader_search import LeaderLost, LeaderSearch, final_error, lost_or_refused
 from orchestrator.api.forwarding.request_ids import remembered_id
-from orchestrator.consensus import Consensus, Member
-from orchestrator.store import features
+from orchestrator.core.consensus import Consensus, Member
+from orchestrator.core.store import features
 
 ELECTION_TIMEOUT = 3.0  # seconds to find a leader; long enough for several elections
 CALL_TIMEOUT = 60.0  # seconds for a unary call if the caller set no deadline

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
 import grpc
-from swarm.errors import (
+from swarm.basics.errors import (
     KIND_METADATA_KEY,
     ManagerDemoted,
     NotLeader,
@@ -18,11 +18,11 @@ from swarm.errors import (
     Unavailable,
     from_rpc,
 )
-from swarm.pulse import Pulse
-from swarm.rpc.retry import Backoff
+from swarm.concurrency.pulse import Pulse
+from swarm.concurrency.retry import Backoff
 from swarm.rpc.servers import is_forwarded
 
-from orchestrator.consensus import Consensus, Member
+from orchestrator.core.consensus import Consensus, Member
 
 _BACKOFF = Backoff(first=0.02, maximum=0.25)
 _NO_MANAGER = "this host is no manager any more; ask another one"

@@ -10,7 +10,7 @@ from __future__ import annotations
 import hashlib
 
 from google.protobuf.message import Message
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.identity.peers import Peer
 
 MAX_REQUEST_ID = 128  # characters

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.identity.authorization import is_member
 from swarm.rpc.servers import current_peer
 from swarm.specs.images.references import swarm_name
@@ -16,13 +16,13 @@ from orchestrator.api.calls import Calls, Context, require_written
 from orchestrator.api.images import on_nodes
 from orchestrator.api.listing import page
 from orchestrator.api.nodes.image_hosts import image_hosts
-from orchestrator.images import catalog, publishing
-from orchestrator.queries.lookup import find_node
-from orchestrator.store import Snapshot
-from orchestrator.store.tables import node_name
-from orchestrator.store.threads import in_thread
-from orchestrator.teams.builds import may_build_on, rights_on
-from orchestrator.teams.sight import seen_by
+from orchestrator.core.images import catalog, publishing
+from orchestrator.core.queries.lookup import find_node
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.tables import node_name
+from orchestrator.core.store.threads import in_thread
+from orchestrator.core.teams.builds import may_build_on, rights_on
+from orchestrator.core.teams.sight import seen_by
 
 _IMAGE_ID = re.compile(r"sha256:[0-9a-f]{64}")
 _INPUTS = re.compile(r"([0-9a-f]{64})?")

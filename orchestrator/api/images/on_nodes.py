@@ -6,8 +6,8 @@ import math
 from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple
 
-from swarm.errors import DeadlineExceeded, FailedPrecondition, SwarmError, Unavailable
-from swarm.feature_levels import level_of_node
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, SwarmError, Unavailable
+from swarm.rules.feature_levels import level_of_node
 from swarm.specs.images.platforms import architecture_of
 from swarm.v1 import types_pb2 as types
 from swarm.v1.node_pb2 import ImageRequest, InspectImageRequest, InspectImageResponse, RemoveImageRequest
@@ -15,9 +15,9 @@ from swarm.v1.node_pb2_grpc import ImagesStub
 from swarm.v1.teams_pb2 import ImageRights
 
 from orchestrator.api.nodes.agents import AgentChannel, call_agent, call_agents
-from orchestrator.images import catalog
-from orchestrator.store import Snapshot, features
-from orchestrator.store.tables import node_name
+from orchestrator.core.images import catalog
+from orchestrator.core.store import Snapshot, features
+from orchestrator.core.store.tables import node_name
 
 CALL_TIMEOUT = 30.0  # seconds
 SEARCH_TIMEOUT = 3.0  # seconds, if the request can go on without that node

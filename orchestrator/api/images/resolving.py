@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from swarm.clock import seconds_of
+from swarm.basics.clock import seconds_of
 from swarm.specs.images.references import swarm_name
 from swarm.v1.node_pb2 import ResolveImageResponse
 from swarm.v1.teams_pb2 import ImageRights
@@ -21,8 +21,8 @@ from swarm.v1.types_pb2 import Image
 
 from orchestrator.api.images.on_nodes import newest_named, nodes_that_can_run
 from orchestrator.api.nodes.agents import AgentChannel
-from orchestrator.images import catalog, publishing
-from orchestrator.store import Snapshot
+from orchestrator.core.images import catalog, publishing
+from orchestrator.core.store import Snapshot
 
 
 @dataclass(frozen=True)

@@ -16,8 +16,8 @@ from contextlib import aclosing
 from hashlib import sha256
 
 import grpc
-from swarm.cancellation import raise_if_cancelled
-from swarm.errors import FailedPrecondition, SwarmError, Unavailable, from_rpc
+from swarm.basics.errors import FailedPrecondition, SwarmError, Unavailable, from_rpc
+from swarm.concurrency.cancellation import raise_if_cancelled
 from swarm.images import archive as tar
 from swarm.images.documents import blob_path, digest_of
 from swarm.specs.images.platforms import show_platform
@@ -27,9 +27,9 @@ from swarm.v1.image_peers_pb2_grpc import ImagePeersStub
 from swarm.v1.types_pb2 import Image, Node
 
 from orchestrator.api.nodes.agents import AgentChannel
-from orchestrator.images import catalog
-from orchestrator.store import Snapshot
-from orchestrator.store.tables import node_name
+from orchestrator.core.images import catalog
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.tables import node_name
 
 IDLE_TIMEOUT = 60.0  # seconds for a holder to send its next message
 

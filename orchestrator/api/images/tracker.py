@@ -1,4 +1,4 @@
-"""The gRPC service `ImageTracker`. `orchestrator.images.tracker` decides; this module waits, and asks agents.
+"""The gRPC service `ImageTracker`. `orchestrator.core.images.tracker` decides; this module waits, and asks agents.
 
 The leader does not know which images the nodes store. It learns holders from the catalog, from running tasks and from the
 nodes that finish a download. Only if neither these nor the registry deliver does it ask all agents.
@@ -14,11 +14,11 @@ from dataclasses import KW_ONLY, dataclass
 from typing import Any
 
 import grpc
-from swarm.cancellation import cancel_and_wait, raise_if_cancelled
-from swarm.clock import Clock
-from swarm.errors import FailedPrecondition, PermissionDenied, SwarmError
-from swarm.feature_levels import FINISH_UPGRADE
+from swarm.basics.clock import Clock
+from swarm.basics.errors import FailedPrecondition, PermissionDenied, SwarmError
+from swarm.concurrency.cancellation import cancel_and_wait, raise_if_cancelled
 from swarm.rpc.servers import current_peer
+from swarm.rules.feature_levels import FINISH_UPGRADE
 from swarm.specs.images.references import parse_image_reference, swarm_name
 from swarm.v1 import image_peers_pb2 as messages
 from swarm.v1.image_peers_pb2_grpc import ImagePeersStub, ImageTrackerServicer, ImageTrackerStub
@@ -26,12 +26,12 @@ from swarm.v1.types_pb2 import Node
 
 from orchestrator.api.forwarding.channels import agent_address
 from orchestrator.api.nodes.agents import AgentChannel, map_limited
-from orchestrator.images import catalog
-from orchestrator.images.tracker import Advice, Key, Tracker, period_for
-from orchestrator.images.tracker_rights import is_alike, likely_holders, may_have, variant_for
-from orchestrator.queries.advice import reference
-from orchestrator.store import Snapshot, features
-from orchestrator.store.tables import node_name
+from orchestrator.core.images import catalog
+from orchestrator.core.images.tracker import Advice, Key, Tracker, period_for
+from orchestrator.core.images.tracker_rights import is_alike, likely_holders, may_have, variant_for
+from orchestrator.core.queries.advice import reference
+from orchestrator.core.store import Snapshot, features
+from orchestrator.core.store.tables import node_name
 
 log = logging.getLogger(__name__)
 

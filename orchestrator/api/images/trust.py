@@ -1,4 +1,4 @@
-"""Has this host's agent verify images, and stores the results. `orchestrator.images.trust` decides by them."""
+"""Has this host's agent verify images, and stores the results. `orchestrator.core.images.trust` decides by them."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ import logging
 from collections.abc import Collection, Iterable
 
 import grpc
-from swarm.cancellation import raise_if_cancelled
-from swarm.clock import seconds_of
-from swarm.errors import NotFound, SwarmError, from_rpc
+from swarm.basics.clock import seconds_of
+from swarm.basics.errors import NotFound, SwarmError, from_rpc
+from swarm.concurrency.cancellation import raise_if_cancelled
 from swarm.specs.images.references import parse_image_reference
 from swarm.specs.images.registries import registry_of
 from swarm.specs.images.trust import enforce, is_signed
@@ -20,11 +20,11 @@ from swarm.v1.types_pb2 import LoginSpec
 from orchestrator.api.calls import Calls, Context, Decide
 from orchestrator.api.credentials import own_auth
 from orchestrator.api.images.resolving import find_own
-from orchestrator.images import trust
-from orchestrator.images.trust import ImageUse
-from orchestrator.queries.lookup import find_node
-from orchestrator.store import Change, Create, Remove, Snapshot, Update, kinds
-from orchestrator.store.threads import in_thread
+from orchestrator.core.images import trust
+from orchestrator.core.images.trust import ImageUse
+from orchestrator.core.queries.lookup import find_node
+from orchestrator.core.store import Change, Create, Remove, Snapshot, Update, kinds
+from orchestrator.core.store.threads import in_thread
 
 log = logging.getLogger(__name__)
 

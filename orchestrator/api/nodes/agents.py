@@ -14,12 +14,12 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from typing import TypeVar
 
 import grpc
-from swarm.cancellation import raise_if_cancelled
-from swarm.errors import FailedPrecondition, SwarmError, Unavailable, from_rpc
-from swarm.task_causes import takes_calls
+from swarm.basics.errors import FailedPrecondition, SwarmError, Unavailable, from_rpc
+from swarm.concurrency.cancellation import raise_if_cancelled
+from swarm.rules.task_causes import takes_calls
 from swarm.v1 import types_pb2
 
-from orchestrator.store.tables import node_name
+from orchestrator.core.store.tables import node_name
 
 T = TypeVar("T")
 ResponseT = TypeVar("ResponseT")

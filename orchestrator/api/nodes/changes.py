@@ -7,28 +7,28 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from swarm.advice import swarmctl
-from swarm.clock import seconds_of
-from swarm.errors import AlreadyExists, Conflict, FailedPrecondition
+from swarm.basics.clock import seconds_of
+from swarm.basics.errors import AlreadyExists, Conflict, FailedPrecondition
+from swarm.rules.task_causes import is_out_of_service
 from swarm.specs.scheduling.schedules import show_time
-from swarm.task_causes import is_out_of_service
+from swarm.text.advice import swarmctl
 from swarm.v1 import types_pb2
 
-from orchestrator.consensus import ConsensusStatus
-from orchestrator.controllers.volumes.primaries import successor_copy
-from orchestrator.controllers.volumes.removed_nodes import remember_volumes
-from orchestrator.identity.membership import require_cluster
-from orchestrator.identity.named_proxies import note_removal
-from orchestrator.identity.revocation import revoke
-from orchestrator.images import catalog
-from orchestrator.queries.advice import reference
-from orchestrator.scheduler.volumes.contents import candidates
-from orchestrator.scheduler.volumes.members import group_of, quorum_using, why_needed
-from orchestrator.scheduler.volumes.placement import copies_of
-from orchestrator.scheduler.volumes.primaries import data_on
-from orchestrator.scheduler.volumes.remedies import volume_named
-from orchestrator.store import Change, Remove, Snapshot, Update, copy_of, kinds
-from orchestrator.store.tables import node_name
+from orchestrator.core.consensus import ConsensusStatus
+from orchestrator.core.controllers.volumes.primaries import successor_copy
+from orchestrator.core.controllers.volumes.removed_nodes import remember_volumes
+from orchestrator.core.identity.membership import require_cluster
+from orchestrator.core.identity.named_proxies import note_removal
+from orchestrator.core.identity.revocation import revoke
+from orchestrator.core.images import catalog
+from orchestrator.core.queries.advice import reference
+from orchestrator.core.scheduler.volumes.contents import candidates
+from orchestrator.core.scheduler.volumes.members import group_of, quorum_using, why_needed
+from orchestrator.core.scheduler.volumes.placement import copies_of
+from orchestrator.core.scheduler.volumes.primaries import data_on
+from orchestrator.core.scheduler.volumes.remedies import volume_named
+from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, kinds
+from orchestrator.core.store.tables import node_name
 
 _TO_REPLACE_MEMBER = "`swarmctl status` says how to replace that member"
 

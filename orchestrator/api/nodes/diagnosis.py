@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 
-from swarm.addresses import join_address
-from swarm.clock import seconds_of
-from swarm.names import VXLAN_PORT, some_of
+from swarm.basics.clock import seconds_of
+from swarm.basics.names import VXLAN_PORT, some_of
+from swarm.network.addresses import join_address
 from swarm.v1 import system_pb2 as system
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import Node
 
-from orchestrator.findings.network.paths import MESH, MESH_MTU, MTU_ADVICE, Path
-from orchestrator.store.tables import node_name
+from orchestrator.core.store.tables import node_name
+from orchestrator.features.findings.network.paths import MESH, MESH_MTU, MTU_ADVICE, Path
 
 MAX_SKEW = 1.0  # seconds
 GROUP = 50  # nodes that exchange packets with each other, at most

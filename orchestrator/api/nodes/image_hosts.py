@@ -12,15 +12,15 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 
-from swarm.errors import FailedPrecondition
-from swarm.feature_levels import PRODUCTION_FIRST, level_of_node
-from swarm.names import DISK_FULL
+from swarm.basics.errors import FailedPrecondition
+from swarm.basics.names import DISK_FULL
+from swarm.rules.feature_levels import PRODUCTION_FIRST, level_of_node
 from swarm.specs.images.platforms import architecture_of, runs_on
 from swarm.specs.scheduling.constraints import parse_constraint
 from swarm.v1 import types_pb2 as types
 from swarm.v1.image_uploads_pb2 import ImageHost, ListImageHostsRequest, ListImageHostsResponse
 
-from orchestrator.store.tables import node_name
+from orchestrator.core.store.tables import node_name
 
 
 def build_host(nodes: Iterable[types.Node]) -> types.Node:

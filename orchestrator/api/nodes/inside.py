@@ -18,14 +18,14 @@ from typing import Any
 
 import grpc
 from swarm.audit.calls import note_name
-from swarm.cancellation import raise_if_cancelled
-from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError, Unavailable, from_rpc
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError, Unavailable, from_rpc
+from swarm.concurrency.cancellation import raise_if_cancelled
 from swarm.identity.authorization import is_member
 from swarm.identity.redaction import action_without_arguments
 from swarm.rpc import reads
 from swarm.rpc.servers import current_peer, first_request
 from swarm.rpc.streams import relayed
-from swarm.task_causes import takes_calls
+from swarm.rules.task_causes import takes_calls
 from swarm.v1 import inside_pb2 as inside
 from swarm.v1 import types_pb2
 from swarm.v1.inside_pb2_grpc import InsideServicer, NodeInsideStub
@@ -33,15 +33,15 @@ from swarm.v1.inside_pb2_grpc import InsideServicer, NodeInsideStub
 from orchestrator.api.nodes.agents import AgentChannel, Answer, map_limited
 from orchestrator.api.nodes.parts import Part, Question
 from orchestrator.api.nodes.reads import AgentReader, AskSessions, no_sessions
-from orchestrator.consensus import Consensus
-from orchestrator.queries.lookup import find_service_or_task, name_of_task
-from orchestrator.store import Snapshot, Store
-from orchestrator.store.events import task_attributes
-from orchestrator.store.states import is_serving
-from orchestrator.store.tables import node_name
-from orchestrator.store.threads import in_thread
-from orchestrator.teams.admission import check_opening
-from orchestrator.teams.sight import seen_by
+from orchestrator.core.consensus import Consensus
+from orchestrator.core.queries.lookup import find_service_or_task, name_of_task
+from orchestrator.core.store import Snapshot, Store
+from orchestrator.core.store.events import task_attributes
+from orchestrator.core.store.states import is_serving
+from orchestrator.core.store.tables import node_name
+from orchestrator.core.store.threads import in_thread
+from orchestrator.core.teams.admission import check_opening
+from orchestrator.core.teams.sight import seen_by
 
 log = logging.getLogger(__name__)
 

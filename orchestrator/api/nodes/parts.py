@@ -7,13 +7,13 @@ from contextlib import aclosing
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
-from swarm.errors import SwarmError
-from swarm.names import some_of
+from swarm.basics.errors import SwarmError
+from swarm.basics.names import some_of
 from swarm.rpc.streams import in_parts
 from swarm.v1.types_pb2 import Node
 
 from orchestrator.api.nodes.agents import Answer, by_name
-from orchestrator.store.tables import node_name
+from orchestrator.core.store.tables import node_name
 
 ResponseT = TypeVar("ResponseT")
 

@@ -5,18 +5,18 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 
-from swarm.addresses import split_address
-from swarm.errors import DeadlineExceeded, SwarmError
-from swarm.names import AGENT_PORT, ENROLMENT_PORT
+from swarm.basics.errors import DeadlineExceeded, SwarmError
+from swarm.basics.names import AGENT_PORT, ENROLMENT_PORT
+from swarm.network.addresses import split_address
 from swarm.specs.https.proxies import PROXY_PORTS, is_proxy_node
 from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.api.nodes.agents import call_agents
-from orchestrator.findings.network.paths import PROXY, PUBLISHED, Path
-from orchestrator.queries.addresses import lost_address
-from orchestrator.queries.routes import all_routed
-from orchestrator.store import Snapshot
+from orchestrator.core.queries.addresses import lost_address
+from orchestrator.core.queries.routes import all_routed
+from orchestrator.core.store import Snapshot
+from orchestrator.features.findings.network.paths import PROXY, PUBLISHED, Path
 
 MAX_PUBLISHED = 5  # ports that are tried on each node
 ATTEMPTS = 3  # connections that confirm a closed published port; each may go to another task

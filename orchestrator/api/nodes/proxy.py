@@ -14,22 +14,22 @@ from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import Any
 
 import grpc
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
+from swarm.basics.names import NODE_METADATA_KEY, some_of
 from swarm.identity.authorization import RELAYED, is_member
 from swarm.identity.peers import Peer
-from swarm.names import NODE_METADATA_KEY, some_of
 from swarm.rpc.servers import current_peer, first_request, is_patient
 from swarm.rpc.streams import relayed
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.api.nodes.agents import AgentChannel
 from orchestrator.api.nodes.image_hosts import build_host
-from orchestrator.images import catalog
-from orchestrator.queries.lookup import find_node
-from orchestrator.store import Snapshot
-from orchestrator.store.tables import node_name
-from orchestrator.teams.builds import admitted_request, may_build_on
-from orchestrator.teams.sources import limited_build
+from orchestrator.core.images import catalog
+from orchestrator.core.queries.lookup import find_node
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.tables import node_name
+from orchestrator.core.teams.builds import admitted_request, may_build_on
+from orchestrator.core.teams.sources import limited_build
 
 log = logging.getLogger(__name__)
 

@@ -14,15 +14,15 @@ from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from google.protobuf.message import DecodeError
-from swarm.cancellation import cancel_and_wait
-from swarm.errors import DeadlineExceeded, Unavailable
+from swarm.basics.errors import DeadlineExceeded, Unavailable
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.rpc.reads import Read, RequestT, ResponseT
-from swarm.task_causes import takes_calls
+from swarm.rules.task_causes import takes_calls
 from swarm.v1.dispatcher_pb2 import ReadResult
 from swarm.v1.types_pb2 import Node
 
 from orchestrator.api.nodes.agents import AgentChannel, Answer, by_name, call_agents, call_each
-from orchestrator.store import Store
+from orchestrator.core.store import Store
 
 T = TypeVar("T")
 

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from swarm.errors import DeadlineExceeded, SwarmError
+from swarm.basics.errors import DeadlineExceeded, SwarmError
 from swarm.v1 import types_pb2 as types
 from swarm.v1.system_pb2 import Running, RunningRequest
 from swarm.v1.system_pb2_grpc import NodeSystemStub
 
 from orchestrator.api.nodes.agents import AgentChannel, call_agents
-from orchestrator.findings.finding import Answers
-from orchestrator.queries.proxies import proxy_nodes
-from orchestrator.store import Snapshot
+from orchestrator.core.queries.proxies import proxy_nodes
+from orchestrator.core.store import Snapshot
+from orchestrator.features.findings.finding import Answers
 
 TIMEOUT = 3.0  # seconds for one agent
 MAX_NODES = 100  # proxy nodes and managers come first

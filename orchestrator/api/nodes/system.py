@@ -11,17 +11,17 @@ from contextlib import aclosing
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from swarm.addresses import join_address
-from swarm.advice import swarmctl, without_arrow
-from swarm.clock import Clock
-from swarm.errors import SwarmError
-from swarm.ids import IdSource
-from swarm.mesh import SMALLEST_PATH_MTU, TUNNELS, WIREGUARD_OVERHEAD, address_in, port_of, sending_generation
-from swarm.names import AGENT_PORT
+from swarm.basics.clock import Clock
+from swarm.basics.errors import SwarmError
+from swarm.basics.ids import IdSource
+from swarm.basics.names import AGENT_PORT
+from swarm.network.addresses import join_address
+from swarm.network.mesh import SMALLEST_PATH_MTU, TUNNELS, WIREGUARD_OVERHEAD, address_in, port_of, sending_generation
 from swarm.rpc import reads
 from swarm.rpc.reads import RequestT, ResponseT
 from swarm.rpc.silence import Examine, Silence
-from swarm.task_causes import has_left, has_only_lost_tunnels, takes_calls
+from swarm.rules.task_causes import has_left, has_only_lost_tunnels, takes_calls
+from swarm.text.advice import swarmctl, without_arrow
 from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2
 from swarm.v1.containers_pb2 import ListContainersRequest
@@ -40,19 +40,19 @@ from orchestrator.api.nodes.diagnosis import (
 from orchestrator.api.nodes.parts import Part, Question
 from orchestrator.api.nodes.paths import closed_paths
 from orchestrator.api.nodes.reads import AgentReader, AskSessions, no_sessions
-from orchestrator.findings.cluster.addresses import if_moved, to_regain_address
-from orchestrator.findings.cluster.fitness import unfit_finding
-from orchestrator.findings.cluster.managers import has_expired, way_back
-from orchestrator.findings.cluster.silence import address_to_examine, advice_for
-from orchestrator.findings.network.encryption import inability
-from orchestrator.findings.network.paths import MESH_PORTS, path_findings
-from orchestrator.queries.addresses import lost_address
-from orchestrator.queries.advice import reported_advice
-from orchestrator.queries.lookup import find_node
-from orchestrator.queries.standby import may_serve_original
-from orchestrator.queries.tunnels import has_ipv6_tunnel, has_keys, tunnel_address
-from orchestrator.store import Snapshot, Store
-from orchestrator.store.tables import node_name
+from orchestrator.core.queries.addresses import lost_address
+from orchestrator.core.queries.advice import reported_advice
+from orchestrator.core.queries.lookup import find_node
+from orchestrator.core.queries.standby import may_serve_original
+from orchestrator.core.queries.tunnels import has_ipv6_tunnel, has_keys, tunnel_address
+from orchestrator.core.store import Snapshot, Store
+from orchestrator.core.store.tables import node_name
+from orchestrator.features.findings.cluster.addresses import if_moved, to_regain_address
+from orchestrator.features.findings.cluster.fitness import unfit_finding
+from orchestrator.features.findings.cluster.managers import has_expired, way_back
+from orchestrator.features.findings.cluster.silence import address_to_examine, advice_for
+from orchestrator.features.findings.network.encryption import inability
+from orchestrator.features.findings.network.paths import MESH_PORTS, path_findings
 
 if TYPE_CHECKING:
     from swarm.v1.system_pb2_grpc import NodeSystemAsyncStub

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from functools import partial
 
 import grpc
-from swarm.errors import DeadlineExceeded, FailedPrecondition, Unavailable, from_rpc
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, Unavailable, from_rpc
 from swarm.rpc.servers import current_peer
 from swarm.specs.images.plugins import privileges
 from swarm.specs.images.registries import registry_of
@@ -22,9 +22,9 @@ from orchestrator.api.credentials import own_auth
 from orchestrator.api.images.trust import TrustCalls
 from orchestrator.api.plugins import changes
 from orchestrator.api.services.image_configs import REGISTRY_TIMEOUT
-from orchestrator.identity.membership import require_cluster
-from orchestrator.queries.lookup import find_node
-from orchestrator.store import Change, Snapshot, features, kinds
+from orchestrator.core.identity.membership import require_cluster
+from orchestrator.core.queries.lookup import find_node
+from orchestrator.core.store import Change, Snapshot, features, kinds
 
 POLL_PERIOD = 0.2  # seconds
 

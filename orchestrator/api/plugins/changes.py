@@ -6,17 +6,17 @@ from collections.abc import Sequence
 from contextlib import suppress
 from copy import deepcopy
 
-from swarm.errors import AlreadyExists, FailedPrecondition, InUse, InvalidArgument, ResourceExhausted
+from swarm.basics.errors import AlreadyExists, FailedPrecondition, InUse, InvalidArgument, ResourceExhausted
+from swarm.basics.names import some_of
 from swarm.identity.redaction import HIDDEN_PASSWORD
-from swarm.names import some_of
 from swarm.specs.images.plugins import change_settings, plugin_name, privileges, settable
 from swarm.specs.storage.volumes import DRIVER, driver_name, is_driver_name, plugin_of
 from swarm.v1 import plugins_pb2 as plugins
 from swarm.v1.control_pb2 import VolumeSummary
 
-from orchestrator.queries.lookup import find
-from orchestrator.queries.plugins import on_nodes, plugins_of
-from orchestrator.store import Change, Create, Remove, Snapshot, Update, copy_of, kinds
+from orchestrator.core.queries.lookup import find
+from orchestrator.core.queries.plugins import on_nodes, plugins_of
+from orchestrator.core.store import Change, Create, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.validation.capacity import MAX_PLUGINS
 
 # All plugins together must fit into one message to a node.

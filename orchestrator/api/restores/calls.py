@@ -17,16 +17,16 @@ from orchestrator.api.restores.plan import plan_restore
 from orchestrator.api.restores.starting import start_warnings
 from orchestrator.api.restores.trial import try_restore
 from orchestrator.api.stacks.calls import StackCalls
-from orchestrator.delivery.releases.history import stack_changes
-from orchestrator.delivery.releases.options import ReleaseOptions
-from orchestrator.delivery.requests.rollbacks import roll_back
-from orchestrator.images.trust import added_by_specs
-from orchestrator.objects.volumes import services_using
-from orchestrator.queries.clones import stack_named
-from orchestrator.queries.stacks import services_of
-from orchestrator.store import Change, Snapshot, copy_of
-from orchestrator.store.threads import in_thread
-from orchestrator.teams.admission import owning_team
+from orchestrator.core.images.trust import added_by_specs
+from orchestrator.core.objects.volumes import services_using
+from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.queries.stacks import services_of
+from orchestrator.core.store import Change, Snapshot, copy_of
+from orchestrator.core.store.threads import in_thread
+from orchestrator.core.teams.admission import owning_team
+from orchestrator.features.delivery.releases.history import stack_changes
+from orchestrator.features.delivery.releases.options import ReleaseOptions
+from orchestrator.features.delivery.requests.rollbacks import roll_back
 
 
 class RestoreCalls(StackCalls):

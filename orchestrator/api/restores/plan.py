@@ -5,32 +5,32 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 
-from swarm.advice import swarmctl
-from swarm.clock import seconds_of
-from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
-from swarm.feature_levels import BACKUP_SETS
-from swarm.names import STACK_LABEL, some_of
+from swarm.basics.clock import seconds_of
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound
+from swarm.basics.names import STACK_LABEL, some_of
+from swarm.rules.feature_levels import BACKUP_SETS
 from swarm.specs.storage.backup_sets import is_one_moment, mixed_moments, set_of
+from swarm.text.advice import swarmctl
 from swarm.v1.control_pb2 import Backup, RestoreStackRequest
 from swarm.v1.stacks_pb2 import RELEASE_SOURCE_ADOPTED, Release, StackRestore
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, BackupSet, Node, Volume
 
-from orchestrator.controllers.volumes.backup_sets import volumes_with_backups
-from orchestrator.controllers.volumes.copies import can_receive, can_run, demands_on, rank
-from orchestrator.delivery.releases.contents import captured, drift, stack_of
-from orchestrator.objects.volumes import holders_of, services_using
-from orchestrator.queries.clones import stack_named
-from orchestrator.queries.lookup import find_node
-from orchestrator.queries.restores import is_half_restored
-from orchestrator.queries.stacks import services_of
-from orchestrator.scheduler.volumes.contents import awaited_node
-from orchestrator.scheduler.volumes.members import Seat, seat_of, volumes_by_quorum
-from orchestrator.scheduler.volumes.placement import copies_of, is_lost, report_of, to_allow_users, users_of
-from orchestrator.scheduler.volumes.primaries import has_single_slot
-from orchestrator.scheduler.volumes.remedies import volume_named
+from orchestrator.core.controllers.volumes.backup_sets import volumes_with_backups
+from orchestrator.core.controllers.volumes.copies import can_receive, can_run, demands_on, rank
+from orchestrator.core.objects.volumes import holders_of, services_using
+from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.queries.lookup import find_node
+from orchestrator.core.queries.restores import is_half_restored
+from orchestrator.core.queries.stacks import services_of
+from orchestrator.core.scheduler.volumes.contents import awaited_node
+from orchestrator.core.scheduler.volumes.members import Seat, seat_of, volumes_by_quorum
+from orchestrator.core.scheduler.volumes.placement import copies_of, is_lost, report_of, to_allow_users, users_of
+from orchestrator.core.scheduler.volumes.primaries import has_single_slot
+from orchestrator.core.scheduler.volumes.remedies import volume_named
+from orchestrator.core.store import Snapshot, features, kinds
+from orchestrator.core.store.tables import node_name
+from orchestrator.features.delivery.releases.contents import captured, drift, stack_of
 from orchestrator.stacks.states import has_served
-from orchestrator.store import Snapshot, features, kinds
-from orchestrator.store.tables import node_name
 
 
 def plan_restore(snapshot: Snapshot, request: RestoreStackRequest) -> StackRestore:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 
-from swarm.errors import InUse, SwarmError
+from swarm.basics.errors import InUse, SwarmError
 from swarm.specs.images.registries import registry_of
 from swarm.specs.networking.ports import port_key
 from swarm.v1.node_pb2 import ResolveImageResponse
@@ -18,9 +18,9 @@ from orchestrator.api.credentials import own_auth
 from orchestrator.api.nodes.agents import AgentChannel
 from orchestrator.api.services.images import ask_registry
 from orchestrator.api.services.port_conflicts import check_ports_free
-from orchestrator.images import catalog
-from orchestrator.images.trust import ImageUse, added_by_specs, default_registry, uses_of
-from orchestrator.store import Snapshot
+from orchestrator.core.images import catalog
+from orchestrator.core.images.trust import ImageUse, added_by_specs, default_registry, uses_of
+from orchestrator.core.store import Snapshot
 
 Resolve = Callable[[str, str], Awaitable[ResolveImageResponse]]  # as `Calls.resolve`
 

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from swarm.clock import timestamp
-from swarm.errors import Conflict, SwarmError, kind_named
-from swarm.ids import IdSource
+from swarm.basics.clock import timestamp
+from swarm.basics.errors import Conflict, SwarmError, kind_named
+from swarm.basics.ids import IdSource
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.control_pb2 import PromoteVolumeRequest
 from swarm.v1.stacks_pb2 import Release, Stack, StackRestore
@@ -17,17 +17,17 @@ from swarm.v1.types_pb2 import Rewind, Service, Volume
 
 from orchestrator.api.restores.plan import differs, needs_promotion
 from orchestrator.api.volumes.moves import promote
-from orchestrator.controllers.modes.stopped import starts_at, with_stopped
-from orchestrator.delivery.releases.history import MAX_ERROR, Commits
-from orchestrator.delivery.releases.options import ReleaseOptions
-from orchestrator.delivery.requests.rollbacks import roll_back
-from orchestrator.objects.backups import rewound
-from orchestrator.objects.volumes import services_using
-from orchestrator.queries.restores import is_stopping, stopped_for
-from orchestrator.queries.stacks import services_of
-from orchestrator.scheduler.volumes.placement import copies_of
-from orchestrator.scheduler.volumes.remedies import volume_named
-from orchestrator.store import Change, Snapshot, Update, copy_of, merge_changes
+from orchestrator.core.controllers.modes.stopped import starts_at, with_stopped
+from orchestrator.core.objects.backups import rewound
+from orchestrator.core.objects.volumes import services_using
+from orchestrator.core.queries.restores import is_stopping, stopped_for
+from orchestrator.core.queries.stacks import services_of
+from orchestrator.core.scheduler.volumes.placement import copies_of
+from orchestrator.core.scheduler.volumes.remedies import volume_named
+from orchestrator.core.store import Change, Snapshot, Update, copy_of, merge_changes
+from orchestrator.features.delivery.releases.history import MAX_ERROR, Commits
+from orchestrator.features.delivery.releases.options import ReleaseOptions
+from orchestrator.features.delivery.requests.rollbacks import roll_back
 
 _FAILED = (stacks.RELEASE_STATE_FAILED, stacks.RELEASE_STATE_ROLLED_BACK)
 

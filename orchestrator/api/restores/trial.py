@@ -7,17 +7,17 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from swarm.clock import timestamp
-from swarm.errors import kind_named
-from swarm.ids import IdSource
+from swarm.basics.clock import timestamp
+from swarm.basics.errors import kind_named
+from swarm.basics.ids import IdSource
 from swarm.v1.stacks_pb2 import RELEASE_STATE_PENDING, Stack
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, TASK_STATE_SHUTDOWN
 
 from orchestrator.api.restores import steps
-from orchestrator.delivery.releases.history import Commits
-from orchestrator.delivery.releases.progression import advance
-from orchestrator.store import Change, Remove, Snapshot, Update, copy_of, kinds
-from orchestrator.store.snapshot import Stamp, apply_changes
+from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, kinds
+from orchestrator.core.store.snapshot import Stamp, apply_changes
+from orchestrator.features.delivery.releases.history import Commits
+from orchestrator.features.delivery.releases.progression import advance
 
 OVERDUE = 86400.0  # seconds after which a release fails instead of waiting for something that is still in use
 

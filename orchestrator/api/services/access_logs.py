@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarm.identity.authorization import is_member
-from swarm.log_lines import Line
+from swarm.rules.log_lines import Line
 from swarm.v1.node_pb2 import AccessFilter
 
 from orchestrator.api.services.logs import LogStream, NodeLogs
-from orchestrator.queries.lookup import find_service
-from orchestrator.queries.proxies import proxy_nodes
-from orchestrator.queries.routes import all_routed
-from orchestrator.store import Snapshot
-from orchestrator.teams.sight import seen_routed
+from orchestrator.core.queries.lookup import find_service
+from orchestrator.core.queries.proxies import proxy_nodes
+from orchestrator.core.queries.routes import all_routed
+from orchestrator.core.store import Snapshot
+from orchestrator.core.teams.sight import seen_routed
 
 
 class AccessLogStream(LogStream):

@@ -8,11 +8,11 @@ from contextlib import suppress
 from functools import partial
 
 from swarm.audit.calls import acting_for, current_call
-from swarm.errors import InvalidArgument, SwarmError
-from swarm.feature_levels import check_managers
+from swarm.basics.errors import InvalidArgument, SwarmError
 from swarm.identity.authorization import is_member
 from swarm.rpc.large import off_loop_if_large
 from swarm.rpc.servers import current_peer
+from swarm.rules.feature_levels import check_managers
 from swarm.specs.https.routes import route_secrets, take_labels
 from swarm.specs.images.registries import registry_of
 from swarm.specs.services import check_service_spec
@@ -38,27 +38,27 @@ from orchestrator.api.services.one_offs import create_one_off
 from orchestrator.api.services.port_conflicts import check_ports_free, check_proxy_ports
 from orchestrator.api.traffic import read_traffic
 from orchestrator.api.volumes import moves as moving
-from orchestrator.controllers.progress import TaskCounts
-from orchestrator.controllers.stall_reason import SLOW
-from orchestrator.findings.routes.proxies import missing_proxies
-from orchestrator.identity.membership import require_cluster
-from orchestrator.images.catalog import similar_name, takes_names
-from orchestrator.images.publishing import publish
-from orchestrator.images.trust import added_to
-from orchestrator.objects.logins import with_service_login
-from orchestrator.objects.networks import create_network
-from orchestrator.queries.lookup import find_service
-from orchestrator.services import changes as services
-from orchestrator.services.canaries import as_promoted
-from orchestrator.services.edits import forget_undone_failure, note_failure
-from orchestrator.services.gate import Admitted
-from orchestrator.services.guard_warnings import removal_warnings
-from orchestrator.services.routes import check_routes, check_secrets, release_routes
-from orchestrator.services.update_defaults import default_order
-from orchestrator.store import Change, Snapshot
-from orchestrator.store.threads import in_thread
-from orchestrator.teams.builds import rights_of
-from orchestrator.teams.sight import seen_by, seen_service_ids
+from orchestrator.core.controllers.progress import TaskCounts
+from orchestrator.core.controllers.stall_reason import SLOW
+from orchestrator.core.identity.membership import require_cluster
+from orchestrator.core.images.catalog import similar_name, takes_names
+from orchestrator.core.images.publishing import publish
+from orchestrator.core.images.trust import added_to
+from orchestrator.core.objects.logins import with_service_login
+from orchestrator.core.objects.networks import create_network
+from orchestrator.core.queries.lookup import find_service
+from orchestrator.core.services import changes as services
+from orchestrator.core.services.canaries import as_promoted
+from orchestrator.core.services.edits import forget_undone_failure, note_failure
+from orchestrator.core.services.gate import Admitted
+from orchestrator.core.services.guard_warnings import removal_warnings
+from orchestrator.core.services.routes import check_routes, check_secrets, release_routes
+from orchestrator.core.services.update_defaults import default_order
+from orchestrator.core.store import Change, Snapshot
+from orchestrator.core.store.threads import in_thread
+from orchestrator.core.teams.builds import rights_of
+from orchestrator.core.teams.sight import seen_by, seen_service_ids
+from orchestrator.features.findings.routes.proxies import missing_proxies
 
 COMPARE_INTERVAL = 1.0  # seconds between two readings of the proxies for one watcher
 RELEASE_INTERVAL = 1.0  # seconds between two looks at the release for which a watcher waits

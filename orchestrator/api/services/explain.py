@@ -7,12 +7,12 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import ExplainServiceResponse, NodeVerdict, WaitingTask
 
 from orchestrator.api.progress import summarize
-from orchestrator.controllers.progress import TaskCounts
-from orchestrator.queries.lookup import find_service, name_of_task
-from orchestrator.scheduler.verdicts import verdicts
-from orchestrator.store import Snapshot
-from orchestrator.store.states import is_live
-from orchestrator.store.tables import node_name
+from orchestrator.core.controllers.progress import TaskCounts
+from orchestrator.core.queries.lookup import find_service, name_of_task
+from orchestrator.core.scheduler.verdicts import verdicts
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import is_live
+from orchestrator.core.store.tables import node_name
 
 MAX_WAITING = 20  # tasks that are listed
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarm.errors import SwarmError
+from swarm.basics.errors import SwarmError
 from swarm.rpc.servers import current_peer
 from swarm.v1 import types_pb2 as types
 from swarm.v1.node_pb2 import ImageRequest, InspectImageRequest
@@ -10,9 +10,9 @@ from swarm.v1.node_pb2_grpc import ImagesStub
 
 from orchestrator.api.images.on_nodes import MAX_ASKED, SEARCH_TIMEOUT
 from orchestrator.api.nodes.agents import AgentChannel, call_agents
-from orchestrator.images import catalog
-from orchestrator.store import Snapshot
-from orchestrator.teams.builds import rights_of
+from orchestrator.core.images import catalog
+from orchestrator.core.store import Snapshot
+from orchestrator.core.teams.builds import rights_of
 
 REGISTRY_TIMEOUT = 12.0  # seconds; Docker Hub takes about 13 round trips
 

@@ -8,15 +8,15 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 
-from swarm.errors import FailedPrecondition, InvalidArgument
-from swarm.names import some_of
+from swarm.basics.errors import FailedPrecondition, InvalidArgument
+from swarm.basics.names import some_of
 from swarm.specs.https.routes import needs_default_port, route_name
 from swarm.specs.networking.ports import exposed_ports
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.api.nodes.agents import AgentChannel
 from orchestrator.api.services.image_configs import read_config
-from orchestrator.store import Snapshot
+from orchestrator.core.store import Snapshot
 
 
 async def set_image_ports(

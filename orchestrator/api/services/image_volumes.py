@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 from pathlib import PurePosixPath
 
-from swarm.names import some_of
+from swarm.basics.names import some_of
 from swarm.specs.scheduling.modes import is_job
 from swarm.v1 import types_pb2 as types
 

@@ -18,8 +18,8 @@ from collections.abc import Awaitable, Callable, Collection, Iterable
 from functools import partial
 from typing import NamedTuple
 
-from swarm.errors import DeadlineExceeded, NotFound, PermissionDenied, SwarmError
-from swarm.names import some_of
+from swarm.basics.errors import DeadlineExceeded, NotFound, PermissionDenied, SwarmError
+from swarm.basics.names import some_of
 from swarm.specs.images.platforms import runs_on, show_platforms
 from swarm.specs.images.references import parse_image_reference
 from swarm.v1.control_pb2 import CheckImagesResponse

@@ -29,17 +29,17 @@ from operator import itemgetter
 
 import grpc
 from google.protobuf.timestamp_pb2 import Timestamp
-from swarm.cancellation import raise_if_cancelled
-from swarm.errors import DeadlineExceeded, NotFound, SwarmError, from_rpc
-from swarm.feature_levels import level_of_node
+from swarm.basics.errors import DeadlineExceeded, NotFound, SwarmError, from_rpc
+from swarm.basics.names import MAX_LOG_TASKS, some_of
+from swarm.concurrency.cancellation import raise_if_cancelled
+from swarm.concurrency.retry import Backoff
 from swarm.identity.peers import LOCAL_PEER, Peer
-from swarm.log_lines import Line, LineReader, LineWriter, Source, grep_filter, in_order
-from swarm.names import MAX_LOG_TASKS, some_of
 from swarm.rpc import reads
 from swarm.rpc.cancellable_stream import CancellableStream
-from swarm.rpc.retry import Backoff
 from swarm.rpc.streams import in_parts
-from swarm.task_causes import cause_of
+from swarm.rules.feature_levels import level_of_node
+from swarm.rules.log_lines import Line, LineReader, LineWriter, Source, grep_filter, in_order
+from swarm.rules.task_causes import cause_of
 from swarm.v1 import control_pb2, node_pb2, types_pb2
 from swarm.v1.node_pb2_grpc import NodeAgentStub
 
@@ -48,12 +48,12 @@ from orchestrator.api.lists import SERVICE_FILTERS
 from orchestrator.api.nodes.agents import MAX_CONCURRENT, AgentChannel, ConcurrencyLimit
 from orchestrator.api.nodes.parts import PART_INTERVAL
 from orchestrator.api.nodes.reads import AgentReader, AskSessions, no_sessions
-from orchestrator.queries.lookup import find_service_or_task, name_of_task
-from orchestrator.store import Snapshot, Store, features
-from orchestrator.store.states import is_live, is_wanted
-from orchestrator.store.tables import node_name
-from orchestrator.store.threads import in_thread
-from orchestrator.teams.sight import Sight, seen_by
+from orchestrator.core.queries.lookup import find_service_or_task, name_of_task
+from orchestrator.core.store import Snapshot, Store, features
+from orchestrator.core.store.states import is_live, is_wanted
+from orchestrator.core.store.tables import node_name
+from orchestrator.core.store.threads import in_thread
+from orchestrator.core.teams.sight import Sight, seen_by
 
 QUEUE_BATCHES = 4
 BATCH_LINES = 1_000  # of those that the sessions brought

@@ -1,13 +1,13 @@
 """Decides the temporary job that runs a command of `service run`.
 
 A job gets its image, addresses, secrets and volumes like any service. Its client removes it, or else
-`orchestrator.controllers.one_offs`.
+`orchestrator.core.controllers.one_offs`.
 """
 
 from __future__ import annotations
 
-from swarm.errors import FailedPrecondition
-from swarm.ids import IdSource
+from swarm.basics.errors import FailedPrecondition
+from swarm.basics.ids import IdSource
 from swarm.specs.commands import command_job
 from swarm.specs.services import changed_spec, check_service_spec
 from swarm.specs.storage.volumes import keeps_data
@@ -16,14 +16,14 @@ from swarm.specs.syntax.setting import SettingContext
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import CreateOneOffRequest
 
-from orchestrator.queries.lookup import find_service
-from orchestrator.scheduler.filters import demand_of
-from orchestrator.scheduler.volumes.placement import volumes_with_primary
-from orchestrator.scheduler.volumes.primaries import is_excluded_by_name, primary_of
-from orchestrator.services.changes import check_updatable, create_service
-from orchestrator.store import Change, Create, Snapshot, kinds
-from orchestrator.store.states import has_run, is_live
-from orchestrator.store.tables import node_name
+from orchestrator.core.queries.lookup import find_service
+from orchestrator.core.scheduler.filters import demand_of
+from orchestrator.core.scheduler.volumes.placement import volumes_with_primary
+from orchestrator.core.scheduler.volumes.primaries import is_excluded_by_name, primary_of
+from orchestrator.core.services.changes import check_updatable, create_service
+from orchestrator.core.store import Change, Create, Snapshot, kinds
+from orchestrator.core.store.states import has_run, is_live
+from orchestrator.core.store.tables import node_name
 
 
 def create_one_off(snapshot: Snapshot, request: CreateOneOffRequest, *, ids: IdSource) -> list[Change]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
-from swarm.errors import InUse, SwarmError
+from swarm.basics.errors import InUse, SwarmError
 from swarm.specs.https.proxies import PROXY_PORTS, is_proxy_node
 from swarm.specs.networking.ports import PortKey, port_key
 from swarm.v1 import system_pb2 as system
@@ -18,9 +18,9 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.system_pb2_grpc import NodeSystemStub
 
 from orchestrator.api.nodes.agents import AgentChannel, call_agents
-from orchestrator.queries.routes import all_routed
-from orchestrator.store import Snapshot
-from orchestrator.store.tables import node_name
+from orchestrator.core.queries.routes import all_routed
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.tables import node_name
 
 TIMEOUT = 2.0  # seconds; a node that does not answer reports its conflicts later
 MAX_ASKED = 100  # nodes; connecting to all nodes of a larger swarm takes too long

@@ -4,23 +4,23 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from swarm.clock import timestamp
-from swarm.errors import InvalidArgument
-from swarm.feature_levels import DRAINS_IN_TURN, has_defaults
-from swarm.ids import IdSource
-from swarm.names import is_volume_name
+from swarm.basics.clock import timestamp
+from swarm.basics.errors import InvalidArgument
+from swarm.basics.ids import IdSource
+from swarm.basics.names import is_volume_name
+from swarm.rules.feature_levels import DRAINS_IN_TURN, has_defaults
 from swarm.specs.scheduling.modes import replicas_of, set_replicas
 from swarm.specs.services import check_service_spec
 from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.api.listing import fitting
-from orchestrator.controllers.modes.stopped import starts_at, with_stopped
-from orchestrator.controllers.preview import preview
-from orchestrator.controllers.rebalancing import Move, Plan, plan_moves
-from orchestrator.queries.lookup import find
-from orchestrator.queries.quorums import is_member
-from orchestrator.services.canaries import as_canary, as_promoted
-from orchestrator.services.changes import (
+from orchestrator.core.controllers.modes.stopped import starts_at, with_stopped
+from orchestrator.core.controllers.preview import preview
+from orchestrator.core.controllers.rebalancing import Move, Plan, plan_moves
+from orchestrator.core.queries.lookup import find
+from orchestrator.core.queries.quorums import is_member
+from orchestrator.core.services.canaries import as_canary, as_promoted
+from orchestrator.core.services.changes import (
     check_updatable,
     roll_back_service,
     scale_sidecars,
@@ -28,12 +28,12 @@ from orchestrator.services.changes import (
     update_service,
     without_failure,
 )
-from orchestrator.services.edits import with_edits
-from orchestrator.services.gate import Admitted
-from orchestrator.services.verdicts import outcomes
-from orchestrator.services.volume_changes import mount_warnings
-from orchestrator.store import Change, Snapshot, Update, copy_of, features, kinds
-from orchestrator.store.tables import node_name
+from orchestrator.core.services.edits import with_edits
+from orchestrator.core.services.gate import Admitted
+from orchestrator.core.services.verdicts import outcomes
+from orchestrator.core.services.volume_changes import mount_warnings
+from orchestrator.core.store import Change, Snapshot, Update, copy_of, features, kinds
+from orchestrator.core.store.tables import node_name
 
 MAX_PREVIEWED = 1000  # replaced or removed tasks in the response to a dry run
 

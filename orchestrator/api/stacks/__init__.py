@@ -1,1 +1,1 @@
-"""The calls about stacks. `orchestrator.delivery.releases` decides and carries out what they ask for."""
+"""The calls about stacks. `orchestrator.features.delivery.releases` decides and carries out what they ask for."""

@@ -11,7 +11,7 @@ from functools import partial
 
 from google.protobuf.message import Message
 from swarm.audit.calls import current_call
-from swarm.errors import (
+from swarm.basics.errors import (
     Conflict,
     FailedPrecondition,
     InUse,
@@ -21,12 +21,12 @@ from swarm.errors import (
     SwarmError,
     Unavailable,
 )
-from swarm.feature_levels import DATA_UPGRADES, has_defaults
+from swarm.basics.names import STACK_LABEL
+from swarm.concurrency.retry import retry
 from swarm.identity.authorization import is_member
 from swarm.identity.peers import Peer
-from swarm.names import STACK_LABEL
-from swarm.rpc.retry import retry
 from swarm.rpc.servers import current_peer
+from swarm.rules.feature_levels import DATA_UPGRADES, has_defaults
 from swarm.specs.https.proxies import PROXY_PORTS
 from swarm.specs.https.routes import take_labels
 from swarm.specs.networking.ports import port_key
@@ -42,12 +42,20 @@ from orchestrator.api.progress import shown_progress
 from orchestrator.api.services.calls import ServiceCalls
 from orchestrator.api.services.port_conflicts import check_ports_free, check_proxy_ports
 from orchestrator.api.stacks.checks import check_stack
-from orchestrator.controllers.progress import measure
-from orchestrator.controllers.volumes.backup_sets import volumes_with_backups
-from orchestrator.delivery.clones.settings import as_deployed
-from orchestrator.delivery.releases import beginning, recipes
-from orchestrator.delivery.releases.beginning import Submitted
-from orchestrator.delivery.releases.contents import (
+from orchestrator.core.controllers.progress import measure
+from orchestrator.core.controllers.volumes.backup_sets import volumes_with_backups
+from orchestrator.core.images.trust import added_by_specs, has_rules
+from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.services.databases import is_database
+from orchestrator.core.store import Create, Snapshot, features, kinds
+from orchestrator.core.store.hidden import without_hidden
+from orchestrator.core.store.threads import in_thread
+from orchestrator.core.teams.admission import owning_team
+from orchestrator.core.teams.sources import admit_release, check_stack_name, deploying
+from orchestrator.features.delivery.clones.settings import as_deployed
+from orchestrator.features.delivery.releases import beginning, recipes
+from orchestrator.features.delivery.releases.beginning import Submitted
+from orchestrator.features.delivery.releases.contents import (
     captured,
     current_objects,
     drift,
@@ -56,28 +64,20 @@ from orchestrator.delivery.releases.contents import (
     source_drift,
     stack_of,
 )
-from orchestrator.delivery.releases.history import forget_stack
-from orchestrator.delivery.releases.options import ReleaseOptions
-from orchestrator.delivery.requests.approval import approve
-from orchestrator.delivery.requests.deploying import abandon, deploy
-from orchestrator.delivery.requests.history import described
-from orchestrator.delivery.requests.rollbacks import roll_back, staying
-from orchestrator.findings.storage.room import room_warnings
-from orchestrator.findings.storage.volumes import interval_warnings
-from orchestrator.images.trust import added_by_specs, has_rules
-from orchestrator.queries.clones import stack_named
-from orchestrator.services.databases import is_database
+from orchestrator.features.delivery.releases.history import forget_stack
+from orchestrator.features.delivery.releases.options import ReleaseOptions
+from orchestrator.features.delivery.requests.approval import approve
+from orchestrator.features.delivery.requests.deploying import abandon, deploy
+from orchestrator.features.delivery.requests.history import described
+from orchestrator.features.delivery.requests.rollbacks import roll_back, staying
+from orchestrator.features.findings.storage.room import room_warnings
+from orchestrator.features.findings.storage.volumes import interval_warnings
 from orchestrator.stacks.checks import line_refusals
 from orchestrator.stacks.execution import NOTHING_DEPLOYED, refuse
 from orchestrator.stacks.messages import check_request
 from orchestrator.stacks.model import KINDS, Stack
 from orchestrator.stacks.plan import merged, plan
 from orchestrator.stacks.states import has_served, is_finished
-from orchestrator.store import Create, Snapshot, features, kinds
-from orchestrator.store.hidden import without_hidden
-from orchestrator.store.threads import in_thread
-from orchestrator.teams.admission import owning_team
-from orchestrator.teams.sources import admit_release, check_stack_name, deploying
 
 MAX_NAME = 255  # characters
 MAX_PINNING = 8  # images that are looked up at the same time

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import hmac
 
-from swarm.errors import FailedPrecondition, SwarmError
-from swarm.ids import IdSource
-from swarm.names import STACK_LABEL
-from swarm.packing import packed
+from swarm.basics.errors import FailedPrecondition, SwarmError
+from swarm.basics.ids import IdSource
+from swarm.basics.names import STACK_LABEL
+from swarm.basics.packing import packed
 from swarm.specs.containers.files import keyed_digest
 from swarm.specs.https.routes import take_labels
 from swarm.specs.networking.ports import port_key
@@ -18,11 +18,11 @@ from swarm.specs.services import check_service_spec
 from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.api import generic
-from orchestrator.objects import networks, plain
-from orchestrator.services import changes as services
-from orchestrator.services.quotas import check_quotas
-from orchestrator.services.routes import check_secrets
-from orchestrator.store import Change, Create, Remove, Snapshot, copy_of, kinds, merge_changes
+from orchestrator.core.objects import networks, plain
+from orchestrator.core.services import changes as services
+from orchestrator.core.services.quotas import check_quotas
+from orchestrator.core.services.routes import check_secrets
+from orchestrator.core.store import Change, Create, Remove, Snapshot, copy_of, kinds, merge_changes
 from orchestrator.validation.files import MAX_CONFIG_BYTES
 from orchestrator.validation.networks import check_network_spec
 

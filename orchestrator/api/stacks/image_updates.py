@@ -1,4 +1,4 @@
-"""The leader's loop that follows the tags of images. `orchestrator.images.tags` has its decisions.
+"""The leader's loop that follows the tags of images. `orchestrator.core.images.tags` has its decisions.
 
 It polls when the interval has passed, when the source was changed, and after each release of the stack. A new digest
 becomes an ordinary request for the stack as it is now. Each image gets a request of its own, so a failure names one digest.
@@ -13,13 +13,13 @@ from copy import deepcopy
 from functools import partial
 
 from swarm.audit.calls import acting_for
-from swarm.cancellation import run_shielded
-from swarm.clock import seconds_of
-from swarm.errors import DeadlineExceeded, FailedPrecondition, SwarmError
-from swarm.feature_levels import REQUESTS, has_defaults
-from swarm.ids import IdSource
+from swarm.basics.clock import seconds_of
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, SwarmError
+from swarm.basics.ids import IdSource
+from swarm.concurrency.cancellation import run_shielded
+from swarm.concurrency.supervision import Supervisor
+from swarm.rules.feature_levels import REQUESTS, has_defaults
 from swarm.specs.images.registries import registry_of
-from swarm.supervision import Supervisor
 from swarm.v1.audit_pb2 import Actor
 from swarm.v1.control_pb2 import DeployStackRequest, UpdateServiceRequest
 from swarm.v1.sources_pb2 import FollowedImage, Source
@@ -28,20 +28,20 @@ from swarm.v1.types_pb2 import LoginSpec, Service
 
 from orchestrator.api.credentials import own_auth
 from orchestrator.api.stacks.calls import StackCalls
-from orchestrator.delivery.releases import beginning
-from orchestrator.delivery.releases.contents import captured, service_named
-from orchestrator.delivery.releases.options import ReleaseOptions
-from orchestrator.delivery.requests import deploying
-from orchestrator.delivery.requests.ledger import Ledger
-from orchestrator.delivery.requests.states import is_unsubmitted
-from orchestrator.images import tags
-from orchestrator.images.trust import default_registry
-from orchestrator.queries.requests import open_rehearsals
-from orchestrator.queries.standby import is_on_standby
+from orchestrator.core.images import tags
+from orchestrator.core.images.trust import default_registry
+from orchestrator.core.queries.requests import open_rehearsals
+from orchestrator.core.queries.standby import is_on_standby
+from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds, merge_changes
+from orchestrator.core.store.jobs import Job, run_jobs
+from orchestrator.core.teams.sources import IMAGES_PREFIX, team_of
+from orchestrator.features.delivery.releases import beginning
+from orchestrator.features.delivery.releases.contents import captured, service_named
+from orchestrator.features.delivery.releases.options import ReleaseOptions
+from orchestrator.features.delivery.requests import deploying
+from orchestrator.features.delivery.requests.ledger import Ledger
+from orchestrator.features.delivery.requests.states import is_unsubmitted
 from orchestrator.stacks.states import is_finished
-from orchestrator.store import Change, Snapshot, Update, copy_of, kinds, merge_changes
-from orchestrator.store.jobs import Job, run_jobs
-from orchestrator.teams.sources import IMAGES_PREFIX, team_of
 from orchestrator.validation.sources import DEFAULT_IMAGE_INTERVAL
 
 POLL_TIMEOUT = 20.0  # seconds for one image

@@ -1,1 +1,1 @@
-"""The gRPC services for users. `orchestrator.identity.users` makes their decisions."""
+"""The gRPC services for users. `orchestrator.core.identity.users` makes their decisions."""

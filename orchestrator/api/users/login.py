@@ -14,11 +14,11 @@ from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
 
 from swarm.audit.calls import acting_for, current_call, record_login
-from swarm.clock import Clock, seconds_of
-from swarm.errors import FailedPrecondition, InvalidArgument, ResourceExhausted, Unauthenticated
+from swarm.basics.clock import Clock, seconds_of
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, ResourceExhausted, Unauthenticated
+from swarm.basics.ids import IdSource
 from swarm.identity.peers import Role, peer_from_certificate
 from swarm.identity.tokens import new_secret
-from swarm.ids import IdSource
 from swarm.rpc.limits import RateLimit
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import users_pb2 as users
@@ -27,13 +27,13 @@ from swarm.v1.users_pb2_grpc import UserLoginServicer, add_UserLoginServicer_to_
 
 from orchestrator.api.calls import READ_TIMEOUT
 from orchestrator.api.forwarding.forwarder import Forwarder, Route
-from orchestrator.identity.authority import Subject, public_key_of_request
-from orchestrator.identity.membership import require_cluster
-from orchestrator.identity.signing import sign
-from orchestrator.identity.users import credentials, logins
-from orchestrator.identity.users.logins import Login
-from orchestrator.identity.users.rights import identity_of, with_rights
-from orchestrator.store import Snapshot, Store, Transactions, kinds
+from orchestrator.core.identity.authority import Subject, public_key_of_request
+from orchestrator.core.identity.membership import require_cluster
+from orchestrator.core.identity.signing import sign
+from orchestrator.core.identity.users import credentials, logins
+from orchestrator.core.identity.users.logins import Login
+from orchestrator.core.identity.users.rights import identity_of, with_rights
+from orchestrator.core.store import Snapshot, Store, Transactions, kinds
 
 log = logging.getLogger(__name__)
 
@@ -94,7 +94,7 @@ class LoginService(UserLoginServicer):
 
     async def StartLogin(self, request: users.StartLoginRequest, context: object) -> users.StartLoginResponse:
         provider = _provider(self.store.snapshot(), request.provider)
-        from orchestrator.identity.users import oidc
+        from orchestrator.core.identity.users import oidc
 
         return await oidc.start_login(provider.spec, request.redirect_uri)
 
@@ -111,7 +111,7 @@ class LoginService(UserLoginServicer):
 
     async def _by_provider(self, request: users.LogInRequest, token: str, now: float) -> users.LogInResponse:
         provider = _provider(self.store.snapshot(), request.grant.provider)
-        from orchestrator.identity.users import oidc
+        from orchestrator.core.identity.users import oidc
 
         try:
             claims = await oidc.finish_login(
@@ -126,7 +126,7 @@ class LoginService(UserLoginServicer):
 
     async def _job_claims(self, token: str, now: float) -> logins.Claims:
         """Calls only an issuer that an administrator has named."""
-        from orchestrator.identity.users import id_tokens, oidc
+        from orchestrator.core.identity.users import id_tokens, oidc
 
         snapshot, claims = self.store.snapshot(), id_tokens.unverified_claims(token)
         if reason := logins.why_untrusted(snapshot, claims):

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass
 
-from swarm.clock import Clock, seconds_of
-from swarm.errors import FailedPrecondition, NotFound, ResourceExhausted
+from swarm.basics.clock import Clock, seconds_of
+from swarm.basics.errors import FailedPrecondition, NotFound, ResourceExhausted
+from swarm.basics.ids import IdSource
 from swarm.identity.peers import Peer, Role
 from swarm.identity.tokens import new_secret
 from swarm.identity.users import rights_of
-from swarm.ids import IdSource
 from swarm.rpc.limits import RateLimit
 from swarm.rpc.servers import RpcServer, current_peer
 from swarm.specs.syntax.checks import check_duration
@@ -20,12 +20,17 @@ from swarm.v1.users_pb2_grpc import UsersServicer, add_UsersServicer_to_server
 
 from orchestrator.api.calls import READ_TIMEOUT
 from orchestrator.api.forwarding.forwarder import Forwarder, Route
-from orchestrator.identity.users import credentials
-from orchestrator.identity.users.credentials import INVITATION_VALIDITY, LINK_VALIDITY, TOKEN_VALIDITY, new_credential
-from orchestrator.identity.users.rights import identity_of, with_rights
-from orchestrator.queries.lookup import find
-from orchestrator.store import Change, Snapshot, Store, Transactions, kinds
-from orchestrator.store.hidden import without_hidden
+from orchestrator.core.identity.users import credentials
+from orchestrator.core.identity.users.credentials import (
+    INVITATION_VALIDITY,
+    LINK_VALIDITY,
+    TOKEN_VALIDITY,
+    new_credential,
+)
+from orchestrator.core.identity.users.rights import identity_of, with_rights
+from orchestrator.core.queries.lookup import find
+from orchestrator.core.store import Change, Snapshot, Store, Transactions, kinds
+from orchestrator.core.store.hidden import without_hidden
 
 LINKS = (1.0, 30)  # of one user: average per second, and burst
 
@@ -59,7 +64,7 @@ class UsersService(UsersServicer):
 
     async def CheckProvider(self, request: users.CheckProviderRequest, context: object) -> users.CheckProviderResponse:
         spec = find(await self._read(), kinds.PROVIDER, request.reference).spec
-        from orchestrator.identity.users import oidc
+        from orchestrator.core.identity.users import oidc
 
         return users.CheckProviderResponse(problem=await oidc.problem_of(spec))
 

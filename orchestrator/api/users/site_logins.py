@@ -6,8 +6,8 @@ import secrets
 from collections.abc import Awaitable, Callable
 
 from swarm.audit.calls import current_call, record_login
-from swarm.clock import Clock
-from swarm.errors import ResourceExhausted
+from swarm.basics.clock import Clock
+from swarm.basics.errors import ResourceExhausted
 from swarm.rpc.limits import RateLimit
 from swarm.rpc.servers import RpcServer, current_peer
 from swarm.v1 import console_pb2
@@ -15,8 +15,8 @@ from swarm.v1.console_pb2_grpc import SiteLoginServicer, add_SiteLoginServicer_t
 
 from orchestrator.api.calls import Context
 from orchestrator.api.forwarding.forwarder import Forwarder
-from orchestrator.identity.users import site_cookies
-from orchestrator.store import Transactions
+from orchestrator.core.identity.users import site_cookies
+from orchestrator.core.store import Transactions
 
 # Average per second, and burst.
 CODES = (1.0, site_cookies.MAX_COOKIES)  # of one user

@@ -1,6 +1,6 @@
 """Moves services with their volumes to another node, and lets a copy become the volume.
 
-These functions only write the operator's decision into `Volume.home`. `orchestrator.controllers.volumes.primaries`
+These functions only write the operator's decision into `Volume.home`. `orchestrator.core.controllers.volumes.primaries`
 carries it out.
 """
 
@@ -8,30 +8,30 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from swarm.advice import swarmctl
-from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
-from swarm.feature_levels import FINISH_UPGRADE, level_of_node
-from swarm.ids import IdSource
-from swarm.names import some_of
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound
+from swarm.basics.ids import IdSource
+from swarm.basics.names import some_of
+from swarm.rules.feature_levels import FINISH_UPGRADE, level_of_node
 from swarm.specs.scheduling.declarations import quorum_of
 from swarm.specs.scheduling.modes import mode_name
 from swarm.specs.storage.volumes import DRIVER, has_primary
 from swarm.specs.templates import in_slot, is_for_slot
+from swarm.text.advice import swarmctl
 from swarm.v1 import control_pb2, types_pb2
 
-from orchestrator.controllers.moves import begin_moves
-from orchestrator.controllers.rebalancing import Move
-from orchestrator.controllers.volumes.copies import siblings
-from orchestrator.controllers.volumes.primaries import drain_target, take_promoted
-from orchestrator.objects.volumes import check_idle, check_one_primary, mounts_volume
-from orchestrator.queries.advice import reference
-from orchestrator.queries.lookup import find, find_node, find_service, find_task, name_of_task
-from orchestrator.scheduler.filters import Refusals, explain_one, whole_demand
-from orchestrator.scheduler.nodes import tally
-from orchestrator.scheduler.volumes.companions import linked_services
-from orchestrator.scheduler.volumes.contents import candidates, conflict_on, on_node
-from orchestrator.scheduler.volumes.members import caution, is_own_volume
-from orchestrator.scheduler.volumes.placement import (
+from orchestrator.core.controllers.moves import begin_moves
+from orchestrator.core.controllers.rebalancing import Move
+from orchestrator.core.controllers.volumes.copies import siblings
+from orchestrator.core.controllers.volumes.primaries import drain_target, take_promoted
+from orchestrator.core.objects.volumes import check_idle, check_one_primary, mounts_volume
+from orchestrator.core.queries.advice import reference
+from orchestrator.core.queries.lookup import find, find_node, find_service, find_task, name_of_task
+from orchestrator.core.scheduler.filters import Refusals, explain_one, whole_demand
+from orchestrator.core.scheduler.nodes import tally
+from orchestrator.core.scheduler.volumes.companions import linked_services
+from orchestrator.core.scheduler.volumes.contents import candidates, conflict_on, on_node
+from orchestrator.core.scheduler.volumes.members import caution, is_own_volume
+from orchestrator.core.scheduler.volumes.placement import (
     NEEDS,
     copies_of,
     default_copy,
@@ -44,13 +44,13 @@ from orchestrator.scheduler.volumes.placement import (
     to_allow_users,
     where_lost,
 )
-from orchestrator.scheduler.volumes.primaries import command_to_empty, command_to_move, local_volumes, primaries_of
-from orchestrator.scheduler.volumes.remedies import remedy_commands, volume_named
-from orchestrator.scheduler.volumes.sets import promoted_with
-from orchestrator.scheduler.volumes.waits import Way
-from orchestrator.store import Change, Create, Snapshot, Update, copy_of, features, kinds
-from orchestrator.store.states import is_live, is_wanted
-from orchestrator.store.tables import node_name
+from orchestrator.core.scheduler.volumes.primaries import command_to_empty, command_to_move, local_volumes, primaries_of
+from orchestrator.core.scheduler.volumes.remedies import remedy_commands, volume_named
+from orchestrator.core.scheduler.volumes.sets import promoted_with
+from orchestrator.core.scheduler.volumes.waits import Way
+from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of, features, kinds
+from orchestrator.core.store.states import is_live, is_wanted
+from orchestrator.core.store.tables import node_name
 
 
 def promote(

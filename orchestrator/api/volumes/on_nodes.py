@@ -12,33 +12,33 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from contextlib import aclosing
 from typing import TYPE_CHECKING
 
-from swarm.errors import FailedPrecondition, InUse, InvalidArgument, NotFound, SwarmError
-from swarm.feature_levels import level_of_node
+from swarm.basics.errors import FailedPrecondition, InUse, InvalidArgument, NotFound, SwarmError
+from swarm.basics.names import and_more, is_volume_name, some_of
 from swarm.host.restic import METADATA_TIMEOUT
 from swarm.identity.peers import Peer
-from swarm.names import and_more, is_volume_name, some_of
 from swarm.rpc import reads
 from swarm.rpc.streams import first_of, relayed
+from swarm.rules.feature_levels import level_of_node
+from swarm.rules.volume_versions import Relation, compare
 from swarm.specs.storage.volumes import DRIVER, copy_holders, driver_name, plugin_of
 from swarm.specs.syntax.fields import label_matches
 from swarm.v1 import control_pb2, node_pb2, types_pb2
 from swarm.v1.node_pb2_grpc import NodeVolumesStub
-from swarm.volume_versions import Relation, compare
 
 from orchestrator.api.listing import MAX_PAGE, Predicate, matching, page
 from orchestrator.api.nodes.agents import call_agent
 from orchestrator.api.nodes.reads import AgentReader
-from orchestrator.controllers.volumes.backups import repository
-from orchestrator.objects.backups import backed_up
-from orchestrator.objects.in_use import check_removable
-from orchestrator.objects.volumes import check_dispensable, check_idle, mounts_volume, services_using, tasks_using
-from orchestrator.queries.lookup import find_node, name_of_task
-from orchestrator.queries.standby import may_serve_original
-from orchestrator.scheduler.volumes.contents import candidates, on_node
-from orchestrator.scheduler.volumes.placement import NEEDS, copies_of, is_gone, is_lost, report_of
-from orchestrator.store import Snapshot, features, kinds
-from orchestrator.store.tables import node_name, reported_volumes
-from orchestrator.teams.sight import Sight
+from orchestrator.core.controllers.volumes.backups import repository
+from orchestrator.core.objects.backups import backed_up
+from orchestrator.core.objects.in_use import check_removable
+from orchestrator.core.objects.volumes import check_dispensable, check_idle, mounts_volume, services_using, tasks_using
+from orchestrator.core.queries.lookup import find_node, name_of_task
+from orchestrator.core.queries.standby import may_serve_original
+from orchestrator.core.scheduler.volumes.contents import candidates, on_node
+from orchestrator.core.scheduler.volumes.placement import NEEDS, copies_of, is_gone, is_lost, report_of
+from orchestrator.core.store import Snapshot, features, kinds
+from orchestrator.core.store.tables import node_name, reported_volumes
+from orchestrator.core.teams.sight import Sight
 
 if TYPE_CHECKING:
     from swarm.v1.node_pb2_grpc import NodeVolumesAsyncStub

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from swarm.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition
 from swarm.host.copying import TarError, extract
 from swarm.host.unpacking import SHARED, Unpacker
 from swarm.v1.node_pb2 import ImageChunk

@@ -7,8 +7,8 @@ import re
 from collections.abc import Mapping
 from pathlib import Path
 
+from swarm.basics.errors import InvalidArgument
 from swarm.builds.limits import MAX_SECRET_BYTES
-from swarm.errors import InvalidArgument
 from swarm.specs.syntax import fields
 
 from orchestrator.cli.builds.inputs import Export, read_limited

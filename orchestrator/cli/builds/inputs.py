@@ -11,12 +11,12 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, MissingInput, SwarmError
 from swarm.builds.limits import MAX_DOCKERFILE_BYTES, MAX_SECRET_BYTES
 from swarm.builds.patterns import Ignored, ignore_file_names, read_ignore_file
 from swarm.builds.urls import is_url
-from swarm.errors import FailedPrecondition, InvalidArgument, MissingInput, SwarmError
-from swarm.escaping import as_text
-from swarm.feature_levels import IGNORED_FILE_TIMES, has_defaults
+from swarm.rules.feature_levels import IGNORED_FILE_TIMES, has_defaults
+from swarm.text.escaping import as_text
 from swarm.v1.builds_pb2 import BuildOptions
 
 from orchestrator.cli.formatting import output

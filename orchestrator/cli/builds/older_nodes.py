@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from swarm.errors import FailedPrecondition, InvalidArgument, SwarmError
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, SwarmError
 from swarm.v1 import node_pb2 as node
 from swarm.v1.builds_pb2 import BuildOptions, BuildResult
 from swarm.v1.control_pb2 import ListRequest

@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from hashlib import sha256
 from typing import TYPE_CHECKING
 
-from swarm.errors import FailedPrecondition, InvalidArgument, SwarmError
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, SwarmError
 from swarm.specs.images.platforms import show_platform
 from swarm.specs.images.references import parse_image_reference, swarm_name
 from swarm.v1.builds_pb2 import BuildOptions, BuildResult

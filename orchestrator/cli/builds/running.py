@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager
 from typing import TYPE_CHECKING
 
-from swarm.errors import PermissionDenied, SwarmError, Unavailable
+from swarm.basics.errors import PermissionDenied, SwarmError, Unavailable
 from swarm.v1.builds_pb2 import BuildOutput, BuildResult
 
 from orchestrator.cli.builds.inputs import ImageBuild, prepared

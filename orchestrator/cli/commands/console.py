@@ -8,7 +8,7 @@ import webbrowser
 from typing import Annotated
 
 import typer
-from swarm.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition
 from swarm.specs.https.console import ENABLE, check_console_route, login_link
 from swarm.specs.https.routes import parse_route
 from swarm.v1.control_pb2 import GetClusterRequest

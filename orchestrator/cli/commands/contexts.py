@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Annotated, Any
 
 import typer
-from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument
+from swarm.basics.errors import AlreadyExists, FailedPrecondition, InvalidArgument
 
 from orchestrator.cli import completion
 from orchestrator.cli.formatting import output

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Annotated, Any
 
 import typer
-from swarm.errors import Conflict, InvalidArgument
+from swarm.basics.errors import Conflict, InvalidArgument
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 

@@ -12,7 +12,7 @@ from ipaddress import ip_address
 from typing import Annotated, Any
 
 import typer
-from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.specs.syntax.quantities import byte_count
 
 from orchestrator.cli.formatting import output

@@ -11,10 +11,17 @@ from pathlib import Path
 from typing import Annotated
 
 import typer
-from swarm.addresses import join_address, split_address, with_default_port
-from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, PermissionDenied, SwarmError
+from swarm.basics.errors import (
+    AlreadyExists,
+    FailedPrecondition,
+    InvalidArgument,
+    NotFound,
+    PermissionDenied,
+    SwarmError,
+)
+from swarm.basics.names import MONITORING_PORT, MONITORING_STACK, is_domain
 from swarm.identity.authorization import is_member
-from swarm.names import MONITORING_PORT, MONITORING_STACK, is_domain
+from swarm.network.addresses import join_address, split_address, with_default_port
 from swarm.specs.https.routes import parse_route, show_route
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types

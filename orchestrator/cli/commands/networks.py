@@ -8,8 +8,8 @@ from dataclasses import dataclass, replace
 from typing import Annotated, Any, TypeVar
 
 import typer
-from swarm.errors import FailedPrecondition, InUse, InvalidArgument, NotFound, PermissionDenied, Unavailable
-from swarm.mesh import ENCRYPTED_OPTION
+from swarm.basics.errors import FailedPrecondition, InUse, InvalidArgument, NotFound, PermissionDenied, Unavailable
+from swarm.network.mesh import ENCRYPTED_OPTION
 from swarm.specs.networking.networks import set_options
 from swarm.specs.networking.options import bridge_warnings, overlay_warnings
 from swarm.specs.syntax.fields import assignments, labels

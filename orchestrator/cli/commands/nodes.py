@@ -8,10 +8,10 @@ from dataclasses import dataclass
 from typing import Annotated, Any
 
 import typer
-from swarm.errors import Conflict, InvalidArgument, NotFound, SwarmError, Unavailable
+from swarm.basics.errors import Conflict, InvalidArgument, NotFound, SwarmError, Unavailable
+from swarm.rules.task_causes import has_left, why_unfit
 from swarm.specs.syntax.fields import labels
 from swarm.specs.syntax.removals import remove_keys
-from swarm.task_causes import has_left, why_unfit
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import ForecastRequest

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from typing import Annotated, Any
 
 import typer
-from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.specs.images.plugins import START_TIMEOUT, failure, privileges, settable
 from swarm.v1 import plugins_pb2 as plugins
 from swarm.v1.control_pb2 import RemoveRequest

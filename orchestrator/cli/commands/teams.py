@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Annotated, Any
 
 import typer
-from swarm.errors import InvalidArgument, NotFound
+from swarm.basics.errors import InvalidArgument, NotFound
 from swarm.images.rights import parse_repository
 from swarm.specs.networking.domains import WILDCARD, parse_domain
 from swarm.specs.networking.ports import port_range

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Annotated
 
 import typer
-from swarm.errors import AlreadyExists, InvalidArgument, PermissionDenied
+from swarm.basics.errors import AlreadyExists, InvalidArgument, PermissionDenied
 from swarm.specs.images.trust import is_signed, show_key, violation
 from swarm.v1.trust_pb2 import TrustRuleSpec, VerifyImageRequest
 

@@ -6,9 +6,9 @@ from dataclasses import dataclass
 from typing import Annotated
 
 import typer
-from swarm.clock import seconds_of
-from swarm.errors import InvalidArgument
-from swarm.mesh import SHORTEST_KEY_ROTATION, SMALLEST_PATH_MTU
+from swarm.basics.clock import seconds_of
+from swarm.basics.errors import InvalidArgument
+from swarm.network.mesh import SHORTEST_KEY_ROTATION, SMALLEST_PATH_MTU
 from swarm.specs.networking.networks import MAX_MTU
 from swarm.specs.syntax import quantities
 from swarm.v1 import types_pb2 as types

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Annotated
 
 import typer
-from swarm.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition
 from swarm.specs.networking.firewall import parse_source
 from swarm.specs.syntax import quantities
 from swarm.specs.syntax.fields import labels

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
-from swarm.errors import InvalidArgument, MissingInput
+from swarm.basics.errors import InvalidArgument, MissingInput
 from swarm.specs.syntax.env_files import decoded
 
 MAX_BYTES = 1 << 20  # more than the managers accept

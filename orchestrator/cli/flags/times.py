@@ -5,8 +5,8 @@ from __future__ import annotations
 from datetime import UTC, datetime
 
 from google.protobuf.timestamp_pb2 import Timestamp
-from swarm.clock import seconds_of, timestamp
-from swarm.errors import InvalidArgument
+from swarm.basics.clock import seconds_of, timestamp
+from swarm.basics.errors import InvalidArgument
 from swarm.specs.syntax.quantities import duration
 
 

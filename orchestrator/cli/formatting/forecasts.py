@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import suppress
 
-from swarm.errors import SwarmError
-from swarm.forecast_outcomes import LOSES_DATA, NEEDS_PERSON, RETURNS, UNAFFECTED, UNKNOWN
-from swarm.names import some_of
+from swarm.basics.errors import SwarmError
+from swarm.basics.names import some_of
+from swarm.rules.forecast_outcomes import LOSES_DATA, NEEDS_PERSON, RETURNS, UNAFFECTED, UNKNOWN
 from swarm.specs.scheduling.schedules import show_time
 from swarm.v1.overview_pb2 import Effect, Finding, Forecast, ForecastRequest, ForecastResponse
 from swarm.v1.overview_pb2_grpc import OverviewStub

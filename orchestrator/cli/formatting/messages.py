@@ -16,7 +16,7 @@ from collections.abc import Callable
 from typing import Any
 
 from google.protobuf.message import Message
-from swarm.clock import rfc3339
+from swarm.basics.clock import rfc3339
 
 from orchestrator.wording import words
 

@@ -17,7 +17,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Annotated, Any, TextIO
 
 import typer
-from swarm.escaping import visible, visible_in_json
+from swarm.text.escaping import visible, visible_in_json
 
 from orchestrator.cli.formatting.tables import Cell, aligned, terminal_table
 from orchestrator.wording.words import wrapped
@@ -82,7 +82,7 @@ class InspectOptions:
 def check_format(name: str, known: tuple[str, ...] = ("table", "json"), *, templates: bool = False) -> None:
     """Raises a usage error if the format is unknown."""
     if templates and "{{" in name:
-        from swarm.errors import InvalidArgument
+        from swarm.basics.errors import InvalidArgument
 
         from orchestrator.cli.formatting.templates import Template
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 
 import typer
-from swarm.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition
 
 from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.findings import text_width

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from swarm.clock import rfc3339, seconds_of
+from swarm.basics.clock import rfc3339, seconds_of
+from swarm.rules.task_causes import why_unfit
 from swarm.specs.scheduling.modes import canary_percent, is_job
 from swarm.specs.services import SECTIONS
 from swarm.specs.syntax import wording
 from swarm.specs.syntax.setting import Section
-from swarm.task_causes import why_unfit
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 

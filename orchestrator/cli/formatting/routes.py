@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarm.names import some_of
+from swarm.basics.names import some_of
 from swarm.specs.https.routes import route_name
 from swarm.v1.routes_pb2 import Route
 from swarm.v1.types_pb2 import ServiceSpec

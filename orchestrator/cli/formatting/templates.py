@@ -16,8 +16,8 @@ from dataclasses import dataclass, field
 from functools import reduce
 from typing import Any
 
-from swarm.errors import InvalidArgument
-from swarm.escaping import visible_in_json
+from swarm.basics.errors import InvalidArgument
+from swarm.text.escaping import visible_in_json
 
 from orchestrator.cli.formatting.docker_names import all_renamed, renamed
 from orchestrator.cli.formatting.messages import Fields, UserKeys

@@ -9,7 +9,7 @@ import asyncio
 import base64
 from typing import TYPE_CHECKING
 
-from swarm.errors import SwarmError
+from swarm.basics.errors import SwarmError
 from swarm.host.docker_logins import docker_config, login_from, read_config
 from swarm.specs.images.references import parse_image_reference
 from swarm.specs.images.registries import registry_of

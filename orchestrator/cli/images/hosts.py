@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
-from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.specs.images.platforms import also_runs, architecture_of, show_platform, show_platforms
 from swarm.v1.image_uploads_pb2 import ImageHost, ListImageHostsRequest
 from swarm.v1.node_pb2 import TagImageRequest

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
 
-from swarm.errors import FailedPrecondition, SwarmError, Unavailable
-from swarm.feature_levels import OWN_IMAGES
-from swarm.names import some_of
+from swarm.basics.errors import FailedPrecondition, SwarmError, Unavailable
+from swarm.basics.names import some_of
+from swarm.rules.feature_levels import OWN_IMAGES
 from swarm.specs.images.references import swarm_name
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import image_catalog_pb2 as catalog

@@ -7,7 +7,7 @@ import sys
 import threading
 import time
 
-from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import inside_pb2 as inside
 

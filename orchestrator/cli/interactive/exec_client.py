@@ -18,8 +18,8 @@ from collections.abc import Collection, Generator, Iterator
 from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any
 
-from swarm.escaping import visible
 from swarm.rpc.conversation import MAX_CONTENT, OUTPUT
+from swarm.text.escaping import visible
 from swarm.v1 import inside_pb2 as inside
 
 from orchestrator.cli.interactive import terminal

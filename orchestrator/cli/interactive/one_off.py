@@ -6,8 +6,8 @@ import threading
 import time
 from contextlib import nullcontext, suppress
 
-from swarm.errors import CommandNotExecutable, CommandNotFound, FailedPrecondition, NotFound, SwarmError
-from swarm.task_causes import cause_of
+from swarm.basics.errors import CommandNotExecutable, CommandNotFound, FailedPrecondition, NotFound, SwarmError
+from swarm.rules.task_causes import cause_of
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import inside_pb2 as inside
 from swarm.v1 import types_pb2 as types

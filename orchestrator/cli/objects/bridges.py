@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from swarm.errors import SwarmError
+from swarm.basics.errors import SwarmError
 from swarm.specs.networking.networks import BUILTIN, check_bridge_name, mtu_of
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types

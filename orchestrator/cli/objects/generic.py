@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from typing import Annotated, Any, TypeVar
 
 import typer
-from swarm.packing import packed, unpacked
+from swarm.basics.packing import packed, unpacked
 from swarm.specs.syntax.fields import labels
 from swarm.specs.syntax.removals import remove_keys
 from swarm.v1 import control_pb2 as control

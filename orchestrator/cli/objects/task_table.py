@@ -9,7 +9,7 @@ from operator import itemgetter
 from typing import Annotated, Any
 
 import typer
-from swarm.clock import seconds_of
+from swarm.basics.clock import seconds_of
 from swarm.specs.networking import ports
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types

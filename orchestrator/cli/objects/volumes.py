@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from swarm.names import is_superseded_volume
+from swarm.basics.names import is_superseded_volume
 from swarm.specs.storage.volumes import plugin_of
 from swarm.v1 import control_pb2 as control
 

@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Protocol, TypeVar
 
 from google.protobuf.message import Message
-from swarm.errors import SwarmError, is_unknown_method
-from swarm.escaping import visible
+from swarm.basics.errors import SwarmError, is_unknown_method
+from swarm.text.escaping import visible
 
 from orchestrator.cli.formatting import output
 from orchestrator.client.caller import Caller

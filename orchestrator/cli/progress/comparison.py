@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarm import traffic
+from swarm.rules import traffic
 from swarm.v1.control_pb2 import Comparison
 
 from orchestrator.wording import words

@@ -6,7 +6,7 @@ import sys
 import time
 from typing import Any
 
-from swarm import traffic
+from swarm.rules import traffic
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.formatting import output

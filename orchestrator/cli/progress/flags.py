@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Annotated
 
 import typer
-from swarm.clock import seconds_of
+from swarm.basics.clock import seconds_of
 
 from orchestrator.cli.formatting import output
 

@@ -6,7 +6,7 @@ import textwrap
 import threading
 from collections.abc import Iterable
 
-from swarm.names import some_of
+from swarm.basics.names import some_of
 
 from orchestrator.cli.formatting import output
 from orchestrator.client.reminders import Reminders

@@ -9,9 +9,9 @@ import contextlib
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from swarm.errors import NotFound, SwarmError
-from swarm.escaping import visible_output
-from swarm.log_lines import lines_of
+from swarm.basics.errors import NotFound, SwarmError
+from swarm.rules.log_lines import lines_of
+from swarm.text.escaping import visible_output
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 

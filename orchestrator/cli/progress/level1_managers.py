@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 
-from swarm.clock import seconds_of
+from swarm.basics.clock import seconds_of
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass, field
 
-from swarm.clock import seconds_of
+from swarm.basics.clock import seconds_of
 from swarm.specs.scheduling.modes import is_job
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types

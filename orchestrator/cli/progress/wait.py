@@ -15,10 +15,10 @@ from dataclasses import dataclass
 from types import FrameType
 from typing import TYPE_CHECKING
 
-from swarm.advice import Origin, swarmctl
-from swarm.errors import Conflict, DeadlineExceeded, NotFound, SwarmError, Unavailable
-from swarm.names import STACK_LABEL
+from swarm.basics.errors import Conflict, DeadlineExceeded, NotFound, SwarmError, Unavailable
+from swarm.basics.names import STACK_LABEL
 from swarm.specs.scheduling.modes import is_job
+from swarm.text.advice import Origin, swarmctl
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 

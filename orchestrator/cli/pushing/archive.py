@@ -22,7 +22,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from typing import IO, Any
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.images.documents import digest_of
 from swarm.rpc.frames import PIECE_BYTES
 from swarm.specs.images.uploads import MAX_CONFIG_BYTES, ImageConfiguration, parse_configuration

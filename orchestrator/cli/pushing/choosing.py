@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import suppress
 
-from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
-from swarm.names import some_of
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound
+from swarm.basics.names import some_of
 from swarm.specs.images.platforms import show_platform, show_platforms
 from swarm.specs.images.references import swarm_name
 from swarm.v1.image_uploads_pb2 import ImageHost

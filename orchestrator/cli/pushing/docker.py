@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import IO
 
-from swarm.errors import DeadlineExceeded, FailedPrecondition, NotFound
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, NotFound
 
 from orchestrator.cli.images.transfers import TRANSFER_TIMEOUT
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import TYPE_CHECKING
 
-from swarm.errors import FailedPrecondition, NotFound
+from swarm.basics.errors import FailedPrecondition, NotFound
 from swarm.specs.images.platforms import architecture_of, show_platform
 from swarm.v1.image_uploads_pb2 import ImageHost
 from swarm.v1.node_pb2 import InspectImageRequest, InspectImageResponse

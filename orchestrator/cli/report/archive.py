@@ -19,10 +19,10 @@ from pathlib import Path
 from typing import IO, Any, TypeVar
 
 from google.protobuf.message import Message
-from swarm.clock import timestamp
-from swarm.errors import InvalidArgument, NotFound, SwarmError
+from swarm.basics.clock import timestamp
+from swarm.basics.errors import InvalidArgument, NotFound, SwarmError
+from swarm.basics.names import STATE_DIRECTORY
 from swarm.host import report
-from swarm.names import STATE_DIRECTORY
 from swarm.v1 import overview_pb2 as overview
 from swarm.v1 import system_pb2 as system
 from swarm.v1.system_pb2_grpc import NodeSystemStub

@@ -24,7 +24,7 @@ class _LimitedInput(io.TextIOWrapper):
 
 
 def _limited(read: Callable[[int], str], size: int | None) -> str:
-    from swarm.errors import InvalidArgument
+    from swarm.basics.errors import InvalidArgument
 
     try:
         text = read(MAX_INPUT + 1 if size is None or size < 0 else size)

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from typing import ClassVar, Protocol
 
 from rich.text import Text
-from swarm.errors import SwarmError
+from swarm.basics.errors import SwarmError
 from textual import work
 from textual.app import App, ComposeResult
 from textual.binding import Binding, BindingType

@@ -7,7 +7,7 @@ import contextlib
 from collections.abc import Sequence
 from typing import ClassVar
 
-from swarm.escaping import visible, visible_output
+from swarm.text.escaping import visible, visible_output
 from textual import work
 from textual.app import ComposeResult
 from textual.binding import Binding, BindingType

@@ -10,9 +10,9 @@ from collections.abc import Iterable, Iterator, Sequence, Set
 from dataclasses import dataclass
 from pathlib import Path
 
+from swarm.basics.errors import InvalidArgument
 from swarm.builds.fingerprints import by_directory, fingerprint, serialized
 from swarm.builds.patterns import Ignored, select
-from swarm.errors import InvalidArgument
 from swarm.v1.builds_pb2 import FileContents, FileEntry, FileList
 
 MESSAGE_BYTES = 1 << 20

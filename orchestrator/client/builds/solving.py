@@ -16,8 +16,8 @@ from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple
 
-from swarm.errors import InvalidArgument, SwarmError, is_unknown_method
-from swarm.escaping import as_text
+from swarm.basics.errors import InvalidArgument, SwarmError, is_unknown_method
+from swarm.text.escaping import as_text
 from swarm.v1.builds_pb2 import BuildInput, BuildOptions, BuildOutput, ListFiles
 
 from orchestrator.client.builds.directories import Directory, list_files, list_messages, read_files

@@ -8,11 +8,11 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass, field
 
-from swarm.addresses import with_default_port
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
+from swarm.basics.names import ENROLMENT_PORT
 from swarm.identity.keys import ders_of
 from swarm.identity.tokens import ca_digest
-from swarm.names import ENROLMENT_PORT
+from swarm.network.addresses import with_default_port
 
 _ADDRESS = re.compile(r"swarm://([^/]+)/([0-9a-f]{64})(?:/([0-9a-z]{50}))?")
 _MANAGER = re.compile(r"([A-Za-z0-9][A-Za-z0-9_.-]*|\[[0-9A-Fa-f:.]+\]):[0-9]+")

@@ -6,13 +6,13 @@ from collections.abc import Callable
 from typing import Any, NamedTuple, TypeVar
 
 import grpc
-from swarm.addresses import split_address
-from swarm.errors import SwarmError, Unavailable, from_rpc
+from swarm.basics.errors import SwarmError, Unavailable, from_rpc
+from swarm.basics.names import CLUSTER_PORT, ENROLMENT_PORT, MANAGER_TLS_NAME
 from swarm.identity.keys import pem_of
 from swarm.identity.succession import with_successors
 from swarm.identity.tls_chain import shown_chain
 from swarm.identity.tokens import ca_digest
-from swarm.names import CLUSTER_PORT, ENROLMENT_PORT, MANAGER_TLS_NAME
+from swarm.network.addresses import split_address
 from swarm.rpc.channels import open_blocking_enrolment
 from swarm.v1.users_pb2 import LoginOptions, LoginOptionsRequest
 from swarm.v1.users_pb2_grpc import UserLoginStub

@@ -8,8 +8,8 @@ import os
 import time
 from collections.abc import Callable, Mapping
 
-from swarm.cancellation import wake_on_signals
-from swarm.errors import DeadlineExceeded, FailedPrecondition, Unauthenticated
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, Unauthenticated
+from swarm.concurrency.cancellation import wake_on_signals
 from swarm.http.messages import Document, Request, plain
 from swarm.http.server import HttpServer
 from swarm.identity.provider_errors import explanation

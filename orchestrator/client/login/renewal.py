@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import time
 
-from swarm.addresses import join_address, split_address
-from swarm.errors import SwarmError, Unauthenticated, Unavailable
+from swarm.basics.errors import SwarmError, Unauthenticated, Unavailable
 from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import LOG_IN_AGAIN, TlsFiles
+from swarm.network.addresses import join_address, split_address
 
 from orchestrator.client.failover import NotSent, Untrusted
 from orchestrator.client.login.stored import StoredLogin

@@ -7,8 +7,8 @@ from collections.abc import Iterable
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 
-from swarm.names import STACK_LABEL
-from swarm.packing import unpacked
+from swarm.basics.names import STACK_LABEL
+from swarm.basics.packing import unpacked
 from swarm.v1 import control_pb2 as control
 from swarm.v1.types_pb2 import Cluster
 

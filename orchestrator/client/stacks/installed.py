@@ -6,8 +6,8 @@ from collections.abc import Callable
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
-from swarm.feature_levels import AUTOSCALING
-from swarm.packing import unpacked
+from swarm.basics.packing import unpacked
+from swarm.rules.feature_levels import AUTOSCALING
 from swarm.v1 import control_pb2 as control
 
 from orchestrator.client.stacks.current import of_stack, read_current

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from swarm.feature_levels import STACK_RELEASES
+from swarm.rules.feature_levels import STACK_RELEASES
 from swarm.v1.control_pb2 import RemoveRequest
 
 from orchestrator.client.objects import list_services, wait_until_gone

@@ -8,8 +8,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from swarm.errors import InUse, NotFound
-from swarm.packing import packed, unpacked
+from swarm.basics.errors import InUse, NotFound
+from swarm.basics.packing import packed, unpacked
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 

@@ -14,7 +14,7 @@ import sys
 from collections.abc import AsyncIterator
 from contextlib import suppress
 
-from swarm.clock import SystemClock
+from swarm.basics.clock import SystemClock
 from swarm.host import logs
 from swarm.http.messages import Limits
 from swarm.http.server import HttpServer

@@ -7,8 +7,8 @@ import math
 import re
 from dataclasses import replace
 
-from swarm.clock import Clock
-from swarm.errors import ResourceExhausted
+from swarm.basics.clock import Clock
+from swarm.basics.errors import ResourceExhausted
 from swarm.http.messages import Document, Request, plain
 from swarm.rpc.limits import RateLimit
 

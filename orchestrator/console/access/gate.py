@@ -5,8 +5,8 @@ from __future__ import annotations
 import logging
 from urllib.parse import quote, urlencode
 
-from swarm import errors
-from swarm.clock import Clock
+from swarm.basics import errors
+from swarm.basics.clock import Clock
 from swarm.http.messages import Document, Request, plain
 from swarm.specs.https.console import SITE_LOGIN_PATH
 

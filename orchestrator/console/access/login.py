@@ -13,7 +13,7 @@ import secrets
 from contextlib import suppress
 from urllib.parse import parse_qsl, urlencode
 
-from swarm.errors import Unauthenticated
+from swarm.basics.errors import Unauthenticated
 from swarm.http.messages import Document, Request
 from swarm.identity.provider_errors import explanation
 from swarm.v1.users_pb2 import LoginOptionsRequest, LogInRequest, LogOutRequest, ProviderGrant, StartLoginRequest

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from swarm.addresses import join_address, split_address
 from swarm.identity.peers import TlsMaterial
+from swarm.network.addresses import join_address, split_address
 from swarm.specs.https.console import ConsoleSettings
 
 from orchestrator.client.aio import AsyncCaller

@@ -12,8 +12,8 @@ from contextlib import aclosing, suppress
 from dataclasses import replace
 from typing import TypeVar
 
-from swarm.clock import Clock
-from swarm.errors import PermissionDenied, ResourceExhausted, SwarmError, Unauthenticated
+from swarm.basics.clock import Clock
+from swarm.basics.errors import PermissionDenied, ResourceExhausted, SwarmError, Unauthenticated
 from swarm.http.messages import Document, Request
 from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import TlsMaterial

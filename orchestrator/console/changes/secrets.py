@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING
 
-from swarm.errors import InvalidArgument, SwarmError
-from swarm.names import STACK_LABEL
+from swarm.basics.errors import InvalidArgument, SwarmError
+from swarm.basics.names import STACK_LABEL
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.client import files

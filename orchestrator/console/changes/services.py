@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from swarm.errors import FailedPrecondition
-from swarm.names import STACK_LABEL, some_of
+from swarm.basics.errors import FailedPrecondition
+from swarm.basics.names import STACK_LABEL, some_of
 from swarm.specs.scheduling.modes import is_job, set_mode, set_replicas
 from swarm.specs.syntax.quantities import count
 from swarm.v1 import control_pb2 as control

@@ -7,9 +7,9 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
-from swarm.errors import NotFound
-from swarm.feature_levels import CLONES, RELEASE_RULES
-from swarm.names import some_of
+from swarm.basics.errors import NotFound
+from swarm.basics.names import some_of
+from swarm.rules.feature_levels import CLONES, RELEASE_RULES
 from swarm.v1 import control_pb2 as control
 
 from orchestrator.client.objects import RESOLVE_TIMEOUT, change_object

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 
 from orchestrator.console.changes import nodes, secrets, services, stacks, users
 from orchestrator.console.changes.effect import Effect, Form

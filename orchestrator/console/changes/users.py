@@ -8,8 +8,8 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
 
-from swarm.errors import AlreadyExists, InvalidArgument
-from swarm.packing import packed
+from swarm.basics.errors import AlreadyExists, InvalidArgument
+from swarm.basics.packing import packed
 from swarm.specs.https.console import login_link
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import users_pb2 as users

@@ -6,7 +6,7 @@ import math
 from collections.abc import Iterator, Sequence
 from itertools import groupby
 
-from swarm.names import and_more
+from swarm.basics.names import and_more
 from swarm.v1.dashboards_pb2 import Dashboard
 from swarm.v1.overview_pb2 import Finding
 

@@ -7,7 +7,7 @@ import threading
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, NamedTuple
 
-from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.v1.dashboards_pb2 import Dashboard, DashboardRequest
 
 from orchestrator.client.calls import ALL_NODES_TIMEOUT

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from swarm.clock import seconds_of
+from swarm.basics.clock import seconds_of
 from swarm.monitoring.usage import PERIOD
-from swarm.traffic import count, errors, percentile
+from swarm.rules.traffic import count, errors, percentile
 from swarm.v1.monitoring_pb2 import UsageHistory, UsagePoint
 
 from orchestrator.console.chart import BYTES, PERCENT, RATE, SECONDS, Values, chart

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
-from swarm.clock import timestamp
+from swarm.basics.clock import timestamp
 from swarm.v1 import overview_pb2 as overview
 
 from orchestrator.console.live import Line

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 
-from swarm.names import some_of
+from swarm.basics.names import some_of
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import system_pb2 as system
 from swarm.v1.teams_pb2 import TeamSpec

@@ -6,8 +6,8 @@ from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING
 from urllib.parse import urlencode
 
-from swarm.escaping import visible_output
-from swarm.log_lines import Line as LogLine
+from swarm.rules.log_lines import Line as LogLine
+from swarm.text.escaping import visible_output
 from swarm.v1 import control_pb2 as control
 
 from orchestrator.client.objects import resumed_logs

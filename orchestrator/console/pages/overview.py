@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from swarm.names import STACK_LABEL
+from swarm.basics.names import STACK_LABEL
+from swarm.rules.traffic import count, errors, percentile, total
 from swarm.specs.scheduling.modes import is_job
 from swarm.specs.syntax.wording import enum_word
-from swarm.traffic import count, errors, percentile, total
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding

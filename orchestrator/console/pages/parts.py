@@ -7,8 +7,8 @@ from itertools import groupby
 from typing import NamedTuple
 
 from google.protobuf.timestamp_pb2 import Timestamp
-from swarm.clock import seconds_of
-from swarm.names import and_more
+from swarm.basics.clock import seconds_of
+from swarm.basics.names import and_more
 
 from orchestrator.console.health import Badge
 from orchestrator.console.markup import Content, Markup, Region, breakable, prose, tag

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from itertools import islice, zip_longest
 
-from swarm.names import STACK_LABEL
+from swarm.basics.names import STACK_LABEL
 from swarm.specs.networking import ports
 from swarm.specs.scheduling.modes import MAX_REPLICAS, replicas_of
 from swarm.v1 import types_pb2 as types

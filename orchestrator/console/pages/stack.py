@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from swarm.names import some_of
+from swarm.basics.names import some_of
 from swarm.v1.stacks_pb2 import RELEASE_STATE_SUPERSEDED, Release
 from swarm.v1.traffic_pb2 import Traffic
 

@@ -8,10 +8,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from hashlib import sha256
 
+from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.buildkit.control_pb2 import Exporter, SolveRequest
 from swarm.buildkit.gateway_pb2 import Definition, Input, Op, OpMetadata, SourceOp
 from swarm.builds.urls import is_url
-from swarm.errors import FailedPrecondition, InvalidArgument
 from swarm.specs.syntax.fields import host_with_colon
 from swarm.v1.builds_pb2 import BuildOptions
 

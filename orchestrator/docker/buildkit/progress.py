@@ -6,8 +6,8 @@ import time
 from collections.abc import Callable
 from hashlib import sha256
 
+from swarm.basics.clock import timestamp
 from swarm.buildkit.control_pb2 import StatusResponse, Vertex
-from swarm.clock import timestamp
 from swarm.v1.builds_pb2 import StepProgress
 
 _CANCELLED = "context canceled"  # clients show a step with this error as CANCELED

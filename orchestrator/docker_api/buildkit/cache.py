@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import time
 
+from swarm.basics.clock import timestamp
 from swarm.buildkit.control_pb2 import DiskUsageRequest, PruneRequest, UsageRecord
-from swarm.clock import timestamp
 from swarm.v1.build_cache_pb2 import BuildCacheRecord, ListBuildCacheRequest, PruneBuildCacheRequest
 
 from orchestrator.docker.build_cache import chosen, filters_of

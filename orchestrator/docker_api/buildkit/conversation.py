@@ -8,8 +8,8 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import aclosing
 from typing import Any, cast
 
-from swarm.cancellation import cancel_and_wait
-from swarm.errors import FailedPrecondition, SwarmError, Unavailable, is_unknown_method
+from swarm.basics.errors import FailedPrecondition, SwarmError, Unavailable, is_unknown_method
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.v1.builds_pb2 import BuildInput, BuildOptions, BuildOutput
 
 from orchestrator.docker_api.remote import Node

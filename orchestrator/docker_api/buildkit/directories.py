@@ -14,9 +14,9 @@ from collections.abc import AsyncGenerator, Sequence
 from typing import Any
 
 import grpc
+from swarm.basics.errors import FailedPrecondition, ResourceExhausted, Unavailable
 from swarm.buildkit.session_pb2 import Packet
-from swarm.cancellation import cancel_and_wait
-from swarm.errors import FailedPrecondition, ResourceExhausted, Unavailable
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.v1.builds_pb2 import FileContents, FileEntry, FileList
 
 from orchestrator.docker.buildkit.files import entry_of

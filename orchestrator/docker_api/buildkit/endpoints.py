@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import cache
 from typing import TYPE_CHECKING
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.http.messages import Document, RawStream
 
 from orchestrator.docker_api.buildkit import ID_HEADER, KEY_HEADER

@@ -9,9 +9,9 @@ from collections.abc import AsyncIterator, Sequence
 from typing import IO, Any
 
 import grpc
+from swarm.basics.errors import FailedPrecondition, ResourceExhausted
 from swarm.buildkit.session_pb2 import BytesMessage, Packet, Stat
-from swarm.cancellation import cancel_and_wait
-from swarm.errors import FailedPrecondition, ResourceExhausted
+from swarm.concurrency.cancellation import cancel_and_wait
 
 from orchestrator.docker.buildkit.files import stat_of
 from orchestrator.docker_api.buildkit.directories import received

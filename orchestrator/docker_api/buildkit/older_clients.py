@@ -9,9 +9,9 @@ import base64
 import json
 from collections.abc import AsyncGenerator, Mapping
 
+from swarm.basics.errors import FailedPrecondition, SwarmError
 from swarm.buildkit.control_pb2 import Exporter, SolveRequest
-from swarm.cancellation import cancel_and_wait
-from swarm.errors import FailedPrecondition, SwarmError
+from swarm.concurrency.cancellation import cancel_and_wait
 
 from orchestrator.docker.buildkit.frontend import STORE
 from orchestrator.docker.images import failure, line_of

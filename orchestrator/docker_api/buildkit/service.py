@@ -7,11 +7,11 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable
 from typing import Any, TypeVar
 
 import grpc
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, SwarmError
 from swarm.buildkit import control_pb2 as control
 from swarm.buildkit import gateway_pb2 as gateway
 from swarm.buildkit.control_pb2_grpc import ControlServicer, add_ControlServicer_to_server
 from swarm.buildkit.gateway_pb2_grpc import LLBBridgeServicer, add_LLBBridgeServicer_to_server
-from swarm.errors import FailedPrecondition, InvalidArgument, SwarmError
 
 from orchestrator.docker.buildkit import frontend
 from orchestrator.docker.buildkit.frontend import definition_of, source_identifier

@@ -9,6 +9,7 @@ from typing import Any
 from urllib.parse import quote
 
 import grpc
+from swarm.basics.errors import FailedPrecondition, Unavailable, from_rpc
 from swarm.buildkit import ssh_pb2 as ssh
 from swarm.buildkit.secrets_pb2 import GetSecretRequest
 from swarm.buildkit.secrets_pb2_grpc import SecretsStub
@@ -16,8 +17,7 @@ from swarm.buildkit.session_pb2 import BytesMessage, CredentialsRequest
 from swarm.buildkit.session_pb2_grpc import AuthStub, FileSendStub, FileSyncStub
 from swarm.buildkit.ssh_pb2_grpc import SSHStub
 from swarm.buildkit.upload_pb2_grpc import UploadStub
-from swarm.cancellation import cancel_and_wait
-from swarm.errors import FailedPrecondition, Unavailable, from_rpc
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.host.docker_logins import IDENTITY_TOKEN
 from swarm.http.messages import Stream
 from swarm.specs.images.registries import PUBLIC_REGISTRY

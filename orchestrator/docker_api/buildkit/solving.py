@@ -6,10 +6,10 @@ import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import aclosing
 
+from swarm.basics.errors import FailedPrecondition, NotFound, SwarmError
 from swarm.buildkit.control_pb2 import SolveRequest, StatusResponse
 from swarm.builds.patterns import read_ignore_file
-from swarm.cancellation import cancel_and_wait
-from swarm.errors import FailedPrecondition, NotFound, SwarmError
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.v1.builds_pb2 import BuildOptions, StepProgress
 
 from orchestrator.docker.buildkit import frontend

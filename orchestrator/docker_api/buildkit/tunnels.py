@@ -12,7 +12,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import grpc
-from swarm.cancellation import cancel_and_wait
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.http.messages import Stream
 from swarm.rpc.open_calls import OpenCalls
 

@@ -8,8 +8,8 @@ from contextlib import aclosing
 from dataclasses import replace
 from typing import Any
 
-from swarm.cancellation import cancel_and_wait
-from swarm.errors import InvalidArgument, NotFound
+from swarm.basics.errors import InvalidArgument, NotFound
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.http.messages import Document
 from swarm.v1 import containers_pb2 as containers
 

@@ -15,8 +15,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from swarm.cancellation import cancel_and_wait
-from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, SwarmError
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, SwarmError
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.http.messages import Document, Pairs, Stream
 from swarm.v1 import containers_pb2 as containers
 

@@ -7,8 +7,8 @@ from collections import deque
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing, suppress
 
-from swarm.clock import timestamp
-from swarm.errors import InvalidArgument, NotFound, SwarmError, Unavailable
+from swarm.basics.clock import timestamp
+from swarm.basics.errors import InvalidArgument, NotFound, SwarmError, Unavailable
 from swarm.http.messages import Document, HttpError
 from swarm.v1 import node_pb2 as node
 from swarm.v1.build_cache_pb2 import PruneBuildCacheRequest

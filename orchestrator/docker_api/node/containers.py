@@ -5,8 +5,8 @@ from __future__ import annotations
 import time
 from collections.abc import AsyncGenerator, AsyncIterable
 
-from swarm.clock import seconds_of
-from swarm.errors import FailedPrecondition, InvalidArgument, NoSuchContainer, NotFound
+from swarm.basics.clock import seconds_of
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, NoSuchContainer, NotFound
 from swarm.http.messages import Document
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import inside_pb2 as inside

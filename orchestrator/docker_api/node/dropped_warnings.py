@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from contextlib import suppress
 
-from swarm.errors import NotFound, SwarmError
+from swarm.basics.errors import NotFound, SwarmError
 from swarm.specs.networking.networks import BUILTIN, SHARED
 from swarm.specs.networking.options import endpoint_warnings
 from swarm.v1 import containers_pb2 as containers

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import AsyncExitStack, aclosing
 
-from swarm.cancellation import cancel_and_wait
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.http.messages import Document
 from swarm.v1 import containers_pb2 as containers
 

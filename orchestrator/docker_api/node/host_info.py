@@ -6,8 +6,8 @@ import os
 import platform
 from pathlib import Path
 
-from swarm.clock import timestamp
-from swarm.names import PREDEFINED_NETWORKS, STATE_DIRECTORY
+from swarm.basics.clock import timestamp
+from swarm.basics.names import PREDEFINED_NETWORKS, STATE_DIRECTORY
 from swarm.specs.containers import log_drivers
 
 from orchestrator.docker.parts import Json

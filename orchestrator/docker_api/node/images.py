@@ -9,10 +9,10 @@ from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 
-from swarm.clock import timestamp
-from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError
-from swarm.filters import is_true
+from swarm.basics.clock import timestamp
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError
 from swarm.http.messages import Document
+from swarm.rules.filters import is_true
 from swarm.specs.images.platforms import check_image_platform, is_platform
 from swarm.v1 import node_pb2 as node
 from swarm.v1.image_catalog_pb2 import ImageSource, PublishImageRequest

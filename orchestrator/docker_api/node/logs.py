@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator
 
-from swarm.clock import rfc3339_fixed
-from swarm.errors import InvalidArgument
+from swarm.basics.clock import rfc3339_fixed
+from swarm.basics.errors import InvalidArgument
 from swarm.http.messages import Document
-from swarm.log_lines import lines_of
+from swarm.rules.log_lines import lines_of
 from swarm.specs.containers import log_drivers
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import control_pb2 as control

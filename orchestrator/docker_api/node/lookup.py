@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from swarm.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition
 from swarm.v1.containers_pb2 import ContainerRequest, ListContainersRequest, LocalContainer
 
 from orchestrator.docker.containers import is_up

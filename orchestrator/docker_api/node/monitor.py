@@ -10,7 +10,7 @@ import asyncio
 import socket
 from pathlib import Path
 
-from swarm.errors import DeadlineExceeded, FailedPrecondition
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition
 from swarm.host import attaching
 from swarm.host.attaching import INPUT_BYTES, STALL_TIMEOUT
 

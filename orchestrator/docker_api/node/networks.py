@@ -6,10 +6,18 @@ import time
 from contextlib import suppress
 from dataclasses import replace
 
-from swarm.errors import FailedPrecondition, InUse, InvalidArgument, NotFound, PermissionDenied, SwarmError, Unavailable
-from swarm.filters import check_words
+from swarm.basics.errors import (
+    FailedPrecondition,
+    InUse,
+    InvalidArgument,
+    NotFound,
+    PermissionDenied,
+    SwarmError,
+    Unavailable,
+)
+from swarm.basics.names import DEFAULT_NETWORK, INGRESS_NETWORK
 from swarm.http.messages import sent
-from swarm.names import DEFAULT_NETWORK, INGRESS_NETWORK
+from swarm.rules.filters import check_words
 from swarm.specs.networking.networks import BUILTIN, check_bridge_name
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1.control_pb2 import RemoveRequest

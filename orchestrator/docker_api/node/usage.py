@@ -8,7 +8,7 @@ import time
 from collections.abc import AsyncGenerator
 from contextlib import suppress
 
-from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.host.process import run
 from swarm.http.messages import Document
 from swarm.identity.authorization import Action, allowed, authorize

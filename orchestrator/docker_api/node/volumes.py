@@ -5,9 +5,9 @@ from __future__ import annotations
 import secrets
 from contextlib import suppress
 
-from swarm.errors import FailedPrecondition, InUse, NotFound
-from swarm.filters import is_true
-from swarm.names import is_superseded_volume
+from swarm.basics.errors import FailedPrecondition, InUse, NotFound
+from swarm.basics.names import is_superseded_volume
+from swarm.rules.filters import is_true
 from swarm.specs.storage.volumes import is_directory
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node

@@ -8,7 +8,7 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
-from swarm.errors import AlreadyExists, Conflict, InUse, InvalidArgument
+from swarm.basics.errors import AlreadyExists, Conflict, InUse, InvalidArgument
 
 from orchestrator.docker_api.call import Call
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from copy import deepcopy
 
-from swarm.errors import FailedPrecondition, ManagerLocked, Unavailable
+from swarm.basics.errors import FailedPrecondition, ManagerLocked, Unavailable
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.node_pb2 import InitRequest, LeaveRequest, RecoverRequest

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from swarm.packing import packed, unpacked
+from swarm.basics.packing import packed, unpacked
 from swarm.v1 import control_pb2 as control
 
 from orchestrator.docker import swarm_objects, swarm_specs

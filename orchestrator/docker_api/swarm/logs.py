@@ -6,10 +6,10 @@ import contextlib
 import functools
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 
-from swarm.clock import rfc3339_fixed
-from swarm.errors import InvalidArgument, NotFound
+from swarm.basics.clock import rfc3339_fixed
+from swarm.basics.errors import InvalidArgument, NotFound
 from swarm.http.messages import Document
-from swarm.log_lines import Line, Source, lines_of
+from swarm.rules.log_lines import Line, Source, lines_of
 from swarm.specs.containers import log_drivers
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types

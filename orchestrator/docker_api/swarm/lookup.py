@@ -6,9 +6,9 @@ from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import suppress
 from typing import Any
 
-from swarm.errors import NotFound
-from swarm.filters import Filters
-from swarm.packing import unpacked
+from swarm.basics.errors import NotFound
+from swarm.basics.packing import unpacked
+from swarm.rules.filters import Filters
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 

@@ -7,7 +7,7 @@ import time
 from collections.abc import Iterable
 from contextlib import suppress
 
-from swarm.errors import SwarmError
+from swarm.basics.errors import SwarmError
 from swarm.specs.networking.options import overlay_warnings
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from swarm.errors import (
+from swarm.basics.errors import (
     FailedPrecondition,
     InvalidArgument,
     ManagerLocked,

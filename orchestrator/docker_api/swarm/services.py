@@ -5,8 +5,8 @@ from __future__ import annotations
 import secrets
 from typing import Any
 
-from swarm.errors import FailedPrecondition, NotFound
-from swarm.ids import container_id
+from swarm.basics.errors import FailedPrecondition, NotFound
+from swarm.basics.ids import container_id
 from swarm.specs.services import name_of_image
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node

@@ -8,9 +8,9 @@ import time
 from collections.abc import AsyncGenerator
 from contextlib import suppress
 
-from swarm.errors import FailedPrecondition, NoSuchContainer, NotFound
+from swarm.basics.errors import FailedPrecondition, NoSuchContainer, NotFound
 from swarm.http.messages import Document, HttpError
-from swarm.task_containers import as_container
+from swarm.rules.task_containers import as_container
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import inside_pb2 as inside
 from swarm.v1 import types_pb2 as types

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterator, Sequence
 
+from swarm.basics.names import some_of
 from swarm.host import process
 from swarm.host.firewalls import BaseChain
-from swarm.names import some_of
-from swarm.subnets import is_summary
+from swarm.network.subnets import is_summary
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.client import labs, sudo

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from swarm.host import process
 from swarm.host.networking import has_source_nat
-from swarm.mesh import HOSTS
+from swarm.network.mesh import HOSTS
 
 from orchestrator.lab.layout import HOME, RUN_ROOT, LabLayout, firewall_table
 

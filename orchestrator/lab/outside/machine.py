@@ -14,7 +14,7 @@ from urllib.parse import SplitResult, urlsplit
 
 from swarm.host.http_proxy import proxy_settings
 from swarm.host.networking import is_own_address, name_servers_in
-from swarm.subnets import free_pool, site_of
+from swarm.network.subnets import free_pool, site_of
 
 from orchestrator.lab import wiring
 

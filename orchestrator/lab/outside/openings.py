@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
-from swarm.errors import SwarmError
+from swarm.basics.errors import SwarmError
 from swarm.host import process
 from swarm.host.firewalls import FORWARD, INPUT, LIST_RULESET, BaseChain, Packet, base_chains
 

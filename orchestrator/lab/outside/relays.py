@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
-from swarm.errors import InternalError
+from swarm.basics.errors import InternalError
 from swarm.host.durable import write_atomically
 from swarm.host.http_proxy import proxy_variables
 from swarm.host.python import python

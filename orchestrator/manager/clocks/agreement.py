@@ -13,13 +13,13 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 import grpc
-from swarm.cancellation import cancel_and_wait, raise_if_cancelled
-from swarm.clock import MAX_SKEW, Clock, seconds_of
-from swarm.errors import SwarmError, Unavailable, from_rpc
+from swarm.basics.clock import MAX_SKEW, Clock, seconds_of
+from swarm.basics.errors import SwarmError, Unavailable, from_rpc
+from swarm.concurrency.cancellation import cancel_and_wait, raise_if_cancelled
 from swarm.v1.raft_pb2 import ManagerTimeRequest
 from swarm.v1.raft_pb2_grpc import ManagerStateStub
 
-from orchestrator.consensus import Consensus, Member
+from orchestrator.core.consensus import Consensus, Member
 
 log = logging.getLogger(__name__)
 

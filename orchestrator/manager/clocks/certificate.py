@@ -9,15 +9,15 @@ from __future__ import annotations
 import asyncio
 import logging
 
-from swarm.clock import Clock, is_ahead, seconds_of
+from swarm.basics.clock import Clock, is_ahead, seconds_of
+from swarm.concurrency.timers import sleep_about
 from swarm.enrolment.renewal import Files
 from swarm.identity.keys import new_key_and_request
-from swarm.timers import sleep_about
 from swarm.v1.types_pb2 import Cluster
 
-from orchestrator.identity.authority import RootAuthority, Subject
+from orchestrator.core.identity.authority import RootAuthority, Subject
+from orchestrator.core.store import Store
 from orchestrator.manager.keys import ManagerKeys
-from orchestrator.store import Store
 
 log = logging.getLogger(__name__)
 

@@ -16,13 +16,13 @@ from functools import cache, partial
 from google.protobuf.descriptor import Descriptor
 from google.protobuf.message import Message
 from google.protobuf.timestamp_pb2 import Timestamp
-from swarm.clock import Clock, is_ahead, seconds_of, timestamp
-from swarm.errors import Conflict
+from swarm.basics.clock import Clock, is_ahead, seconds_of, timestamp
+from swarm.basics.errors import Conflict
 
-from orchestrator.store import Snapshot, Store, Transactions, Update, copy_of, features, kinds
-from orchestrator.store.objects import StoreObject
-from orchestrator.store.threads import in_thread
-from orchestrator.store.transactions import MAX_CONFLICTS
+from orchestrator.core.store import Snapshot, Store, Transactions, Update, copy_of, features, kinds
+from orchestrator.core.store.objects import StoreObject
+from orchestrator.core.store.threads import in_thread
+from orchestrator.core.store.transactions import MAX_CONFLICTS
 
 log = logging.getLogger(__name__)
 

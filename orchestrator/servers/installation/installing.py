@@ -14,12 +14,12 @@ import sysconfig
 from dataclasses import dataclass
 from pathlib import Path
 
-from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, PermissionDenied
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, PermissionDenied
+from swarm.basics.names import NODE_SOCKET, RUN_DIRECTORY, SOCKET_GROUP, STATE_DIRECTORY
 from swarm.host import durable
 from swarm.host.process import run
 from swarm.host.python import python
 from swarm.host.sockets import accepts
-from swarm.names import NODE_SOCKET, RUN_DIRECTORY, SOCKET_GROUP, STATE_DIRECTORY
 
 from orchestrator.servers.installation import layout, units
 

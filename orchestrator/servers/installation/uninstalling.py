@@ -9,11 +9,11 @@ import shutil
 from collections.abc import Callable
 
 import grpc
-from swarm.errors import FailedPrecondition, SwarmError, from_rpc
+from swarm.basics.errors import FailedPrecondition, SwarmError, from_rpc
+from swarm.basics.names import NODE_SOCKET
 from swarm.host.process import run
 from swarm.host.python import python
 from swarm.host.sockets import accepts
-from swarm.names import NODE_SOCKET
 from swarm.rpc.channels import open_local
 from swarm.v1 import node_pb2, node_pb2_grpc
 

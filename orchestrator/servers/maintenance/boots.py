@@ -7,8 +7,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from swarm.errors import Unavailable
-from swarm.names import STATE_DIRECTORY
+from swarm.basics.errors import Unavailable
+from swarm.basics.names import STATE_DIRECTORY
 
 from orchestrator.servers.remote import Server
 

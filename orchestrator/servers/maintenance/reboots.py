@@ -9,9 +9,9 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 
-from swarm.errors import FailedPrecondition, Unavailable
-from swarm.forecast_outcomes import LOSES_DATA, NEEDS_PERSON, RETURNS, UNKNOWN
-from swarm.names import some_of
+from swarm.basics.errors import FailedPrecondition, Unavailable
+from swarm.basics.names import some_of
+from swarm.rules.forecast_outcomes import LOSES_DATA, NEEDS_PERSON, RETURNS, UNKNOWN
 from swarm.v1.overview_pb2 import Forecast, Maintenance, Shortage
 
 from orchestrator.servers.maintenance import boots

@@ -11,11 +11,11 @@ from collections.abc import Iterable, Sequence
 from copy import deepcopy
 from dataclasses import dataclass
 
-from swarm.advice import swarmctl
-from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound
+from swarm.rules.task_causes import is_out_of_service
 from swarm.specs.https.proxies import ADDRESS_LABEL
 from swarm.specs.scheduling.constraints import parse_constraint
-from swarm.task_causes import is_out_of_service
+from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Maintenance, Shortage
 from swarm.v1.types_pb2 import (
     AVAILABILITY_ACTIVE,

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from swarm.errors import DeadlineExceeded, ManagerDemoted, ManagerLocked, OutcomeUnknown, Unavailable
+from swarm.basics.errors import DeadlineExceeded, ManagerDemoted, ManagerLocked, OutcomeUnknown, Unavailable
 
 POLL_INTERVAL = 1.0  # seconds
 # Seconds for which the swarm must stay complete. A task that has just started may fail, or take its role a little later.

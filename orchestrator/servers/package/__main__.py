@@ -7,7 +7,7 @@ import platform
 import sys
 from pathlib import Path
 
-from swarm.errors import SwarmError
+from swarm.basics.errors import SwarmError
 
 from orchestrator.servers.package.building import build
 from orchestrator.servers.package.target import MACHINES, PackageTarget

@@ -15,7 +15,7 @@ import threading
 import time
 from pathlib import Path, PurePosixPath
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.host.process import run
 from swarm.host.python import python
 from swarm.version import VERSION

@@ -8,7 +8,7 @@ import sysconfig
 import zipfile
 from pathlib import Path
 
-from swarm.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition
 
 from orchestrator.servers.installation import layout
 from orchestrator.servers.package import wheels

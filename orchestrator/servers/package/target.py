@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 
 MACHINES = {"amd64": "x86_64", "arm64": "aarch64"}  # dpkg's names of processors, and the kernel's
 GLIBC_MINOR = 36  # that of Debian 12

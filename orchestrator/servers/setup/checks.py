@@ -8,10 +8,10 @@ import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from swarm.advice import swarmctl
-from swarm.errors import InvalidArgument
-from swarm.names import AGENT_PORT, CLUSTER_PORT, ENROLMENT_PORT, OLDEST_KERNEL, VXLAN_PORT, WIREGUARD_PORTS
-from swarm.subnets import is_public
+from swarm.basics.errors import InvalidArgument
+from swarm.basics.names import AGENT_PORT, CLUSTER_PORT, ENROLMENT_PORT, OLDEST_KERNEL, VXLAN_PORT, WIREGUARD_PORTS
+from swarm.network.subnets import is_public
+from swarm.text.advice import swarmctl
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.servers import systems

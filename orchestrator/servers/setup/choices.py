@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from ipaddress import IPv4Network
 
-from swarm.subnets import DEFAULT_POOL, SHARED_RANGE, free_pool, is_public, site_of
+from swarm.network.subnets import DEFAULT_POOL, SHARED_RANGE, free_pool, is_public, site_of
 
 from orchestrator.servers.hosts import Address, IpAddress
 from orchestrator.servers.setup.wishes import MANAGER, WORKER

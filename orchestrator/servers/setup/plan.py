@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from ipaddress import ip_address
 
-from swarm.subnets import is_public
+from swarm.network.subnets import is_public
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.servers.hosts import Address, Facts

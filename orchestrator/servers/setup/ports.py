@@ -10,8 +10,8 @@ import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
 
-from swarm.errors import DeadlineExceeded, FailedPrecondition
-from swarm.names import AGENT_PORT, CLUSTER_PORT, ENROLMENT_PORT, VXLAN_PORT, WIREGUARD_PORTS
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition
+from swarm.basics.names import AGENT_PORT, CLUSTER_PORT, ENROLMENT_PORT, VXLAN_PORT, WIREGUARD_PORTS
 
 from orchestrator.servers.remote import Server
 from orchestrator.servers.setup.checks import Swarm, own_address

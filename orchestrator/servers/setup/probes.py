@@ -11,7 +11,7 @@ import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from swarm.names import ENROLMENT_PORT
+from swarm.basics.names import ENROLMENT_PORT
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.servers.remote import Server

@@ -7,8 +7,8 @@ import time
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 
-from swarm.errors import FailedPrecondition
-from swarm.names import SOCKET_GROUP
+from swarm.basics.errors import FailedPrecondition
+from swarm.basics.names import SOCKET_GROUP
 from swarm.specs.networking.firewall import parse_source
 
 from orchestrator.servers import hosts

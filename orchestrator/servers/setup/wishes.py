@@ -5,7 +5,7 @@ from __future__ import annotations
 from ipaddress import ip_address
 from typing import NamedTuple
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 
 MANAGER, WORKER = "manager", "worker"
 _WORDS = {

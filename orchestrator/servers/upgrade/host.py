@@ -7,8 +7,8 @@ import re
 from dataclasses import replace
 from pathlib import Path
 
-from swarm.errors import FailedPrecondition
-from swarm.names import STATE_DIRECTORY
+from swarm.basics.errors import FailedPrecondition
+from swarm.basics.names import STATE_DIRECTORY
 
 from orchestrator.servers import hosts
 from orchestrator.servers.installation import layout
@@ -20,9 +20,8 @@ from orchestrator.servers.upgrade.plan import Host, Installed
 NEEDED_BYTES = 500 << 20  # for the package, its files and a snapshot
 TIMEOUT = 660.0  # seconds; longer than the timeouts of the commands, so that they can report their errors
 _DAEMONS = f"^{layout.ROOT}/[^ ]+ -P ([^ ]+/swarmd|-m orchestrator.manager)( |$)"
-_DESCRIBE = (
-    "from swarm.version import VERSION; from orchestrator.store.features import SUPPORTED; print(VERSION, SUPPORTED)"
-)
+# Another release runs this, so it may use only the entry point and a documented command.
+_DESCRIBE = "-P -c 'from orchestrator.swarmctl import main; main()' version --format json"
 
 
 def read_host(server: Server) -> Host:
@@ -56,13 +55,14 @@ def with_installed(server: Server, host: Host) -> Host:
     """Adds the versions that the host can switch between."""
 
     def installed(link: Path) -> Installed | None:
-        result = server.run(f"readlink -e {link}; {link}/bin/python -P -c '{_DESCRIBE}'", check=False)
+        result = server.run(f"readlink -e {link}; {link}/bin/python {_DESCRIBE}", check=False)
         if result.code:
             return None
-        directory, version, level = result.out.rsplit(maxsplit=2)
-        if Path(directory).parent == layout.ROOT:
-            version = build_of(Path(directory).name)
-        return Installed(directory, version, int(level))
+        directory, _, document = result.out.partition("\n")
+        client = json.loads(document)["client"]
+        is_packaged = Path(directory).parent == layout.ROOT
+        version = build_of(Path(directory).name) if is_packaged else client["version"]
+        return Installed(directory, version, client["feature_level"])
 
     return replace(host, current=installed(layout.CURRENT), previous=installed(layout.PREVIOUS))
 

@@ -12,8 +12,8 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from swarm.errors import FailedPrecondition
-from swarm.names import some_of
+from swarm.basics.errors import FailedPrecondition
+from swarm.basics.names import some_of
 
 
 @dataclass(frozen=True)

@@ -8,8 +8,8 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from typing import Protocol
 
-from swarm.errors import DeadlineExceeded, FailedPrecondition, SwarmError
-from swarm.names import some_of
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, SwarmError
+from swarm.basics.names import some_of
 from swarm.v1.types_pb2 import ClusterSpec
 
 from orchestrator.servers.hosts import require_node

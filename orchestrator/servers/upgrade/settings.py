@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarm.feature_levels import HEARTBEAT_LABEL, UPGRADE_LABEL
+from swarm.rules.feature_levels import HEARTBEAT_LABEL, UPGRADE_LABEL
 from swarm.specs.syntax import quantities
 from swarm.v1.types_pb2 import ClusterSpec
 

@@ -3,4 +3,4 @@
 import runpy
 
 if __name__ == "__main__":
-    runpy.run_module("orchestrator.delivery.sources.confined.fetching", run_name="__main__")
+    runpy.run_module("orchestrator.features.delivery.sources.confined.fetching", run_name="__main__")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.specs.containers.secret_variables import secret_named
 from swarm.specs.images.references import parse_image_reference
 from swarm.specs.syntax.fields import host_with_colon

@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from typing import Any
 
-from swarm.errors import InvalidArgument, MissingInput
-from swarm.names import PREDEFINED_NETWORKS, STACK_LABEL
+from swarm.basics.errors import InvalidArgument, MissingInput
+from swarm.basics.names import PREDEFINED_NETWORKS, STACK_LABEL
 from swarm.specs.containers.cdi import is_device_name
 from swarm.specs.https.routes import LABEL, is_route_label, route_secrets, show_route
 from swarm.specs.networking.networks import RESERVED, set_options

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from swarm.names import STACK_LABEL
+from swarm.basics.names import STACK_LABEL
 
 from orchestrator.docker.loose import put, taken
 from orchestrator.docker.parts import CONTAINER_SPEC, SPAN, is_set

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from hashlib import sha256
 from typing import Any, NamedTuple
 
-from swarm.errors import InvalidArgument, NotFound
+from swarm.basics.errors import InvalidArgument, NotFound
 from swarm.specs.containers.secret_variables import SCHEME
 from swarm.specs.syntax.checks import MAX_NAME
 from swarm.specs.syntax.env_files import Value, decoded, secret_entries

@@ -6,7 +6,7 @@ import re
 from collections import ChainMap
 from collections.abc import Callable, Mapping
 
-from swarm.errors import InvalidArgument, ResourceExhausted
+from swarm.basics.errors import InvalidArgument, ResourceExhausted
 from swarm.specs.syntax.env_files import entries
 
 from orchestrator.stacks.compose.nodes import Node, Problems

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from itertools import filterfalse
 from pathlib import Path
 
-from swarm.errors import InvalidArgument, NotFound
+from swarm.basics.errors import InvalidArgument, NotFound
 
 from orchestrator.stacks.compose.encrypted import EncryptedValues
 from orchestrator.stacks.compose.extensions import check_extensions

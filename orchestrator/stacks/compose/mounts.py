@@ -8,8 +8,8 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
-from swarm.errors import InvalidArgument
-from swarm.names import OWNER_LABEL, STACK_LABEL
+from swarm.basics.errors import InvalidArgument
+from swarm.basics.names import OWNER_LABEL, STACK_LABEL
 from swarm.specs.containers.task_parts import containers_of
 from swarm.specs.syntax.fields import propagation
 from swarm.v1.types_pb2 import TaskSpec

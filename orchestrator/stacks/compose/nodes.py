@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 import yaml
-from swarm.errors import InvalidArgument, MissingInput
+from swarm.basics.errors import InvalidArgument, MissingInput
 
 RESET, OVERRIDE = "!reset", "!override"
 MAX_NODES = 50_000  # aliases can multiply a small text

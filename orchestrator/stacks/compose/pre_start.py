@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from copy import deepcopy
 
-from swarm.errors import InvalidArgument
-from swarm.names import STACK_LABEL
+from swarm.basics.errors import InvalidArgument
+from swarm.basics.names import STACK_LABEL
 from swarm.specs.commands import command_job
 from swarm.specs.containers.task_parts import STEP_FIELDS
 from swarm.specs.services import changed_spec, check_service_spec

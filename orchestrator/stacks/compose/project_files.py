@@ -19,8 +19,8 @@ from hashlib import sha256
 from pathlib import Path
 from typing import NamedTuple
 
-from swarm.errors import InvalidArgument, MissingInput
-from swarm.names import CLONE_LABEL, STACK_LABEL, some_of
+from swarm.basics.errors import InvalidArgument, MissingInput
+from swarm.basics.names import CLONE_LABEL, STACK_LABEL, some_of
 from swarm.specs.containers.file_paths import files_of
 from swarm.specs.containers.files import MAX_UNPACKED_BYTES
 from swarm.specs.storage.volumes import volume_mounts

@@ -13,8 +13,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Self
 
+from swarm.basics.errors import InvalidArgument
 from swarm.builds.urls import is_url
-from swarm.errors import InvalidArgument
 from swarm.specs.syntax.fields import split_host
 
 from orchestrator.stacks.compose import commands

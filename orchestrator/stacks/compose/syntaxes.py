@@ -10,7 +10,7 @@ import shlex
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.specs.containers.cdi import is_device_name
 from swarm.specs.networking.ports import host_ip
 from swarm.specs.syntax.fields import PROPAGATIONS

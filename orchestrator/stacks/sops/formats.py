@@ -11,7 +11,7 @@ from decimal import Decimal
 from typing import Any, Literal
 
 import yaml
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 
 MARK = "ENC[AES256_GCM,"  # begins each encrypted value
 METADATA = "sops"  # its key in a document; in a dotenv file, the prefix of its variables

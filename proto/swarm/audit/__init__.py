@@ -1,1 +1,1 @@
-"""Makes the records of the audit log. `orchestrator.store.audit` keeps them."""
+"""Makes the records of the audit log. `orchestrator.core.store.audit` keeps them."""

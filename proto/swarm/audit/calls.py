@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from swarm.audit.methods import ACCESS, CHANGE, LOGIN, REFUSAL, UNRECORDED, describe, type_of
-from swarm.errors import NotFound, PermissionDenied, Unauthenticated
+from swarm.basics.errors import NotFound, PermissionDenied, Unauthenticated
 from swarm.identity.peers import Peer, Role
 from swarm.v1.audit_pb2 import Actor, AuditRecord
 

@@ -14,10 +14,10 @@ from typing import Any
 from google.protobuf import any_pb2
 from google.protobuf.message import DecodeError, Message
 
+from swarm.basics.names import STACK_LABEL
+from swarm.basics.packing import parsed_request, unpacked
 from swarm.identity.authorization import RELAYED, is_for_viewers
 from swarm.identity.redaction import program_of
-from swarm.names import STACK_LABEL
-from swarm.packing import parsed_request, unpacked
 from swarm.v1.audit_pb2 import AuditRecord
 
 CHANGE, ACCESS, LOGIN, REFUSAL = TYPES = ("change", "access", "login", "refusal")

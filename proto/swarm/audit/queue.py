@@ -12,8 +12,8 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 
 from swarm.audit.methods import REFUSAL
-from swarm.clock import Clock, seconds_of, timestamp
-from swarm.errors import FailedPrecondition, SwarmError
+from swarm.basics.clock import Clock, seconds_of, timestamp
+from swarm.basics.errors import FailedPrecondition, SwarmError
 from swarm.identity.peers import Role
 from swarm.v1.audit_pb2 import Actor, AuditRecord
 

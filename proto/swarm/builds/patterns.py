@@ -20,7 +20,7 @@ import stat
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 
 Entry = tuple[str, os.stat_result]  # a path and its lstat
 

@@ -16,9 +16,7 @@ from dataclasses import dataclass
 
 import grpc
 
-from swarm.addresses import split_address, with_default_port
-from swarm.enrolment.renewal import Files
-from swarm.errors import (
+from swarm.basics.errors import (
     Busy,
     FailedPrecondition,
     InvalidArgument,
@@ -28,13 +26,15 @@ from swarm.errors import (
     Unavailable,
     from_rpc,
 )
-from swarm.feature_levels import FINISH_UPGRADE, known_to_nodes
+from swarm.basics.names import CLUSTER_PORT, ENROLMENT_PORT, MANAGER_TLS_NAME
+from swarm.concurrency.retry import Backoff, retry
+from swarm.enrolment.renewal import Files
 from swarm.identity.keys import check_issued, ders_of, new_key_and_request, pem_of
 from swarm.identity.peers import TlsFiles, TlsMaterial
 from swarm.identity.tokens import JoinToken, ca_digest, parse_token
-from swarm.names import CLUSTER_PORT, ENROLMENT_PORT, MANAGER_TLS_NAME
+from swarm.network.addresses import split_address, with_default_port
 from swarm.rpc.channels import open_channel, open_enrolment_channel
-from swarm.rpc.retry import Backoff, retry
+from swarm.rules.feature_levels import FINISH_UPGRADE, known_to_nodes
 from swarm.v1 import enrolment_pb2, types_pb2
 from swarm.v1.enrolment_pb2_grpc import EnrolmentStub
 

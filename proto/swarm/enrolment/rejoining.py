@@ -1,7 +1,7 @@
 """How a node whose certificate has expired gets a new one: the node's side.
 
 TLS refuses that certificate, so the node calls the enrolment port with a join token, like a new host. It also signs its
-request with its old key, which shows what node it is. `orchestrator.identity.rejoins` decides.
+request with its old key, which shows what node it is. `orchestrator.core.identity.rejoins` decides.
 
 A certificate that is not valid yet is replaced in the same way, but without a token.
 """
@@ -16,14 +16,14 @@ import grpc
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from swarm.addresses import with_default_port
+from swarm.basics.errors import from_rpc
+from swarm.basics.names import MANAGER_TLS_NAME
 from swarm.enrolment.joining import send_request, store_certificate
 from swarm.enrolment.renewal import CALL_TIMEOUT, Files
-from swarm.errors import from_rpc
 from swarm.identity.keys import check_issued, new_key_and_request
 from swarm.identity.peers import TlsMaterial
 from swarm.identity.tokens import parse_token
-from swarm.names import MANAGER_TLS_NAME
+from swarm.network.addresses import with_default_port
 from swarm.rpc.channels import open_enrolment_channel
 from swarm.v1.enrolment_pb2 import RejoinRequest
 from swarm.v1.enrolment_pb2_grpc import EnrolmentStub

@@ -17,14 +17,14 @@ from typing import Protocol
 
 import grpc
 
-from swarm.cancellation import raise_if_cancelled
-from swarm.clock import Clock
-from swarm.errors import InternalError, SwarmError, Unauthenticated, Unavailable, from_rpc
+from swarm.basics.clock import Clock
+from swarm.basics.errors import InternalError, SwarmError, Unauthenticated, Unavailable, from_rpc
+from swarm.basics.names import MANAGER_TLS_NAME
+from swarm.concurrency.cancellation import raise_if_cancelled
+from swarm.concurrency.retry import Backoff
 from swarm.identity.keys import check_issued, ders_of, new_key_and_request
 from swarm.identity.peers import Peer, TlsMaterial
-from swarm.names import MANAGER_TLS_NAME
 from swarm.rpc.channels import open_channel
-from swarm.rpc.retry import Backoff
 from swarm.v1 import enrolment_pb2
 from swarm.v1.enrolment_pb2_grpc import CertificatesStub
 

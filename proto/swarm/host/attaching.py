@@ -27,7 +27,7 @@ async def open_socket(path: str | os.PathLike[str]) -> socket.socket:
     """A non-blocking connection with a container's monitor. Raises FailedPrecondition if the container has exited."""
     import asyncio
 
-    from swarm.errors import FailedPrecondition
+    from swarm.basics.errors import FailedPrecondition
 
     parent, name = os.path.split(path)
     with contextlib.ExitStack() as cleanup, contextlib.ExitStack() as on_failure:

@@ -16,7 +16,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from swarm.errors import FailedPrecondition, InvalidArgument, SwarmError
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, SwarmError
 from swarm.host.process import run
 from swarm.specs.images.registries import PUBLIC_REGISTRY, registry_name
 from swarm.v1.types_pb2 import LoginSpec

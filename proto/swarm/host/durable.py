@@ -133,7 +133,7 @@ async def sync_trees(*roots: Path) -> None:
 
 async def sync_file_system(path: Path) -> None:
     """Syncs all that any program has written to the file system of `path`. Raises SwarmError."""
-    from swarm.errors import DeadlineExceeded, InternalError
+    from swarm.basics.errors import DeadlineExceeded, InternalError
     from swarm.host.threads import in_own_thread
 
     try:

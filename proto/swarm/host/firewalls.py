@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from functools import partial
 
-from swarm.names import MARK_MASK, MARK_PREFIX, NFT_TABLE
+from swarm.basics.names import MARK_MASK, MARK_PREFIX, NFT_TABLE
 
 LIST_RULESET = ("nft", "--handle", "--terse", "list", "ruleset")  # prints what `base_chains` reads
 COMMENT = "swarmctl"  # of the rules that we add

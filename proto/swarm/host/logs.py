@@ -16,7 +16,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from swarm.escaping import visible
+from swarm.text.escaping import visible
 
 FORMAT = "%(asctime)s %(levelname)-7s %(name)s: %(message)s"
 INDENT = "    "

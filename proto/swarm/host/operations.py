@@ -12,7 +12,7 @@ import sys
 from collections.abc import Callable, Mapping
 from typing import IO, Any
 
-from swarm.errors import InternalError, SwarmError, kind_named
+from swarm.basics.errors import InternalError, SwarmError, kind_named
 from swarm.host.python import python
 
 TIMEOUT = 120.0  # seconds for one call; a slow host can take long to start Python

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from swarm.errors import DeadlineExceeded, FailedPrecondition, InternalError, ResourceExhausted, SwarmError
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, InternalError, ResourceExhausted, SwarmError
 from swarm.host import oom
 
 DEFAULT_TIMEOUT = 60.0

@@ -13,8 +13,8 @@ import os
 import re
 from pathlib import Path
 
-from swarm.clock import rfc3339
-from swarm.errors import SwarmError
+from swarm.basics.clock import rfc3339
+from swarm.basics.errors import SwarmError
 from swarm.host.process import run
 from swarm.version import VERSION
 

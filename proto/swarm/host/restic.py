@@ -17,8 +17,8 @@ from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
 
-from swarm.clock import timestamp
-from swarm.errors import FailedPrecondition
+from swarm.basics.clock import timestamp
+from swarm.basics.errors import FailedPrecondition
 from swarm.host.process import Completed, run
 from swarm.host.restic_damage import first_complaint, signs_of_damage
 from swarm.specs.storage.backup_sets import tag_of

@@ -26,9 +26,9 @@ from urllib.parse import unquote, urlsplit
 
 import httpcore
 
-from swarm.cancellation import cancel_and_wait
+from swarm.basics.names import NEXT_ADDRESS_DELAY
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.host.tls import client_context
-from swarm.names import NEXT_ADDRESS_DELAY
 
 # OpenSSL's error codes, in different versions, for a server that does not speak TLS
 _PLAIN_TEXT = ("WRONG_VERSION_NUMBER", "HTTP_REQUEST", "RECORD_LAYER_FAILURE", "PACKET_LENGTH_TOO_LONG")

@@ -21,7 +21,7 @@ from urllib.parse import parse_qsl, unquote
 
 import h11
 
-from swarm.cancellation import cancel_and_wait
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.http.messages import PIECE, Document, HttpError, Limits, Pairs, RawStream, Request, plain, sent
 
 log = logging.getLogger(__name__)

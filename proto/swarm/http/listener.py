@@ -13,11 +13,11 @@ import ssl
 from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
 
-from swarm.addresses import join_address, split_address
-from swarm.errors import FailedPrecondition, InternalError, InvalidArgument
+from swarm.basics.errors import FailedPrecondition, InternalError, InvalidArgument
 from swarm.http.messages import Document, Request, plain
 from swarm.http.server import HttpServer
 from swarm.identity.peers import TlsFiles
+from swarm.network.addresses import join_address, split_address
 
 MIN_TOKEN = 16  # characters
 

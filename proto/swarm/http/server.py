@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from swarm.errors import SwarmError
+from swarm.basics.errors import SwarmError
 from swarm.http.messages import DEFAULT, PIECE, Document, HttpError, Limits, Request
 
 if TYPE_CHECKING:

@@ -6,7 +6,8 @@ roles. The handlers check which objects a node may touch (its own session, its o
 Users never call a node's agent themselves. A manager relays their calls (`RELAYED`), or Docker's TCP port does
 (`Peer.relayed`). Both ways follow one rule: viewers may call the methods in `_READS_OF_NODES`, and administrators all.
 
-Members of teams may call the methods in `_MEMBERS_VIEW` and `_MEMBERS_DEPLOY`. `orchestrator.teams` decides for which objects.
+Members of teams may call the methods in `_MEMBERS_VIEW` and `_MEMBERS_DEPLOY`. The manager's `teams` package decides
+for which objects.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from __future__ import annotations
 import enum
 from typing import Any, NamedTuple
 
-from swarm.errors import PermissionDenied, Unauthenticated
+from swarm.basics.errors import PermissionDenied, Unauthenticated
 from swarm.identity.peers import Peer, Role
 
 

@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache
 
-from swarm.errors import InternalError, InvalidArgument
+from swarm.basics.errors import InternalError, InvalidArgument
 
 
 @dataclass(frozen=True)

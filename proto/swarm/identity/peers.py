@@ -16,7 +16,7 @@ from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from swarm.errors import (
+from swarm.basics.errors import (
     CertificateOutdated,
     FailedPrecondition,
     PermissionDenied,

@@ -103,7 +103,7 @@ def _hide_in_process(process: Any) -> None:
 
 
 def _hide_in_packed(carrier: Any) -> None:
-    from swarm.packing import unpacked
+    from swarm.basics.packing import unpacked
 
     inner = unpacked(carrier)
     if inner is None:  # a newer manager's type, whose sensitive fields are not known here

@@ -7,9 +7,9 @@ import socket
 import ssl
 from collections.abc import Callable
 
-from swarm.addresses import join_address
-from swarm.errors import InvalidArgument, Unavailable
-from swarm.names import MANAGER_TLS_NAME
+from swarm.basics.errors import InvalidArgument, Unavailable
+from swarm.basics.names import MANAGER_TLS_NAME
+from swarm.network.addresses import join_address
 
 CONNECT_TIMEOUT = 5.0  # seconds
 MAX_CHAIN = 8  # certificates; the rest of a longer chain is ignored

@@ -11,7 +11,7 @@ import hashlib
 import random
 from dataclasses import dataclass
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 
 PREFIX = "SWMTKN"
 VERSION = "1"

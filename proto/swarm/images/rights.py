@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from functools import lru_cache
 
-from swarm.errors import InvalidArgument, PermissionDenied
+from swarm.basics.errors import InvalidArgument, PermissionDenied
 from swarm.specs.images.references import parse_image_reference
 from swarm.specs.images.registries import PUBLIC_REGISTRY, is_registry, registry_name, registry_of
 from swarm.specs.teams.ownership import Allowance, who_can

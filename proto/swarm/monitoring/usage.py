@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from swarm import traffic
+from swarm.rules import traffic
 from swarm.v1.monitoring_pb2 import UsagePoint
 
 PERIOD = 60  # seconds that one point stands for

@@ -1,4 +1,4 @@
-"""gRPC between our processes: channels, servers, limits, retries and streams.
+"""gRPC between our processes: channels, servers, limits and streams.
 
 It may import the rest of `swarm` except `http`.
 """

@@ -16,10 +16,10 @@ from typing import Any
 from google.protobuf import any_pb2
 from google.protobuf.message import DecodeError, Message
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
+from swarm.basics.packing import parsed_request, unpacked
 from swarm.identity.authorization import Action, allowed
 from swarm.identity.peers import Peer
-from swarm.packing import parsed_request, unpacked
 from swarm.rpc.large import off_loop
 
 MAX_ENTRIES = 10_000  # of one list or map

@@ -13,8 +13,8 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
-from swarm.cancellation import cancel_and_wait
-from swarm.errors import Unavailable
+from swarm.basics.errors import Unavailable
+from swarm.concurrency.cancellation import cancel_and_wait
 
 T = TypeVar("T")
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import sys
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 
 if sys.version_info >= (3, 14):
     from compression import zstd

@@ -12,7 +12,7 @@ from collections.abc import Generator, Hashable
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
-from swarm.errors import Busy
+from swarm.basics.errors import Busy
 
 _SWEEP = 1_000  # minimum number of keys before expired ones are removed
 

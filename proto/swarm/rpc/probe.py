@@ -13,7 +13,7 @@ import select
 import socket
 from collections.abc import Callable
 
-from swarm.addresses import split_address
+from swarm.network.addresses import split_address
 
 _REPEAT = 0.25  # seconds between two attempts
 

@@ -37,7 +37,7 @@ import grpc
 
 from swarm.audit.accounts import Account, account_in
 from swarm.audit.calls import AuditedCall, Record, actor_of, current_call
-from swarm.errors import (
+from swarm.basics.errors import (
     DeadlineExceeded,
     InternalError,
     InvalidArgument,
@@ -48,6 +48,7 @@ from swarm.errors import (
     Unavailable,
     to_status,
 )
+from swarm.basics.names import SOCKET_GROUP
 from swarm.host.labs import give_to_owner
 from swarm.identity.authorization import Action, acts_as_user, allowed, authorize
 from swarm.identity.peers import (
@@ -61,7 +62,6 @@ from swarm.identity.peers import (
     peer_from_auth_context,
 )
 from swarm.identity.redaction import redacted
-from swarm.names import SOCKET_GROUP
 from swarm.rpc.bounds import check_request
 from swarm.rpc.call_priority import CallPriority
 from swarm.rpc.cancellable_stream import CancellableStream

@@ -19,9 +19,9 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
 
-from swarm.addresses import split_address
-from swarm.clock import Clock
+from swarm.basics.clock import Clock
 from swarm.identity.peers import BACKDATED_SECONDS
+from swarm.network.addresses import split_address
 
 TIMEOUT = 3.5  # seconds for a handshake, in which TCP sends a packet several times
 SMALL_SEGMENT = 536  # bytes; every path of IPv4 carries that

@@ -8,8 +8,8 @@ from typing import Any, TypeVar, cast
 
 import grpc
 
-from swarm.cancellation import cancel_and_wait, raise_if_cancelled
-from swarm.errors import InvalidArgument, Unavailable, from_rpc
+from swarm.basics.errors import InvalidArgument, Unavailable, from_rpc
+from swarm.concurrency.cancellation import cancel_and_wait, raise_if_cancelled
 
 T = TypeVar("T")
 ResponseT = TypeVar("ResponseT")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarm.names import HOOK_LABEL
+from swarm.basics.names import HOOK_LABEL
 from swarm.specs.containers.task_parts import containers_of
 from swarm.specs.scheduling.modes import is_job
 from swarm.v1.types_pb2 import ServiceSpec, TaskSpec

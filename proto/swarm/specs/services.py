@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
-from swarm.errors import FailedPrecondition, InvalidArgument
-from swarm.names import HOST_NETWORK, NO_NETWORK, PREDEFINED_NETWORKS
+from swarm.basics.errors import FailedPrecondition, InvalidArgument
+from swarm.basics.names import HOST_NETWORK, NO_NETWORK, PREDEFINED_NETWORKS
 from swarm.specs.clone_form import check_clone_form
 from swarm.specs.containers import devices
 from swarm.specs.containers.file_paths import files_of

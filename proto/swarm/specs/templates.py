@@ -11,8 +11,8 @@ import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 
-from swarm.errors import InvalidArgument
-from swarm.names import MAX_HOST_NAME, OWN_PLACEHOLDERS, is_host_name, is_volume_name, task_name
+from swarm.basics.errors import InvalidArgument
+from swarm.basics.names import MAX_HOST_NAME, OWN_PLACEHOLDERS, is_host_name, is_volume_name, task_name
 from swarm.v1 import types_pb2 as types
 
 # Names and semantics: docs.docker.com/engine/reference/commandline/service_create, "Create services using templates".

@@ -9,10 +9,10 @@ import asyncio
 import time
 
 import grpc
-from swarm.clock import timestamp
-from swarm.errors import NotFound, to_status
-from swarm.log_lines import Line, LineWriter, Source
+from swarm.basics.clock import timestamp
+from swarm.basics.errors import NotFound, to_status
 from swarm.rpc import reads
+from swarm.rules.log_lines import Line, LineWriter, Source
 from swarm.v1 import (
     containers_pb2,
     containers_pb2_grpc,

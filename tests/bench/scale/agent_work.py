@@ -18,7 +18,7 @@ import time
 from dataclasses import replace
 from pathlib import Path
 
-from swarm import names
+from swarm.basics import names
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
@@ -29,7 +29,7 @@ from agent.node.record import NodeRecord
 from tests.cluster.network_lab import INGRESS, REPOSITORY, run
 from tests.support.waiting import until
 from tests.unit.agent.nodes import Node
-from tests.unit.orchestrator.identity.certificates import WORKER
+from tests.unit.orchestrator.core.identity.certificates import WORKER
 
 ADDRESS = "198.18.0.1"
 JOINS = 15

@@ -24,12 +24,12 @@ from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
 
-from swarm.assignment_digests import digest, peer_section
-from swarm.clock import SystemClock, timestamp
+from swarm.basics.clock import SystemClock, timestamp
 from swarm.identity.peers import TlsMaterial
-from swarm.mesh import held_generations
+from swarm.network.mesh import held_generations
 from swarm.rpc.channels import open_session_channel
 from swarm.rpc.loop import run
+from swarm.rules.assignment_digests import digest, peer_section
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 

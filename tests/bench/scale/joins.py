@@ -11,10 +11,10 @@ import random
 import time
 
 from swarm.enrolment.joining import send_request
-from swarm.feature_levels import known_to_nodes
 from swarm.identity.keys import check_issued, new_key_and_request
 from swarm.identity.tokens import parse_token
 from swarm.rpc.loop import run
+from swarm.rules.feature_levels import known_to_nodes
 from swarm.v1 import control_pb2 as control
 from swarm.v1.enrolment_pb2 import JoinRequest
 

@@ -7,15 +7,15 @@ import statistics
 import time
 from itertools import islice
 
-from swarm.clock import timestamp
-from swarm.ids import id_source
+from swarm.basics.clock import timestamp
+from swarm.basics.ids import id_source
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.controllers import ControlCore
-from orchestrator.services.changes import create_service
-from orchestrator.store import Create, SetTaskStatus, Snapshot
-from orchestrator.store.collector import paused
-from orchestrator.store.snapshot import Stamp, apply_changes
+from orchestrator.core.controllers import ControlCore
+from orchestrator.core.services.changes import create_service
+from orchestrator.core.store import Create, SetTaskStatus, Snapshot
+from orchestrator.core.store.collector import paused
+from orchestrator.core.store.snapshot import Stamp, apply_changes
 
 NODES = 5_000
 

@@ -16,22 +16,22 @@ from collections import Counter
 from pathlib import Path
 
 import grpc
-from swarm.feature_levels import known_to_nodes
+from swarm.basics.ids import id_source
 from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import TlsFiles, TlsMaterial
-from swarm.ids import id_source
 from swarm.rpc.channels import open_blocking_local
+from swarm.rules.feature_levels import known_to_nodes
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2_grpc import ControlStub
 from swarm.v1.dispatcher_pb2 import AssignedObject
 
-from orchestrator.dispatcher.assignments import wire
-from orchestrator.dispatcher.assignments.endpoints import peer_of
-from orchestrator.identity.authority import RootAuthority
-from orchestrator.identity.membership import new_node
+from orchestrator.core.dispatcher.assignments import wire
+from orchestrator.core.dispatcher.assignments.endpoints import peer_of
+from orchestrator.core.identity.authority import RootAuthority
+from orchestrator.core.identity.membership import new_node
+from orchestrator.core.store import Create
 from orchestrator.manager.bootstrap import read_bootstrap, write_bootstrap
-from orchestrator.store import Create
 from tests.bench.scale.hosts import Plan
 from tests.support.releases import Program
 

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeVar
 
-from orchestrator.store import features
+from orchestrator.core.store import features
 from tests.cluster.compatibility.outcomes import Outcome, breaks
 from tests.support.lab import TestLab, isolate
 from tests.support.older_labs import feature_level, lab_of, restart

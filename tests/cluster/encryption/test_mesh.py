@@ -14,8 +14,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from swarm.mesh import HOSTS, Phase, address_in, held_generations, port_of
-from swarm.names import AGENT_PORT, WIREGUARD_PORTS
+from swarm.basics.names import AGENT_PORT, WIREGUARD_PORTS
+from swarm.network.mesh import HOSTS, Phase, address_in, held_generations, port_of
 
 from agent.network.layout import bridge_name
 from orchestrator.lab import hosts, wiring

@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from swarm.mesh import port_of
-from swarm.names import AGENT_METRICS_PORT
+from swarm.basics.names import AGENT_METRICS_PORT
+from swarm.network.mesh import port_of
 
 from orchestrator.lab.layout import HOME, HOME_ROUTER
 from orchestrator.lab.quickstart import BUSYBOX

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from swarm import names
+from swarm.basics import names
 
 from agent.network.kernel.namespaces import NamespaceThreads
 from tests.support.lab import TestLab

@@ -31,7 +31,7 @@ def test_errors_and_pauses_are_the_same_with_each_runtime(swarm: Site) -> None:
 
 IN_SANDBOX = """
 import asyncio, shutil
-from orchestrator.delivery.sources import container, sandbox
+from orchestrator.features.delivery.sources import container, sandbox
 for runtime in filter(shutil.which, container.RUNTIMES):
     container.RUNTIMES, box = [runtime], sandbox.Sandbox("git.test", 443, [])
     assert asyncio.run(box.run("json.tool", {"runtime": runtime}, {}, 100)) == 0, box.output

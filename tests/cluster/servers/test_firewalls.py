@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator
 
 import pytest
-from swarm.mesh import HOSTS, address_in
+from swarm.network.mesh import HOSTS, address_in
 
 from tests.support.servers import Host, Site, servers
 from tests.support.servers.site import WEB, enable_firewall

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 from swarm.version import VERSION
 
+from orchestrator.core.store import features
 from orchestrator.servers.package.building import own_build
-from orchestrator.store import features
 from tests.support.releases import KNOWN_ERRORS, RELEASES, Program
 from tests.support.servers import Host, Site, load, servers
 from tests.support.servers.site import WEB

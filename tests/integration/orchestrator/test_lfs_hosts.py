@@ -18,9 +18,9 @@ from swarm.v1.sources_pb2 import Source, SourceSpec
 from swarm.v1.teams_pb2 import Team, TeamSpec
 from swarm.v1.types_pb2 import Cluster
 
-from orchestrator.delivery.sources import repository
-from orchestrator.delivery.sources.workspace import Workspace
-from orchestrator.store import Create, Store
+from orchestrator.core.store import Create, Store
+from orchestrator.features.delivery.sources import repository
+from orchestrator.features.delivery.sources.workspace import Workspace
 from tests.integration.orchestrator.test_polling import within
 
 pytestmark = [pytest.mark.root, pytest.mark.slow]

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from orchestrator.delivery.sources import repository, sandbox, workspace
+from orchestrator.features.delivery.sources import repository, sandbox, workspace
 from tests import ROOT
 from tests.integration.orchestrator.test_polling import polled
 from tests.support.gitea import gitea

@@ -19,12 +19,12 @@ from swarm.host.process import run
 from swarm.v1.sources_pb2 import Source, SourceSpec
 from swarm.v1.types_pb2 import Cluster
 
-from orchestrator.delivery.sources import workspace
-from orchestrator.delivery.sources.confined import limits
-from orchestrator.delivery.sources.container import WORKSPACE_ON_HOST
-from orchestrator.delivery.sources.repository import Polled, poll
-from orchestrator.delivery.sources.workspace import Workspace
-from orchestrator.store import Create, Store
+from orchestrator.core.store import Create, Store
+from orchestrator.features.delivery.sources import workspace
+from orchestrator.features.delivery.sources.confined import limits
+from orchestrator.features.delivery.sources.container import WORKSPACE_ON_HOST
+from orchestrator.features.delivery.sources.repository import Polled, poll
+from orchestrator.features.delivery.sources.workspace import Workspace
 from tests.support.gitea import PASSWORD, USER, Gitea, Repository, gitea
 
 pytestmark = [pytest.mark.root, pytest.mark.slow]

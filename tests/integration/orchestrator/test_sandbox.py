@@ -13,12 +13,12 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from swarm.errors import DeadlineExceeded, ResourceExhausted
+from swarm.basics.errors import DeadlineExceeded, ResourceExhausted
 
-from orchestrator.delivery.sources import container, sandbox
-from orchestrator.delivery.sources.confined import limits
-from orchestrator.delivery.sources.sandbox import Mounted, Sandbox
-from orchestrator.delivery.sources.workspace import Workspace
+from orchestrator.features.delivery.sources import container, sandbox
+from orchestrator.features.delivery.sources.confined import limits
+from orchestrator.features.delivery.sources.sandbox import Mounted, Sandbox
+from orchestrator.features.delivery.sources.workspace import Workspace
 from tests.support.waiting import TIMEOUT, until
 
 pytestmark = [pytest.mark.root, pytest.mark.slow]

@@ -13,8 +13,8 @@ from playwright.sync_api import sync_playwright
 from swarm.http.messages import Document, Request
 from swarm.http.server import HttpServer
 
+from orchestrator.core.store import kinds
 from orchestrator.docker_api.apis import LIMITS
-from orchestrator.store import kinds
 from tests.support.chromium import CHROMIUM
 from tests.unit.orchestrator.api.support import ServedApi
 from tests.unit.orchestrator.docker_api.support import SwarmClient

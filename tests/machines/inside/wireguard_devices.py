@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 
-from swarm.mesh import HOSTS, TUNNELS, address_in
+from swarm.network.mesh import HOSTS, TUNNELS, address_in
 
 from agent.network.kernel import namespaces
 from agent.network.mesh.kernel import KernelWireGuard

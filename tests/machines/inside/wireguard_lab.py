@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator
 
-from swarm.names import WIREGUARD_PORTS
+from swarm.basics.names import WIREGUARD_PORTS
 
 from tests.cluster.encryption.wire import Pair, capture, repeating
 from tests.support.lab import TestLab, temporary_lab

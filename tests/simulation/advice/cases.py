@@ -16,8 +16,8 @@ import pytest
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.findings.routes.sites import site_findings
-from orchestrator.store import Update, copy_of
+from orchestrator.core.store import Update, copy_of
+from orchestrator.features.findings.routes.sites import site_findings
 from tests.simulation.advice.command_line import CommandLine
 from tests.simulation.control_plane.world import World
 

@@ -13,7 +13,7 @@ from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import Node
 
 from orchestrator.cli import main as program
-from orchestrator.consensus import Committed
+from orchestrator.core.consensus import Committed
 from tests.simulation.control_plane.world import World
 from tests.support.consensus import LocalConsensus
 from tests.unit.orchestrator.api.support import Api, ServedApi

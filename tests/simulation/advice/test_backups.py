@@ -8,16 +8,16 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from swarm.clock import timestamp
-from swarm.errors import FailedPrecondition
+from swarm.basics.clock import timestamp
+from swarm.basics.errors import FailedPrecondition
 from swarm.v1.control_pb2 import Backup, BackupRepository
 from swarm.v1.node_pb2 import BackUpTogetherResponse, CheckBackupsRequest, CheckBackupsResponse
 from swarm.v1.types_pb2 import Node, ReadBack
 
 from orchestrator.backups import read_back, scheduled
-from orchestrator.controllers.volumes.backups import RETRY
-from orchestrator.findings.storage.backups import LATE
-from orchestrator.store import Update, copy_of
+from orchestrator.core.controllers.volumes.backups import RETRY
+from orchestrator.core.store import Update, copy_of
+from orchestrator.features.findings.storage.backups import LATE
 from tests.simulation.advice.cases import advised, change, follows, found, lose, opened
 from tests.simulation.advice.command_line import CommandLine
 from tests.simulation.control_plane.copying import EVERY, CopyingWorld

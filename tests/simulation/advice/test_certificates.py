@@ -15,14 +15,14 @@ from swarm.identity.peers import authorities
 from swarm.specs.https.proxies import ADDRESS_LABEL
 from swarm.v1.acme_pb2 import AcmeJob, AcmeResult, Issued
 
-from orchestrator.https import internal_ca
-from orchestrator.https.client import authority, checks, dns_provider, jobs, lookups
-from orchestrator.https.client.problems import Problem
-from orchestrator.https.keeper import CertificateKeeper
-from orchestrator.https.orders import ORDER_FAILED, serving
-from orchestrator.https.records import RecordKeeper
-from orchestrator.identity.authority import CA_VALIDITY, DAY, RootAuthority
-from orchestrator.identity.rotation import RotationKeeper, rotating
+from orchestrator.core.identity.authority import CA_VALIDITY, DAY, RootAuthority
+from orchestrator.core.identity.rotation import RotationKeeper, rotating
+from orchestrator.features.https import internal_ca
+from orchestrator.features.https.client import authority, checks, dns_provider, jobs, lookups
+from orchestrator.features.https.client.problems import Problem
+from orchestrator.features.https.keeper import CertificateKeeper
+from orchestrator.features.https.orders import ORDER_FAILED, serving
+from orchestrator.features.https.records import RecordKeeper
 from tests.simulation.advice.cases import advised, change, follows, opened, start
 from tests.simulation.advice.command_line import CommandLine
 from tests.simulation.control_plane.releases import routed_spec

@@ -7,16 +7,16 @@ from pathlib import Path
 
 import pytest
 import yaml
-from swarm.clock import timestamp
+from swarm.basics.clock import timestamp
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import RestoreStackRequest
 
 from orchestrator.api.restores.plan import plan_restore
 from orchestrator.cli import main as program
-from orchestrator.controllers.progress import MAX_PROBLEM, TaskCounts
-from orchestrator.controllers.volumes.backup_sets import groups
-from orchestrator.forecast.maintenance import maintenance_of
-from orchestrator.store import kinds
+from orchestrator.core.controllers.progress import MAX_PROBLEM, TaskCounts
+from orchestrator.core.controllers.volumes.backup_sets import groups
+from orchestrator.core.store import kinds
+from orchestrator.features.forecast.maintenance import maintenance_of
 from tests.simulation.advice.cases import Advice, advised, change, follows, found, lose, opened
 from tests.simulation.advice.command_line import CommandLine
 from tests.simulation.control_plane.forecasts import managers

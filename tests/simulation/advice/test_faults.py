@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from orchestrator.controllers import core
+from orchestrator.core.controllers import core
 from tests.simulation.advice.cases import advised, follows, opened, start, swarm
 from tests.simulation.control_plane.test_faults import raising
 from tests.simulation.control_plane.test_scenarios import image

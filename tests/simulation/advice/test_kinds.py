@@ -1,7 +1,7 @@
 """Each kind of finding has a case in this directory, a cluster test, or a line in NOT_RUN that says why not.
 
 Some advice offers several ways. No case runs those that stream a volume or a snapshot, or that join a host: they need
-real agents or managers. `tests/unit/swarm/test_advice.py` lets the command line parse the commands of all kinds.
+real agents or managers. `tests/unit/swarm/text/test_advice.py` lets the command line parse the commands of all kinds.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import get_args
 
-from orchestrator.findings.finding import Kind
+from orchestrator.features.findings.finding import Kind
 from tests import ROOT
 from tests.simulation.advice.cases import CASES, FOLLOWED
 
@@ -47,7 +47,7 @@ def test_each_kind_is_run_or_says_why_not() -> None:
     listed = [each.split(":") for each in (*run, *excused)]
     assert {kind for _, kind in listed} - {"*"} == set(get_args(Kind))
     with_open_kinds = {
-        path.stem for path in ROOT.glob("orchestrator/findings/**/*.py") if "OpenKind(" in path.read_text()
+        path.stem for path in ROOT.glob("orchestrator/features/findings/**/*.py") if "OpenKind(" in path.read_text()
     }
     assert {module for module, kind in listed if kind == "*"} == with_open_kinds
 

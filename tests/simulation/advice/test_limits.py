@@ -7,8 +7,8 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from swarm.clock import timestamp
-from swarm.errors import NotFound
+from swarm.basics.clock import timestamp
+from swarm.basics.errors import NotFound
 from swarm.identity.peers import authorities
 from swarm.v1 import types_pb2 as types
 from swarm.v1.node_pb2 import RemoveNodeVolumeRequest
@@ -17,14 +17,14 @@ from swarm.v1.sources_pb2 import Source
 from swarm.v1.trust_pb2 import TrustRule
 
 from orchestrator.client.session import Session
-from orchestrator.findings.cluster import limits
-from orchestrator.identity.rotation import RotationKeeper
-from orchestrator.images import publishing
-from orchestrator.store import Create, Update, copy_of
+from orchestrator.core.identity.rotation import RotationKeeper
+from orchestrator.core.images import publishing
+from orchestrator.core.store import Create, Update, copy_of
+from orchestrator.features.findings.cluster import limits
 from tests.simulation.advice.cases import advised, change, follows, opened, swarm
 from tests.simulation.control_plane.stacks import StackWorld
 from tests.simulation.control_plane.world import World
-from tests.unit.orchestrator.images.swarm import variant
+from tests.unit.orchestrator.core.images.swarm import variant
 
 
 @follows("limit:near-limit")

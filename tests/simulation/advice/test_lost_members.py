@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 from swarm.v1.types_pb2 import AVAILABILITY_PAUSE, MOUNT_TYPE_VOLUME
 
-from orchestrator.store import features
+from orchestrator.core.store import features
 from tests.simulation.advice.cases import Advice, found, lose, opened
 from tests.simulation.advice.command_line import CommandLine
 from tests.simulation.control_plane.world import service_spec

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from swarm.v1.control_pb2 import RemoveRequest
 
-from orchestrator.store import copy_of
+from orchestrator.core.store import copy_of
 from tests.simulation.advice.cases import advised, change, follows, opened
 from tests.simulation.advice.command_line import CommandLine
 from tests.simulation.control_plane.stacks import StackWorld

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.consensus import Member
+from orchestrator.core.consensus import Member
 from tests.simulation.advice.cases import (
     HOSTILE,
     Case,

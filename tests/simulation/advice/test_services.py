@@ -6,14 +6,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.clock import timestamp
-from swarm.names import STACK_LABEL
+from swarm.basics.clock import timestamp
+from swarm.basics.names import STACK_LABEL
 from swarm.v1 import types_pb2 as types
 from swarm.v1.sources_pb2 import Source
 from swarm.v1.teams_pb2 import Team
 
-from orchestrator.services.update_defaults import effective_update
-from orchestrator.store import Create
+from orchestrator.core.services.update_defaults import effective_update
+from orchestrator.core.store import Create
 from tests.simulation.advice.cases import (
     HOSTILE,
     Case,

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from swarm.clock import duration
-from swarm.errors import NotFound, Unavailable
+from swarm.basics.clock import duration
+from swarm.basics.errors import NotFound, Unavailable
 from swarm.v1.sources_pb2 import Source
 from swarm.v1.types_pb2 import Task
 

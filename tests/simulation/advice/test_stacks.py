@@ -5,10 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from swarm.clock import duration
-from swarm.errors import FailedPrecondition
+from swarm.basics.clock import duration
+from swarm.basics.errors import FailedPrecondition
 
-from orchestrator.delivery.clones.stages import checks_of
+from orchestrator.features.delivery.clones.stages import checks_of
 from orchestrator.stacks.handover import interim
 from tests.simulation.advice.cases import advised, follows, found, opened
 from tests.simulation.control_plane.repository import Repository

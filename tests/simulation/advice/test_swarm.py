@@ -7,15 +7,15 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from swarm.clock import timestamp
-from swarm.errors import Unavailable
-from swarm.feature_levels import RESTORED_LABEL
+from swarm.basics.clock import timestamp
+from swarm.basics.errors import Unavailable
+from swarm.rules.feature_levels import RESTORED_LABEL
 from swarm.v1 import types_pb2 as types
 from swarm.v1.sources_pb2 import Source
 from swarm.v1.teams_pb2 import Team
 
 from agent.tasks.team_limits import NEARLY_FULL
-from orchestrator.store import Create, Update, copy_of
+from orchestrator.core.store import Create, Update, copy_of
 from tests.simulation.advice.cases import (
     Case,
     advised,

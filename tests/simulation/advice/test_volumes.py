@@ -5,13 +5,13 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from swarm.clock import timestamp
-from swarm.names import superseded_volume
+from swarm.basics.clock import timestamp
+from swarm.basics.names import superseded_volume
 from swarm.v1 import types_pb2 as types
 from swarm.v1.node_pb2 import RemoveNodeVolumeRequest
 
-from orchestrator.findings.storage.volumes import interval_warnings, other_contents
-from orchestrator.store import Create, Update, copy_of
+from orchestrator.core.store import Create, Update, copy_of
+from orchestrator.features.findings.storage.volumes import interval_warnings, other_contents
 from tests.simulation.advice.cases import (
     HOSTILE,
     Case,

@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from swarm.errors import NotFound, Unavailable
+from swarm.basics.errors import NotFound, Unavailable
 from swarm.v1 import types_pb2 as types
 
 from agent.runtime.interface import ContainerPhase

@@ -11,10 +11,10 @@ from typing import Any
 
 import grpc
 import pytest
-from swarm.clock import SystemClock
-from swarm.errors import SwarmError, Unavailable, from_rpc
+from swarm.basics.clock import SystemClock
+from swarm.basics.errors import SwarmError, Unavailable, from_rpc
+from swarm.basics.ids import id_source
 from swarm.identity.peers import Role, TlsMaterial
-from swarm.ids import id_source
 from swarm.rpc.channels import open_channel
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import control_pb2, node_pb2, types_pb2
@@ -24,16 +24,16 @@ from orchestrator.api.control import ControlService
 from orchestrator.api.forwarding.channels import PeerChannels
 from orchestrator.api.forwarding.forwarder import Forwarder
 from orchestrator.api.health_history import HealthHistory
-from orchestrator.consensus import Member
-from orchestrator.identity.membership import bootstrap_objects
-from orchestrator.identity.revocation import is_revoked
+from orchestrator.core.consensus import Member
+from orchestrator.core.identity.membership import bootstrap_objects
+from orchestrator.core.identity.revocation import is_revoked
+from orchestrator.core.raft import RaftConfig, RaftNode
+from orchestrator.core.raft.admission import join_cluster
+from orchestrator.core.store import Create, Store, Transactions
 from orchestrator.manager.bootstrap import with_defaults
-from orchestrator.raft import RaftConfig, RaftNode
-from orchestrator.raft.admission import join_cluster
-from orchestrator.store import Create, Store, Transactions
 from tests.support.waiting import until
 from tests.unit.orchestrator.api.support import DIGEST, no_agents, no_snapshot, web
-from tests.unit.orchestrator.identity.certificates import TestAuthority
+from tests.unit.orchestrator.core.identity.certificates import TestAuthority
 
 TIMEOUT = 60.0
 

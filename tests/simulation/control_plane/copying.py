@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from google.protobuf.timestamp_pb2 import Timestamp
-from swarm.clock import duration, seconds_of, timestamp
+from swarm.basics.clock import duration, seconds_of, timestamp
 from swarm.v1.types_pb2 import (
     MOUNT_TYPE_VOLUME,
     NODE_STATE_READY,
@@ -22,7 +22,7 @@ from swarm.v1.types_pb2 import (
     VolumeSpec,
 )
 
-from orchestrator.store import Create, Update, copy_of, kinds
+from orchestrator.core.store import Create, Update, copy_of, kinds
 from tests.simulation.control_plane.leasing import LeasingWorld
 from tests.simulation.control_plane.world import service_spec
 

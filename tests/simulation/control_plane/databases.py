@@ -13,13 +13,13 @@ from __future__ import annotations
 from collections import Counter
 from typing import Any
 
-from swarm.clock import timestamp
-from swarm.names import STACK_LABEL
+from swarm.basics.clock import timestamp
+from swarm.basics.names import STACK_LABEL
 from swarm.specs.storage.writers import written_volumes
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.services.watching import WATCH_PERIOD
+from orchestrator.core.services.watching import WATCH_PERIOD
 from orchestrator.stacks.model import Stack
 from tests.simulation.control_plane.stacks import StackWorld
 from tests.simulation.control_plane.world import Agent

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Any, cast
 
-from swarm.packing import unpacked
+from swarm.basics.packing import unpacked
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1.proxy_pb2 import ProxySettings, RoutedService
 from swarm.v1.types_pb2 import TASK_STATE_ASSIGNED, TASK_STATE_RUNNING, Node, Task
 
-from orchestrator.dispatcher.assignments.tracker import Mirrors
-from orchestrator.store import Snapshot, Store, kinds
+from orchestrator.core.dispatcher.assignments.tracker import Mirrors
+from orchestrator.core.store import Snapshot, Store, kinds
 
 
 class NoLoop:

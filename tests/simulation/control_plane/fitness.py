@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections import defaultdict
 from functools import partial
 
-from swarm.task_causes import is_out_of_service
+from swarm.rules.task_causes import is_out_of_service
 from swarm.v1.types_pb2 import HostFault
 
 from agent.node.fitness.tunnels import TunnelProbe
-from orchestrator.dispatcher.leader.fitness import Fitness
-from orchestrator.dispatcher.leader.nodes import Judged, NodeIntents, Ready
-from orchestrator.dispatcher.liveness import TICK
-from orchestrator.store import copy_of
+from orchestrator.core.dispatcher.leader.fitness import Fitness
+from orchestrator.core.dispatcher.leader.nodes import Judged, NodeIntents, Ready
+from orchestrator.core.dispatcher.liveness import TICK
+from orchestrator.core.store import copy_of
 from tests.simulation.control_plane.world import World
 
 HUNG = HostFault(kind=HostFault.KIND_DISK_HANGS, detail="/var/lib/swarm")

@@ -5,8 +5,8 @@ from __future__ import annotations
 from swarm.v1.overview_pb2 import Effect, ForecastRequest
 
 from orchestrator.api.forecasts import scenarios
-from orchestrator.consensus import ConsensusStatus, Member, MemberStatus
-from orchestrator.forecast.report import forecast
+from orchestrator.core.consensus import ConsensusStatus, Member, MemberStatus
+from orchestrator.features.forecast.report import forecast
 from tests.simulation.control_plane.world import World
 
 

@@ -12,10 +12,10 @@ from swarm.v1.overview_pb2 import Finding
 from swarm.v1.teams_pb2 import Team, TeamSpec
 
 from orchestrator.api.overview import status_of
-from orchestrator.identity.authority import RootAuthority
+from orchestrator.core.identity.authority import RootAuthority
+from orchestrator.core.store import Create, Store, Update, copy_of
 from orchestrator.prometheus.counters import TaskCounters
 from orchestrator.prometheus.metrics import manager_page
-from orchestrator.store import Create, Store, Update, copy_of
 from tests.simulation.control_plane.test_status import LEADING
 from tests.simulation.control_plane.world import Agent, World, service_spec
 from tests.support.consensus import LocalConsensus

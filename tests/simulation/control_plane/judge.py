@@ -12,16 +12,16 @@ from dataclasses import replace
 from functools import partial
 from itertools import islice
 
-from swarm.clock import duration
+from swarm.basics.clock import duration
 from swarm.v1.sources_pb2 import SourceDeployment as Deployment
 from swarm.v1.stacks_pb2 import StackCopy
 
-from orchestrator.delivery.releases.options import ReleaseOptions
-from orchestrator.delivery.requests import deploying
-from orchestrator.delivery.requests.approval import approve
-from orchestrator.delivery.requests.rollbacks import roll_back
+from orchestrator.core.store import Update, copy_of, kinds
+from orchestrator.features.delivery.releases.options import ReleaseOptions
+from orchestrator.features.delivery.requests import deploying
+from orchestrator.features.delivery.requests.approval import approve
+from orchestrator.features.delivery.requests.rollbacks import roll_back
 from orchestrator.stacks.states import is_finished
-from orchestrator.store import Update, copy_of, kinds
 from tests.simulation.control_plane.leader import stop_leaders
 from tests.simulation.control_plane.production import Commit, ProductionWorld, blog
 from tests.soak import plan, promises, rules

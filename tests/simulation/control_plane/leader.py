@@ -11,19 +11,19 @@ from pathlib import Path
 from tempfile import gettempdir
 from typing import Any
 
-from swarm.errors import ResourceExhausted, Unavailable, kind_named
+from swarm.basics.errors import ResourceExhausted, Unavailable, kind_named
 
 from orchestrator.backups.release_snapshots import ReleaseSnapshots
-from orchestrator.delivery.clones.keeping import CloneKeeper, Nodes
-from orchestrator.delivery.releases.carrying import Carrier
-from orchestrator.delivery.requests.approval import conclude
-from orchestrator.delivery.requests.keeping import keep_requests
-from orchestrator.delivery.sources.budget import Workspaces
-from orchestrator.delivery.sources.follower import SourceFollower
-from orchestrator.delivery.sources.workers import Workers
-from orchestrator.store import Change
-from orchestrator.store.changes import to_action
-from orchestrator.store.transactions import MAX_ENTRY_BYTES
+from orchestrator.core.store import Change
+from orchestrator.core.store.changes import to_action
+from orchestrator.core.store.transactions import MAX_ENTRY_BYTES
+from orchestrator.features.delivery.clones.keeping import CloneKeeper, Nodes
+from orchestrator.features.delivery.releases.carrying import Carrier
+from orchestrator.features.delivery.requests.approval import conclude
+from orchestrator.features.delivery.requests.keeping import keep_requests
+from orchestrator.features.delivery.sources.budget import Workspaces
+from orchestrator.features.delivery.sources.follower import SourceFollower
+from orchestrator.features.delivery.sources.workers import Workers
 from tests.simulation.control_plane.meters import MeteredAutoscaler, Meters
 from tests.support.supervision import StrictSupervisor
 from tests.support.virtual_time import VirtualLoop

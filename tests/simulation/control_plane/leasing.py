@@ -9,12 +9,12 @@ from __future__ import annotations
 from collections import defaultdict
 from dataclasses import dataclass, field
 
-from swarm.clock import seconds_of
-from swarm.leases import LEASE, STOPPING
+from swarm.basics.clock import seconds_of
+from swarm.specs.scheduling.leases import LEASE, STOPPING
 from swarm.v1.types_pb2 import TASK_STATE_FAILED, TASK_STATE_SHUTDOWN, TASK_STATE_STARTING, Task, TaskState
 
-from orchestrator.dispatcher.leader import leases
-from orchestrator.store import Remove, kinds
+from orchestrator.core.dispatcher.leader import leases
+from orchestrator.core.store import Remove, kinds
 from tests.simulation.control_plane.world import Agent, World
 
 

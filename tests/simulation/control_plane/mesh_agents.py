@@ -11,15 +11,15 @@ from dataclasses import dataclass, field
 from itertools import permutations
 from typing import Any, cast
 
-from swarm.mesh import MESH_KEY, held_generations, sending_generation
+from swarm.network.mesh import MESH_KEY, held_generations, sending_generation
 from swarm.v1.dispatcher_pb2 import ManagerMessage
 from swarm.v1.store_pb2 import CommandResult
 from swarm.v1.types_pb2 import NODE_STATE_READY, EncryptionSpec, Mesh, MeshStatus
 
 from agent.session.mirror import Mirror
-from orchestrator.dispatcher.assignments import wire
-from orchestrator.dispatcher.assignments.tracker import Mirrors
-from orchestrator.store import Change, Snapshot, Update, copy_of
+from orchestrator.core.dispatcher.assignments import wire
+from orchestrator.core.dispatcher.assignments.tracker import Mirrors
+from orchestrator.core.store import Change, Snapshot, Update, copy_of
 from tests.simulation.control_plane.deliveries import NoLoop
 from tests.simulation.control_plane.world import World
 

@@ -13,9 +13,9 @@ from swarm.v1.inside_pb2 import TaskUsage
 from swarm.v1.traffic_pb2 import Traffic
 from swarm.v1.types_pb2 import Service
 
-from orchestrator.controllers.scaling import INTERVAL, REQUEST_WINDOW, measured_tasks
+from orchestrator.core.controllers.scaling import INTERVAL, REQUEST_WINDOW, measured_tasks
+from orchestrator.core.store import Snapshot, Transactions
 from orchestrator.manager.autoscaler import Autoscaler
-from orchestrator.store import Snapshot, Transactions
 
 
 @dataclass

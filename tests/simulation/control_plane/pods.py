@@ -10,11 +10,11 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.types_pb2 import Service, Task, TaskStatus
 
 from agent.tasks.pods import sidecar_problem
-from orchestrator.queries.pods import main_of, sidecars_of
-from orchestrator.services.update_defaults import must_stop_first
+from orchestrator.core.queries.pods import main_of, sidecars_of
+from orchestrator.core.services.update_defaults import must_stop_first
+from orchestrator.core.store import Snapshot, Update, copy_of
+from orchestrator.core.store.states import is_serving, is_wanted
 from orchestrator.stacks.model import Stack
-from orchestrator.store import Snapshot, Update, copy_of
-from orchestrator.store.states import is_serving, is_wanted
 from tests.simulation.control_plane.rules import Rules
 from tests.simulation.control_plane.stacks import OWN, StackWorld, version_of
 from tests.simulation.control_plane.world import Agent, World

@@ -20,9 +20,9 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.node_pb2 import CloneVolumesRequest, CloneVolumesResponse
 from swarm.v1.stacks_pb2 import ReleaseCheck, ReleasePolicy
 
-from orchestrator.delivery.clones.keeping import OnProgress
+from orchestrator.core.store import Decision
+from orchestrator.features.delivery.clones.keeping import OnProgress
 from orchestrator.stacks.model import Stack
-from orchestrator.store import Decision
 from tests.simulation.control_plane.databases import DataWorld, service
 from tests.simulation.control_plane.health import findings_of
 from tests.simulation.control_plane.meters import Meters

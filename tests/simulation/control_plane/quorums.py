@@ -8,16 +8,16 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from swarm.clock import timestamp
-from swarm.names import QUORUM_LABEL
+from swarm.basics.clock import timestamp
+from swarm.basics.names import QUORUM_LABEL
 from swarm.v1 import types_pb2 as types
 from swarm.v1.store_pb2 import CommandResult
 
 from orchestrator.api.services.requests import plan_of
 from orchestrator.api.volumes import moves
+from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds
+from orchestrator.core.store.states import is_serving, is_wanted
 from orchestrator.stacks.model import Stack
-from orchestrator.store import Change, Snapshot, Update, copy_of, kinds
-from orchestrator.store.states import is_serving, is_wanted
 from tests.simulation.control_plane.stacks import OWN, StackWorld, version_of
 from tests.simulation.control_plane.world import Agent
 

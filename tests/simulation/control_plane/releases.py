@@ -12,7 +12,7 @@ from swarm.v1.control_pb2 import UpdateServiceRequest
 from swarm.v1.types_pb2 import Service, ServiceSpec, Task
 
 from orchestrator.api.services.requests import change_service
-from orchestrator.controllers.judging import INTERVAL, Windows, is_judged, neighbours, trial_of, verdicts
+from orchestrator.core.controllers.judging import INTERVAL, Windows, is_judged, neighbours, trial_of, verdicts
 from tests.simulation.control_plane.world import World, copy_of_spec, service_spec
 from tests.support.responses import Responses
 

@@ -7,25 +7,25 @@ import hashlib
 from copy import deepcopy
 from typing import Any
 
-from swarm.clock import duration
-from swarm.errors import SwarmError
+from swarm.basics.clock import duration
+from swarm.basics.errors import SwarmError
 from swarm.identity.peers import Peer, Role
 from swarm.v1.audit_pb2 import Actor
 from swarm.v1.control_pb2 import DeployStackRequest
 from swarm.v1.sources_pb2 import Source, SourceDeployment, SourceSpec
 from swarm.v1.stacks_pb2 import ReleasePolicy, StackRequest
 
-from orchestrator.delivery.clones.settings import as_deployed
-from orchestrator.delivery.releases.contents import service_named
-from orchestrator.delivery.releases.options import ReleaseOptions
-from orchestrator.delivery.requests import deploying
-from orchestrator.delivery.sources.repository import Polled
-from orchestrator.delivery.sources.workers import OnLog
-from orchestrator.delivery.sources.workspace import Workspace
+from orchestrator.core.store import Create, kinds
+from orchestrator.core.teams.sources import admit_release, user_of
+from orchestrator.features.delivery.clones.settings import as_deployed
+from orchestrator.features.delivery.releases.contents import service_named
+from orchestrator.features.delivery.releases.options import ReleaseOptions
+from orchestrator.features.delivery.requests import deploying
+from orchestrator.features.delivery.sources.repository import Polled
+from orchestrator.features.delivery.sources.workers import OnLog
+from orchestrator.features.delivery.sources.workspace import Workspace
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.plan import merged
-from orchestrator.store import Create, kinds
-from orchestrator.teams.sources import admit_release, user_of
 
 
 class Repository:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import TYPE_CHECKING
 
-from swarm.clock import seconds_of
+from swarm.basics.clock import seconds_of
 from swarm.specs.scheduling.modes import current_replicas, is_job, mode_name, replicas_of
 from swarm.v1.types_pb2 import (
     AVAILABILITY_DRAIN,
@@ -24,18 +24,18 @@ from swarm.v1.types_pb2 import (
     Task,
 )
 
-from orchestrator.controllers.dependencies import unmet_dependency
-from orchestrator.controllers.disruption import lasting_hold
-from orchestrator.queries.pods import main_of
-from orchestrator.scheduler.verdicts import verdicts
-from orchestrator.scheduler.volumes.placement import volumes_with_primary
-from orchestrator.scheduler.volumes.primaries import primary_of
-from orchestrator.services.revisions import KEPT_REVISIONS
-from orchestrator.services.update_defaults import config_of, effective_update, monitor_period, parallelism
-from orchestrator.store import Snapshot, StoreObject, kinds
-from orchestrator.store.states import is_serving, is_unplaceable, is_wanted, needs_old_address
-from orchestrator.store.tables import bare_address
-from orchestrator.store.task_table import SlotKey, slot_key
+from orchestrator.core.controllers.dependencies import unmet_dependency
+from orchestrator.core.controllers.disruption import lasting_hold
+from orchestrator.core.queries.pods import main_of
+from orchestrator.core.scheduler.verdicts import verdicts
+from orchestrator.core.scheduler.volumes.placement import volumes_with_primary
+from orchestrator.core.scheduler.volumes.primaries import primary_of
+from orchestrator.core.services.revisions import KEPT_REVISIONS
+from orchestrator.core.services.update_defaults import config_of, effective_update, monitor_period, parallelism
+from orchestrator.core.store import Snapshot, StoreObject, kinds
+from orchestrator.core.store.states import is_serving, is_unplaceable, is_wanted, needs_old_address
+from orchestrator.core.store.tables import bare_address
+from orchestrator.core.store.task_table import SlotKey, slot_key
 from tests.simulation.control_plane.deliveries import objects_of_task, volumes_on
 
 if TYPE_CHECKING:

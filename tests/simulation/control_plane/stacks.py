@@ -4,19 +4,19 @@ from __future__ import annotations
 
 from typing import Any
 
-from swarm.names import STACK_LABEL
+from swarm.basics.names import STACK_LABEL
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.delivery.releases import beginning
-from orchestrator.delivery.releases.contents import service_named
-from orchestrator.delivery.releases.history import Commits
-from orchestrator.delivery.releases.options import ReleaseOptions
-from orchestrator.delivery.requests.rollbacks import roll_back
+from orchestrator.core.store import Update, copy_of, kinds
+from orchestrator.features.delivery.releases import beginning
+from orchestrator.features.delivery.releases.contents import service_named
+from orchestrator.features.delivery.releases.history import Commits
+from orchestrator.features.delivery.releases.options import ReleaseOptions
+from orchestrator.features.delivery.requests.rollbacks import roll_back
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.plan import merged
 from orchestrator.stacks.states import is_finished
-from orchestrator.store import Update, copy_of, kinds
 from tests.simulation.control_plane.leader import Leader
 from tests.simulation.control_plane.releases import ReleaseWorld
 

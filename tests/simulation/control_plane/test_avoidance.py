@@ -12,9 +12,9 @@ from swarm.specs.syntax.setting import SettingContext
 from swarm.v1.store_pb2 import CommandResult
 from swarm.v1.types_pb2 import AVAILABILITY_ACTIVE, AVAILABILITY_DRAIN, UPDATE_STATE_COMPLETED
 
-from orchestrator.controllers.rebalancing import plan_moves
-from orchestrator.store import Change
-from orchestrator.store.states import is_live
+from orchestrator.core.controllers.rebalancing import plan_moves
+from orchestrator.core.store import Change
+from orchestrator.core.store.states import is_live
 from orchestrator.wording.objects import problem_of
 from tests.simulation.control_plane.pods import PodWorld, pod
 from tests.simulation.control_plane.world import World, service_spec

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 import pytest
-from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.specs.scheduling.modes import canary_percent
 from swarm.v1.control_pb2 import OUTCOME_CONVERGED, OUTCOME_PAUSED, OUTCOME_ROLLED_BACK
 from swarm.v1.types_pb2 import (
@@ -20,8 +20,8 @@ from swarm.v1.types_pb2 import (
     ServiceSpec,
 )
 
-from orchestrator.controllers.progress import TaskCounts, measure_canary
-from orchestrator.findings.workloads.services import service_findings
+from orchestrator.core.controllers.progress import TaskCounts, measure_canary
+from orchestrator.features.findings.workloads.services import service_findings
 from tests.simulation.control_plane.releases import ReleaseWorld, routed_spec
 from tests.simulation.control_plane.test_scenarios import current_images, image, status
 from tests.simulation.control_plane.test_seeds import SEEDS

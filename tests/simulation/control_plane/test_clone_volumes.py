@@ -8,20 +8,20 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.clock import duration
-from swarm.errors import FailedPrecondition, Unavailable
+from swarm.basics.clock import duration
+from swarm.basics.errors import FailedPrecondition, Unavailable
 from swarm.specs.storage.volumes import volume_mounts
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.node_pb2 import CloneVolumesRequest, CloneVolumesResponse
 from swarm.v1.types_pb2 import Node, VolumeSpec
 
 from orchestrator.cli.commands.stack.files import reported_problems, stack_of_text, user_files
-from orchestrator.delivery.clones.keeping import OnProgress
-from orchestrator.delivery.clones.removal import next_changes, owns_volume
-from orchestrator.delivery.releases.history import forget_stack
-from orchestrator.objects.volumes import tasks_using
-from orchestrator.queries.clones import stack_named
-from orchestrator.queries.stacks import services_of
+from orchestrator.core.objects.volumes import tasks_using
+from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.queries.stacks import services_of
+from orchestrator.features.delivery.clones.keeping import OnProgress
+from orchestrator.features.delivery.clones.removal import next_changes, owns_volume
+from orchestrator.features.delivery.releases.history import forget_stack
 from orchestrator.stacks.compose.converting import converted
 from orchestrator.stacks.compose.loading import Workspace, load
 from orchestrator.stacks.compose.project_files import Deployed

@@ -8,9 +8,9 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from swarm.clock import duration, timestamp
-from swarm.errors import AlreadyExists, FailedPrecondition, ResourceExhausted, SwarmError, Unavailable
-from swarm.names import HOOK_LABEL
+from swarm.basics.clock import duration, timestamp
+from swarm.basics.errors import AlreadyExists, FailedPrecondition, ResourceExhausted, SwarmError, Unavailable
+from swarm.basics.names import HOOK_LABEL
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 from swarm.v1.audit_pb2 import Actor
@@ -18,17 +18,17 @@ from swarm.v1.control_pb2 import Backup, BackupRepository, DeployStackRequest
 from swarm.v1.node_pb2 import CloneVolumesRequest, CloneVolumesResponse
 from swarm.v1.teams_pb2 import Quota, Team, TeamSpec
 
-from orchestrator.delivery.clones import removal, settings
-from orchestrator.delivery.clones.keeping import ChooseImages, OnProgress
-from orchestrator.delivery.releases.contents import current_objects, service_named
-from orchestrator.delivery.releases.history import forget_stack
-from orchestrator.delivery.releases.options import ReleaseOptions
-from orchestrator.delivery.requests import deploying
-from orchestrator.findings.stacks import clones as findings
+from orchestrator.core.store import Create, Update, copy_of, kinds
+from orchestrator.features.delivery.clones import removal, settings
+from orchestrator.features.delivery.clones.keeping import ChooseImages, OnProgress
+from orchestrator.features.delivery.releases.contents import current_objects, service_named
+from orchestrator.features.delivery.releases.history import forget_stack
+from orchestrator.features.delivery.releases.options import ReleaseOptions
+from orchestrator.features.delivery.requests import deploying
+from orchestrator.features.findings.stacks import clones as findings
 from orchestrator.stacks.model import KINDS, Stack
 from orchestrator.stacks.plan import merged
 from orchestrator.stacks.states import has_outcome, has_served
-from orchestrator.store import Create, Update, copy_of, kinds
 from tests.simulation.control_plane.pods import PodWorld
 from tests.simulation.control_plane.stacks import OWN, shop, version_of
 from tests.unit.volumes.test_backup_sets import backup

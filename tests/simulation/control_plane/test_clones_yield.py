@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import pytest
-from swarm.clock import timestamp
-from swarm.names import DISK_FILLING, DISK_FULL
+from swarm.basics.clock import timestamp
+from swarm.basics.names import DISK_FILLING, DISK_FULL
 from swarm.v1 import stacks_pb2 as stacks
 
-from orchestrator.findings.stacks.clones import without_alerts_of_clones
-from orchestrator.findings.stacks.releases import release_findings
-from orchestrator.findings.workloads.services import service_findings
+from orchestrator.core.store import Update, copy_of
+from orchestrator.features.findings.stacks.clones import without_alerts_of_clones
+from orchestrator.features.findings.stacks.releases import release_findings
+from orchestrator.features.findings.workloads.services import service_findings
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_served
-from orchestrator.store import Update, copy_of
 from tests.simulation.control_plane.test_clones import CloneWorld, with_database
 
 

@@ -5,16 +5,16 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from swarm.feature_levels import WATCHED_WORKERS
+from swarm.rules.feature_levels import WATCHED_WORKERS
 from swarm.specs.services import new_spec
 from swarm.specs.syntax.setting import SettingContext
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.controllers.progress import measure
-from orchestrator.queries.update_status import IN_PROGRESS
-from orchestrator.services.watching import WATCH_PERIOD
-from orchestrator.store import Update, copy_of
+from orchestrator.core.controllers.progress import measure
+from orchestrator.core.queries.update_status import IN_PROGRESS
+from orchestrator.core.services.watching import WATCH_PERIOD
+from orchestrator.core.store import Update, copy_of
 from tests.simulation.control_plane.stacks import StackWorld, shop
 from tests.simulation.control_plane.world import Agent, World
 

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import pytest
-from swarm.clock import duration
-from swarm.mesh import KEY_ROTATION, Phase, phase_of
+from swarm.basics.clock import duration
+from swarm.network.mesh import KEY_ROTATION, Phase, phase_of
 from swarm.v1.types_pb2 import TASK_STATE_PENDING, Network, NetworkSpec
 
-from orchestrator.controllers import mesh
-from orchestrator.store import Create, Remove, kinds
+from orchestrator.core.controllers import mesh
+from orchestrator.core.store import Create, Remove, kinds
 from tests.simulation.control_plane.mesh_agents import MeshWorld
 from tests.simulation.control_plane.world import service_spec
 

@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import pytest
-from swarm.names import UNFINISHED_DEPLOY
+from swarm.basics.names import UNFINISHED_DEPLOY
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import OUTCOME_CONVERGED, OUTCOME_FAILED, OUTCOME_UNSPECIFIED
 
 from orchestrator.api.health_history import HealthHistory
 from orchestrator.api.progress import summarize
 from orchestrator.console.health import GOOD, Health
-from orchestrator.controllers.progress import TaskCounts, measure
-from orchestrator.services.changes import create_service, update_service
-from orchestrator.store import Update, copy_of
+from orchestrator.core.controllers.progress import TaskCounts, measure
+from orchestrator.core.services.changes import create_service, update_service
+from orchestrator.core.store import Update, copy_of
 from tests.simulation.advice.cases import start, swarm
 from tests.simulation.control_plane.health import findings_of, metrics_of
 from tests.simulation.control_plane.stacks import StackWorld, shop

@@ -8,15 +8,15 @@ from typing import Any
 import pytest
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.allocator.step import _Allocation
-from orchestrator.controllers import core
-from orchestrator.controllers.volumes import primaries
-from orchestrator.findings.cluster.faults import fault_findings
-from orchestrator.queries import pods
-from orchestrator.scheduler import node_cache
-from orchestrator.scheduler.step import _Group
-from orchestrator.store import Create, Decision
-from orchestrator.store.faults import Faults
+from orchestrator.core.allocator.step import _Allocation
+from orchestrator.core.controllers import core
+from orchestrator.core.controllers.volumes import primaries
+from orchestrator.core.queries import pods
+from orchestrator.core.scheduler import node_cache
+from orchestrator.core.scheduler.step import _Group
+from orchestrator.core.store import Create, Decision
+from orchestrator.core.store.faults import Faults
+from orchestrator.features.findings.cluster.faults import fault_findings
 from tests.simulation.control_plane.copying import CopyingWorld
 from tests.simulation.control_plane.pods import pod
 from tests.simulation.control_plane.test_pods import deployed

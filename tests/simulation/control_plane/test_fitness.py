@@ -5,16 +5,16 @@ from __future__ import annotations
 import pytest
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.consensus import ConsensusStatus
-from orchestrator.dispatcher.assignments.tracker import Mirrors
-from orchestrator.dispatcher.leader.fitness import RECOVERY, RELAPSE_RECOVERY, Fitness
-from orchestrator.findings import Observed, all_findings
-from orchestrator.store import Update, copy_of
+from orchestrator.core.consensus import ConsensusStatus
+from orchestrator.core.dispatcher.assignments.tracker import Mirrors
+from orchestrator.core.dispatcher.leader.fitness import RECOVERY, RELAPSE_RECOVERY, Fitness
+from orchestrator.core.store import Update, copy_of
+from orchestrator.features.findings import Observed, all_findings
 from tests.simulation.control_plane.copying import CopyingWorld
 from tests.simulation.control_plane.fitness import Hosts
 from tests.simulation.control_plane.forecasts import predicted
 from tests.simulation.control_plane.world import World, service_spec
-from tests.unit.orchestrator.dispatcher.assignments.test_tracker import complete
+from tests.unit.orchestrator.core.dispatcher.assignments.test_tracker import complete
 
 SEEDS = pytest.mark.parametrize("seed", range(10))
 

@@ -7,16 +7,16 @@ import random
 from unittest.mock import Mock
 
 import pytest
-from swarm.clock import seconds_of
+from swarm.basics.clock import seconds_of
+from swarm.basics.names import MONITORING_STACK, PROMETHEUS_SERVICE, SINGLETON_LABEL, STACK_LABEL
 from swarm.identity.peers import Peer, Role
-from swarm.names import MONITORING_STACK, PROMETHEUS_SERVICE, SINGLETON_LABEL, STACK_LABEL
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import ForecastRequest
 
 from orchestrator.api.forecasts import Forecasts, scenarios
-from orchestrator.scheduler.volumes.placement import report_of
-from orchestrator.scheduler.volumes.remedies import volume_named
-from orchestrator.store import Create, Decision, Update, copy_of
+from orchestrator.core.scheduler.volumes.placement import report_of
+from orchestrator.core.scheduler.volumes.remedies import volume_named
+from orchestrator.core.store import Create, Decision, Update, copy_of
 from tests.simulation.control_plane.copying import CopyingWorld
 from tests.simulation.control_plane.forecasts import managers, predicted
 from tests.simulation.control_plane.leasing import LeasingWorld

@@ -6,11 +6,11 @@ import pytest
 from swarm.v1.control_pb2 import OUTCOME_CONVERGED
 from swarm.v1.types_pb2 import MOUNT_TYPE_BIND, RESTART_CONDITION_NONE, TASK_STATE_STARTING, Task, UpdateStatus
 
-from orchestrator.controllers.losses import FLAPS, MAX_DOUBT
-from orchestrator.controllers.outages import GAP_WAIT, JOB_WAIT
-from orchestrator.controllers.progress import measure
-from orchestrator.store import Update, copy_of
-from orchestrator.store.states import is_live
+from orchestrator.core.controllers.losses import FLAPS, MAX_DOUBT
+from orchestrator.core.controllers.outages import GAP_WAIT, JOB_WAIT
+from orchestrator.core.controllers.progress import measure
+from orchestrator.core.store import Update, copy_of
+from orchestrator.core.store.states import is_live
 from tests.simulation.control_plane.copying import CopyingWorld
 from tests.simulation.control_plane.test_jobs import global_job, job
 from tests.simulation.control_plane.world import DOWN_AFTER, Agent, World, service_spec

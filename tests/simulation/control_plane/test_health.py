@@ -7,7 +7,7 @@ from collections import defaultdict
 from itertools import groupby
 
 import pytest
-from swarm.clock import seconds_of
+from swarm.basics.clock import seconds_of
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
@@ -19,10 +19,10 @@ from orchestrator.console.pages.service import state
 from orchestrator.console.pages.stack import stack_page
 from orchestrator.console.reading import Cluster, ServiceDetails, StackDetails
 from orchestrator.console.rights import ADMIN
-from orchestrator.controllers.progress import TaskCounts
-from orchestrator.notifications.notifier import CHECK_INTERVAL
-from orchestrator.notifications.settling import DEBOUNCE_DELAY, Debouncer, Key, key_of, notable
-from orchestrator.services.restarts import exited_by_itself
+from orchestrator.core.controllers.progress import TaskCounts
+from orchestrator.core.services.restarts import exited_by_itself
+from orchestrator.features.notifications.notifier import CHECK_INTERVAL
+from orchestrator.features.notifications.settling import DEBOUNCE_DELAY, Debouncer, Key, key_of, notable
 from tests.simulation.control_plane.health import LOOPS, TEAM, Crashing, findings_of, metrics_of
 from tests.simulation.control_plane.test_seeds import SEEDS
 from tests.simulation.control_plane.test_status import Site

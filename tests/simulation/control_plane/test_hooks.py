@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from swarm.names import DATABASE_LABEL, HOOK_LABEL, HOOK_WEIGHT_LABEL
+from swarm.basics.names import DATABASE_LABEL, HOOK_LABEL, HOOK_WEIGHT_LABEL
 from swarm.specs.manifests import clear_later_settings
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.delivery.releases.contents import current_objects
-from orchestrator.services.databases import is_database
+from orchestrator.core.services.databases import is_database
+from orchestrator.features.delivery.releases.contents import current_objects
 from orchestrator.stacks.hooks import keep_order
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.plan import plan

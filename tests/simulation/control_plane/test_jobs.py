@@ -6,15 +6,15 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from swarm.clock import duration, seconds_of
+from swarm.basics.clock import duration, seconds_of
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.controllers import planned_times, runs
-from orchestrator.controllers.modes import jobs
-from orchestrator.controllers.preview import Preview, preview
-from orchestrator.controllers.progress import TaskCounts, measure
-from orchestrator.store import Snapshot, copy_of
+from orchestrator.core.controllers import planned_times, runs
+from orchestrator.core.controllers.modes import jobs
+from orchestrator.core.controllers.preview import Preview, preview
+from orchestrator.core.controllers.progress import TaskCounts, measure
+from orchestrator.core.store import Snapshot, copy_of
 from tests.simulation.control_plane.world import World
 
 MINUTE = 60.0

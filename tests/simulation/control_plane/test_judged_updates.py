@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 import pytest
-from swarm.names import STACK_LABEL
+from swarm.basics.names import STACK_LABEL
 from swarm.v1.types_pb2 import (
     FAILURE_ACTION_CONTINUE,
     FAILURE_ACTION_PAUSE,
@@ -20,8 +20,8 @@ from swarm.v1.types_pb2 import (
     UpdateOrder,
 )
 
-from orchestrator.controllers.pace import VERDICT_TIMEOUT
-from orchestrator.services.update_defaults import DEFAULT_MONITOR
+from orchestrator.core.controllers.pace import VERDICT_TIMEOUT
+from orchestrator.core.services.update_defaults import DEFAULT_MONITOR
 from tests.simulation.control_plane.releases import ReleaseWorld, routed_spec
 from tests.simulation.control_plane.test_scenarios import current_images, image, status
 from tests.simulation.control_plane.world import service_spec

@@ -6,14 +6,14 @@ from dataclasses import replace
 from unittest.mock import Mock
 
 import pytest
-from swarm.clock import timestamp
+from swarm.basics.clock import timestamp
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Maintenance
 
 from orchestrator.api.volumes.moves import follow_drain
-from orchestrator.controllers.slots import DRAIN_GRACE_PERIOD
-from orchestrator.forecast.maintenance import maintenance_of
-from orchestrator.store import Create, Remove, Update, copy_of, kinds
+from orchestrator.core.controllers.slots import DRAIN_GRACE_PERIOD
+from orchestrator.core.store import Create, Remove, Update, copy_of, kinds
+from orchestrator.features.forecast.maintenance import maintenance_of
 from tests.simulation.control_plane.copying import CopyingWorld
 from tests.simulation.control_plane.forecasts import managers, predicted
 from tests.simulation.control_plane.health import findings_of

@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import count
 
 import pytest
-from swarm.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition
 from swarm.specs.services import changed_spec
 from swarm.specs.syntax.setting import SettingContext
 from swarm.v1 import types_pb2 as types

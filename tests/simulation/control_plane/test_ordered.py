@@ -8,9 +8,9 @@ import pytest
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.controllers.preview import preview
+from orchestrator.core.controllers.preview import preview
+from orchestrator.core.store.states import is_healthy, is_live
 from orchestrator.stacks.model import Stack
-from orchestrator.store.states import is_healthy, is_live
 from tests.simulation.control_plane.pods import PodWorld, pod
 from tests.simulation.control_plane.stacks import version_of
 from tests.simulation.control_plane.test_pods import deployed, release, watch

@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 import pytest
-from swarm.packing import packed
+from swarm.basics.packing import packed
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import UpdateObjectRequest, UpdateServiceRequest
 from swarm.v1.stacks_pb2 import RehearsalSpec
 
 from orchestrator.api.services.requests import change_service
-from orchestrator.delivery.releases.contents import captured, drift, stack_of
-from orchestrator.delivery.requests.approval import approve
-from orchestrator.delivery.requests.rollbacks import roll_back
-from orchestrator.objects.plain import update_object
-from orchestrator.services.edits import KEPT_EDITS, note_failure
+from orchestrator.core.objects.plain import update_object
+from orchestrator.core.services.edits import KEPT_EDITS, note_failure
+from orchestrator.core.store import copy_of, features, kinds
+from orchestrator.features.delivery.releases.contents import captured, drift, stack_of
+from orchestrator.features.delivery.requests.approval import approve
+from orchestrator.features.delivery.requests.rollbacks import roll_back
 from orchestrator.stacks.states import has_served
-from orchestrator.store import copy_of, features, kinds
 from tests.simulation.control_plane.databases import DataWorld, forum
 from tests.simulation.control_plane.stacks import version_of
 from tests.simulation.control_plane.test_requests import RequestWorld, files

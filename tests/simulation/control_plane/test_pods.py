@@ -7,13 +7,13 @@ from itertools import count
 from typing import Any
 
 import pytest
-from swarm.feature_levels import PODS
+from swarm.rules.feature_levels import PODS
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 
+from orchestrator.core.store import SetTaskStatus, Update, copy_of, features
+from orchestrator.core.store.states import is_live
 from orchestrator.stacks.model import Stack
-from orchestrator.store import SetTaskStatus, Update, copy_of, features
-from orchestrator.store.states import is_live
 from tests.simulation.control_plane.pods import PodWorld, pod
 
 START_FIRST, STOP_FIRST = types.UPDATE_ORDER_START_FIRST, types.UPDATE_ORDER_STOP_FIRST

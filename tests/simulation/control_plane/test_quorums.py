@@ -5,15 +5,15 @@ from __future__ import annotations
 from contextlib import suppress
 
 import pytest
-from swarm.errors import SwarmError
+from swarm.basics.errors import SwarmError
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import MoveServiceRequest
 
 from orchestrator.api.volumes import moves
-from orchestrator.controllers.disruption import holding_on
-from orchestrator.controllers.progress import measure
-from orchestrator.store import Update, copy_of
+from orchestrator.core.controllers.disruption import holding_on
+from orchestrator.core.controllers.progress import measure
+from orchestrator.core.store import Update, copy_of
 from tests.simulation.control_plane.health import findings_of
 from tests.simulation.control_plane.quorums import QuorumWorld
 

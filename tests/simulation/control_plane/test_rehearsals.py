@@ -6,17 +6,17 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from swarm.clock import duration, seconds_of
-from swarm.errors import DeadlineExceeded, Unavailable
+from swarm.basics.clock import duration, seconds_of
+from swarm.basics.errors import DeadlineExceeded, Unavailable
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import Rehearsal, RehearsalSpec
 
-from orchestrator.delivery.clones.rehearsals import waiting_for
-from orchestrator.delivery.releases.left_data import left_data
+from orchestrator.core.store import Create, Update, copy_of
+from orchestrator.features.delivery.clones.rehearsals import waiting_for
+from orchestrator.features.delivery.releases.left_data import left_data
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_served
-from orchestrator.store import Create, Update, copy_of
 from tests.simulation.control_plane.stacks import version_of
 from tests.simulation.control_plane.test_clones import CloneWorld, with_database
 from tests.simulation.control_plane.world import Agent

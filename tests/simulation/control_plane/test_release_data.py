@@ -6,19 +6,19 @@ import re
 from itertools import count
 
 import pytest
-from swarm.errors import AlreadyExists, FailedPrecondition
-from swarm.names import DATABASE_LABEL, SNAPSHOT_LABEL
+from swarm.basics.errors import AlreadyExists, FailedPrecondition
+from swarm.basics.names import DATABASE_LABEL, SNAPSHOT_LABEL
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 from swarm.v1.teams_pb2 import Team, TeamSpec
 
-from orchestrator.delivery.releases import carrying
-from orchestrator.findings.stacks.releases import release_findings
-from orchestrator.findings.workloads.services import service_findings
-from orchestrator.services.databases import has_opened_data, is_database, role_of
-from orchestrator.services.upgrades import with_data_settings
+from orchestrator.core.services.databases import has_opened_data, is_database, role_of
+from orchestrator.core.services.upgrades import with_data_settings
+from orchestrator.core.store import Create, Update, copy_of
+from orchestrator.features.delivery.releases import carrying
+from orchestrator.features.findings.stacks.releases import release_findings
+from orchestrator.features.findings.workloads.services import service_findings
 from orchestrator.stacks.states import has_served, is_finished
-from orchestrator.store import Create, Update, copy_of
 from tests.simulation.control_plane.databases import DataWorld, forum, only, service
 from tests.simulation.control_plane.stacks import version_of
 

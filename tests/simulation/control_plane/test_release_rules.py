@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from swarm.clock import duration
-from swarm.errors import FailedPrecondition, NotFound
+from swarm.basics.clock import duration
+from swarm.basics.errors import FailedPrecondition, NotFound
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 from swarm.v1.audit_pb2 import Actor
@@ -13,16 +13,16 @@ from swarm.v1.sources_pb2 import SourceDeployment
 from swarm.v1.stacks_pb2 import RehearsalSpec, ReleasePolicy
 from swarm.v1.teams_pb2 import Team, TeamSpec
 
-from orchestrator.delivery.releases.options import ReleaseOptions
-from orchestrator.delivery.requests.approval import approve
-from orchestrator.delivery.requests.deploying import abandon, deploy
-from orchestrator.delivery.requests.history import described
-from orchestrator.delivery.requests.rollbacks import roll_back
-from orchestrator.queries.clones import stack_named
-from orchestrator.services.changes import roll_back_service
+from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.services.changes import roll_back_service
+from orchestrator.core.store import Create
+from orchestrator.features.delivery.releases.options import ReleaseOptions
+from orchestrator.features.delivery.requests.approval import approve
+from orchestrator.features.delivery.requests.deploying import abandon, deploy
+from orchestrator.features.delivery.requests.history import described
+from orchestrator.features.delivery.requests.rollbacks import roll_back
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_served
-from orchestrator.store import Create
 from tests.simulation.control_plane.repository import Repository
 from tests.simulation.control_plane.stacks import StackWorld, shop, version_of
 from tests.simulation.control_plane.test_requests import POLICY, RequestWorld, files

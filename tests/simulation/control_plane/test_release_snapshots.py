@@ -5,20 +5,20 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from swarm.errors import ResourceExhausted, Unavailable
-from swarm.names import SNAPSHOT_LABEL, superseded_volume
+from swarm.basics.errors import ResourceExhausted, Unavailable
+from swarm.basics.names import SNAPSHOT_LABEL, superseded_volume
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 from swarm.v1.node_pb2 import CloneVolumesRequest, CloneVolumesResponse
 
-from orchestrator.delivery.clones.keeping import OnProgress
-from orchestrator.delivery.releases import beginning
-from orchestrator.delivery.releases.options import ReleaseOptions
-from orchestrator.findings.storage.data import return_to_snapshots
+from orchestrator.core.store import Update, copy_of
+from orchestrator.features.delivery.clones.keeping import OnProgress
+from orchestrator.features.delivery.releases import beginning
+from orchestrator.features.delivery.releases.options import ReleaseOptions
+from orchestrator.features.findings.storage.data import return_to_snapshots
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.plan import merged
 from orchestrator.stacks.states import has_served
-from orchestrator.store import Update, copy_of
 from tests.simulation.control_plane.test_clones import CloneWorld, with_database
 
 

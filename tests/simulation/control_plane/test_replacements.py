@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import pytest
-from swarm.clock import duration
+from swarm.basics.clock import duration
 from swarm.v1.types_pb2 import (
     AVAILABILITY_ACTIVE,
     AVAILABILITY_DRAIN,
@@ -27,8 +27,8 @@ from swarm.v1.types_pb2 import (
     ServiceSpec,
 )
 
-from orchestrator.controllers.stall_reason import stall_reason
-from orchestrator.store import Create
+from orchestrator.core.controllers.stall_reason import stall_reason
+from orchestrator.core.store import Create
 from tests.simulation.control_plane.test_scenarios import current_images, image, status
 from tests.simulation.control_plane.world import World, service_spec
 

@@ -7,28 +7,28 @@ from fnmatch import fnmatch
 from unittest.mock import Mock
 
 import pytest
-from swarm.clock import duration
-from swarm.errors import FailedPrecondition, NotFound, PermissionDenied
-from swarm.feature_levels import needed_level
+from swarm.basics.clock import duration
+from swarm.basics.errors import FailedPrecondition, NotFound, PermissionDenied
 from swarm.rpc.keepalive import GAP_TIMEOUT
+from swarm.rules.feature_levels import needed_level
 from swarm.v1.audit_pb2 import Actor
 from swarm.v1.sources_pb2 import Source, SourceDeployment, SourceSpec
 from swarm.v1.stacks_pb2 import RehearsalSpec, Release, ReleaseCheck, ReleasePolicy
 from swarm.v1.teams_pb2 import Team, TeamSpec
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, NODE_STATE_READY, Node, RouteCheck
 
-from orchestrator.delivery.releases.contents import source_drift
-from orchestrator.delivery.releases.options import ReleaseOptions
-from orchestrator.delivery.requests import deploying
-from orchestrator.delivery.requests.approval import approve
-from orchestrator.delivery.requests.history import described
-from orchestrator.delivery.requests.rollbacks import roll_back
-from orchestrator.delivery.sources import follower
-from orchestrator.findings.stacks.sources import source_findings
-from orchestrator.queries.clones import stack_named
-from orchestrator.services.quotas import REHEARSAL_ROOM, check_quotas, team_usage
+from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.services.quotas import REHEARSAL_ROOM, check_quotas, team_usage
+from orchestrator.core.store import Create, Update, copy_of, features
+from orchestrator.features.delivery.releases.contents import source_drift
+from orchestrator.features.delivery.releases.options import ReleaseOptions
+from orchestrator.features.delivery.requests import deploying
+from orchestrator.features.delivery.requests.approval import approve
+from orchestrator.features.delivery.requests.history import described
+from orchestrator.features.delivery.requests.rollbacks import roll_back
+from orchestrator.features.delivery.sources import follower
+from orchestrator.features.findings.stacks.sources import source_findings
 from orchestrator.stacks.model import Stack
-from orchestrator.store import Create, Update, copy_of, features
 from orchestrator.wording.requests import stage_of
 from tests.simulation.control_plane.repository import Repository
 from tests.simulation.control_plane.stacks import version_of

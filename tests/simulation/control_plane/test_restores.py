@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from swarm.clock import timestamp
-from swarm.errors import InvalidArgument
+from swarm.basics.clock import timestamp
+from swarm.basics.errors import InvalidArgument
 from swarm.specs.storage.backup_sets import as_tags
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import Backup, RestoreStackRequest
@@ -12,11 +12,11 @@ from swarm.v1.stacks_pb2 import StackRestore
 
 from orchestrator.api.restores import steps
 from orchestrator.api.restores.plan import plan_restore
-from orchestrator.controllers.expected_tasks import expected_tasks
-from orchestrator.delivery.releases.history import KEPT_RELEASES
-from orchestrator.findings.storage.backups import restore_findings
-from orchestrator.queries.clones import stack_named
-from orchestrator.store import Create, Update, copy_of, kinds
+from orchestrator.core.controllers.expected_tasks import expected_tasks
+from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.store import Create, Update, copy_of, kinds
+from orchestrator.features.delivery.releases.history import KEPT_RELEASES
+from orchestrator.features.findings.storage.backups import restore_findings
 from tests.simulation.control_plane.stacks import OWN, StackWorld
 
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from swarm.v1 import types_pb2 as types
 
+from orchestrator.core.store import kinds
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_served
-from orchestrator.store import kinds
 from orchestrator.wording.releases import changes_of
 from tests.simulation.control_plane.databases import DataWorld, forum, only, service
 from tests.simulation.control_plane.stacks import OWN

@@ -7,10 +7,10 @@ from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import OUTCOME_CONVERGED, OUTCOME_UNSPECIFIED
 
-from orchestrator.controllers.progress import RolloutProgress, measure
+from orchestrator.core.controllers.progress import RolloutProgress, measure
+from orchestrator.core.store import copy_of, features
+from orchestrator.core.store.states import is_serving
 from orchestrator.stacks.model import Stack
-from orchestrator.store import copy_of, features
-from orchestrator.store.states import is_serving
 from tests.simulation.control_plane.health import findings_of
 from tests.simulation.control_plane.pods import PodWorld, pod
 from tests.simulation.control_plane.stacks import version_of

@@ -6,7 +6,7 @@ from copy import deepcopy
 from typing import Any
 
 import pytest
-from swarm.names import STACK_LABEL
+from swarm.basics.names import STACK_LABEL
 from swarm.specs.containers.health import DEFAULT_START_TIMEOUT
 from swarm.specs.services import changed_spec, new_spec
 from swarm.specs.syntax.setting import SettingContext
@@ -14,15 +14,15 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import OUTCOME_CONVERGED, UpdateServiceRequest
 
 from orchestrator.api.services.requests import change_service
-from orchestrator.controllers.moves import begin_moves
-from orchestrator.controllers.progress import measure
-from orchestrator.controllers.rebalancing import Move
-from orchestrator.controllers.stall_reason import stall_reason
+from orchestrator.core.controllers.moves import begin_moves
+from orchestrator.core.controllers.progress import measure
+from orchestrator.core.controllers.rebalancing import Move
+from orchestrator.core.controllers.stall_reason import stall_reason
+from orchestrator.core.queries.update_status import is_paused, was_rolled_back
+from orchestrator.core.services.downtime import downtime_warnings
+from orchestrator.core.services.update_defaults import has_safe_defaults
+from orchestrator.core.store import Update, copy_of
 from orchestrator.docker.service_spec import as_sent_back, updated_spec
-from orchestrator.queries.update_status import is_paused, was_rolled_back
-from orchestrator.services.downtime import downtime_warnings
-from orchestrator.services.update_defaults import has_safe_defaults
-from orchestrator.store import Update, copy_of
 from tests.simulation.control_plane.world import Agent, World
 
 DOMAIN = {"domain": ["shop.test,port=80"]}

@@ -13,12 +13,12 @@ from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 from swarm.v1.inside_pb2 import LookRequest, LookResponse, TaskUsage
 
-from orchestrator.controllers.scaling import CALM, INTERVAL
+from orchestrator.core.controllers.scaling import CALM, INTERVAL
+from orchestrator.core.services.changes import update_service
+from orchestrator.core.store import features
 from orchestrator.manager.autoscaler import Autoscaler
-from orchestrator.services.changes import update_service
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_outcome
-from orchestrator.store import features
 from tests.simulation.control_plane.meters import MeteredAutoscaler, Meters
 from tests.simulation.control_plane.pods import pod
 from tests.simulation.control_plane.test_pods import deployed, release

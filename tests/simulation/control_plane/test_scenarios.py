@@ -7,8 +7,8 @@ from collections import Counter
 from collections.abc import Callable
 
 import pytest
-from swarm.clock import duration
-from swarm.errors import InUse
+from swarm.basics.clock import duration
+from swarm.basics.errors import InUse
 from swarm.v1.types_pb2 import (
     AVAILABILITY_ACTIVE,
     AVAILABILITY_DRAIN,
@@ -39,8 +39,8 @@ from swarm.v1.types_pb2 import (
     UpdateStatus,
 )
 
-from orchestrator.objects.networks import remove_network
-from orchestrator.store import Create, Remove, Update, copy_of, kinds
+from orchestrator.core.objects.networks import remove_network
+from orchestrator.core.store import Create, Remove, Update, copy_of, kinds
 from tests.simulation.control_plane.world import World, service_spec
 
 

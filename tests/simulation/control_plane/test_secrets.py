@@ -6,10 +6,10 @@ from collections.abc import Iterable
 
 import pytest
 
-from orchestrator.controllers import core
-from orchestrator.dispatcher.assignments.needs import Needs
-from orchestrator.services.revisions import KEPT_REVISIONS
-from orchestrator.store import Key, kinds
+from orchestrator.core.controllers import core
+from orchestrator.core.dispatcher.assignments.needs import Needs
+from orchestrator.core.services.revisions import KEPT_REVISIONS
+from orchestrator.core.store import Key, kinds
 from tests.simulation.control_plane.world import World, service_spec
 
 

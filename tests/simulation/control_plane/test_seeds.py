@@ -17,7 +17,7 @@ from swarm.v1.types_pb2 import (
     ServiceSpec,
 )
 
-from orchestrator.store import kinds
+from orchestrator.core.store import kinds
 from tests.simulation.control_plane.world import World, service_spec
 
 SEEDS = (

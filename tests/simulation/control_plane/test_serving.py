@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.controllers.rebalancing import plan_moves
-from orchestrator.store import copy_of, features
-from orchestrator.store.states import is_serving
+from orchestrator.core.controllers.rebalancing import plan_moves
+from orchestrator.core.store import copy_of, features
+from orchestrator.core.store.states import is_serving
 from tests.simulation.control_plane.forecasts import predicted
 from tests.simulation.control_plane.health import findings_of
 from tests.simulation.control_plane.world import World, service_spec

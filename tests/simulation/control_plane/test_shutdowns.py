@@ -16,8 +16,8 @@ from swarm.v1.types_pb2 import (
     ServiceSpec,
 )
 
-from orchestrator.controllers.slots import DRAIN_GRACE_PERIOD
-from orchestrator.store import Update, copy_of
+from orchestrator.core.controllers.slots import DRAIN_GRACE_PERIOD
+from orchestrator.core.store import Update, copy_of
 from tests.simulation.control_plane.test_replacements import fewest
 from tests.simulation.control_plane.world import World, service_spec
 

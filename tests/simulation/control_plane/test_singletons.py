@@ -5,18 +5,18 @@ from __future__ import annotations
 import random
 
 import pytest
-from swarm.errors import FailedPrecondition
-from swarm.leases import CLOCK_ERROR
-from swarm.names import SINGLETON_LABEL
+from swarm.basics.errors import FailedPrecondition
+from swarm.basics.names import SINGLETON_LABEL
+from swarm.specs.scheduling.leases import CLOCK_ERROR
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import UpdateServiceRequest
 
-from orchestrator.controllers import leases
-from orchestrator.controllers.stall_reason import stall_reason
-from orchestrator.queries import singletons
-from orchestrator.services import changes
-from orchestrator.services.canaries import as_canary
-from orchestrator.store import Update, copy_of
+from orchestrator.core.controllers import leases
+from orchestrator.core.controllers.stall_reason import stall_reason
+from orchestrator.core.queries import singletons
+from orchestrator.core.services import changes
+from orchestrator.core.services.canaries import as_canary
+from orchestrator.core.store import Update, copy_of
 from tests.simulation.control_plane.leasing import LeasingWorld
 from tests.simulation.control_plane.pods import PodRules, pod
 from tests.simulation.control_plane.test_jobs import job

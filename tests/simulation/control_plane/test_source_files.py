@@ -7,14 +7,14 @@ import os
 from collections import Counter
 
 import pytest
-from swarm.clock import duration
+from swarm.basics.clock import duration
 from swarm.v1.sources_pb2 import Source
 
-from orchestrator.delivery.sources import budget
-from orchestrator.delivery.sources.repository import Polled
-from orchestrator.delivery.sources.workers import OnLog
-from orchestrator.delivery.sources.workspace import Workspace
-from orchestrator.store import Create, kinds
+from orchestrator.core.store import Create, kinds
+from orchestrator.features.delivery.sources import budget
+from orchestrator.features.delivery.sources.repository import Polled
+from orchestrator.features.delivery.sources.workers import OnLog
+from orchestrator.features.delivery.sources.workspace import Workspace
 from tests.simulation.control_plane.test_requests import RequestWorld
 
 SIZE, NAMES = 64 << 10, "abcdef"

@@ -5,14 +5,14 @@ from __future__ import annotations
 from contextlib import suppress
 
 import pytest
-from swarm.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.types_pb2 import FAILURE_ACTION_PAUSE, MOUNT_TYPE_VOLUME, UPDATE_ORDER_START_FIRST
 
-from orchestrator.delivery.releases import draft, history
-from orchestrator.findings.workloads.services import service_findings
+from orchestrator.core.store import Remove, kinds
+from orchestrator.features.delivery.releases import draft, history
+from orchestrator.features.findings.workloads.services import service_findings
 from orchestrator.stacks.states import has_served, is_finished
-from orchestrator.store import Remove, kinds
 from tests.simulation.control_plane.stacks import FAULTS, StackWorld, shop, version_of
 
 

@@ -8,9 +8,9 @@ from __future__ import annotations
 import pytest
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.consensus import ConsensusStatus
-from orchestrator.findings import Observed, all_findings
-from orchestrator.store import Update, copy_of
+from orchestrator.core.consensus import ConsensusStatus
+from orchestrator.core.store import Update, copy_of
+from orchestrator.features.findings import Observed, all_findings
 from tests.simulation.control_plane.test_seeds import SEEDS
 from tests.simulation.control_plane.world import DOWN_AFTER, World, service_spec
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import random
 
 import pytest
-from swarm.clock import seconds_of
-from swarm.leases import CLOCK_ERROR, LEASE
+from swarm.basics.clock import seconds_of
+from swarm.specs.scheduling.leases import CLOCK_ERROR, LEASE
 from swarm.v1.types_pb2 import (
     AVAILABILITY_ACTIVE,
     AVAILABILITY_DRAIN,
@@ -18,9 +18,9 @@ from swarm.v1.types_pb2 import (
     Volume,
 )
 
-from orchestrator.controllers.volumes import primaries
-from orchestrator.store import Update, copy_of, features
-from orchestrator.store.states import is_live
+from orchestrator.core.controllers.volumes import primaries
+from orchestrator.core.store import Update, copy_of, features
+from orchestrator.core.store.states import is_live
 from tests.simulation.control_plane.copying import CopyingWorld
 
 

@@ -8,8 +8,8 @@ import random
 from contextlib import suppress
 
 import pytest
-from swarm.errors import FailedPrecondition, InUse
-from swarm.names import FRESH_LABEL
+from swarm.basics.errors import FailedPrecondition, InUse
+from swarm.basics.names import FRESH_LABEL
 from swarm.v1.control_pb2 import SetServiceStoppedRequest
 from swarm.v1.types_pb2 import (
     AVAILABILITY_ACTIVE,
@@ -22,13 +22,13 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.api.services.requests import stop_or_start
-from orchestrator.findings.stacks.unfinished import unfinished_findings
-from orchestrator.findings.workloads.services import service_findings
-from orchestrator.identity.membership import require_cluster
-from orchestrator.objects import plain
-from orchestrator.scheduler.volumes.primaries import data_on
-from orchestrator.store import Update, copy_of, kinds
-from orchestrator.store.states import is_live
+from orchestrator.core.identity.membership import require_cluster
+from orchestrator.core.objects import plain
+from orchestrator.core.scheduler.volumes.primaries import data_on
+from orchestrator.core.store import Update, copy_of, kinds
+from orchestrator.core.store.states import is_live
+from orchestrator.features.findings.stacks.unfinished import unfinished_findings
+from orchestrator.features.findings.workloads.services import service_findings
 from tests.simulation.control_plane.world import World, service_spec
 
 NAMES = ("data", "logs", "cache")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from swarm.v1.types_pb2 import AVAILABILITY_DRAIN
 
-from orchestrator.store.states import is_serving
+from orchestrator.core.store.states import is_serving
 from tests.simulation.control_plane.world import World, service_spec
 
 

@@ -15,9 +15,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, cast
 
-from swarm.clock import timestamp
-from swarm.feature_levels import known_to_nodes
-from swarm.ids import id_source
+from swarm.basics.clock import timestamp
+from swarm.basics.ids import id_source
+from swarm.rules.feature_levels import known_to_nodes
 from swarm.v1.store_pb2 import Command, CommandResult
 from swarm.v1.types_pb2 import (
     AVAILABILITY_ACTIVE,
@@ -58,14 +58,13 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.api.services.requests import set_stopped
-from orchestrator.controllers import ControlCore
-from orchestrator.manager.bootstrap import with_defaults
-from orchestrator.objects import plain
-from orchestrator.scheduler.node_cache import SMALL, NodeCache
-from orchestrator.services import changes as services
-from orchestrator.services.edits import with_edits
-from orchestrator.services.references import with_object_ids
-from orchestrator.store import (
+from orchestrator.core.controllers import ControlCore
+from orchestrator.core.objects import plain
+from orchestrator.core.scheduler.node_cache import SMALL, NodeCache
+from orchestrator.core.services import changes as services
+from orchestrator.core.services.edits import with_edits
+from orchestrator.core.services.references import with_object_ids
+from orchestrator.core.store import (
     Change,
     Create,
     Decision,
@@ -78,7 +77,8 @@ from orchestrator.store import (
     features,
     kinds,
 )
-from orchestrator.store.changes import to_action
+from orchestrator.core.store.changes import to_action
+from orchestrator.manager.bootstrap import with_defaults
 from tests.simulation.control_plane.deliveries import Deliveries, NoLoop
 from tests.simulation.control_plane.rules import Rules
 from tests.support.clock import ManualClock

@@ -7,7 +7,7 @@ import contextlib
 import random
 from collections import Counter
 
-from swarm.errors import NotFound, SwarmError, Unavailable
+from swarm.basics.errors import NotFound, SwarmError, Unavailable
 from swarm.v1.image_peers_pb2 import LocateImageRequest
 
 from agent.images.peers.acquisition import Acquisition, RegistryOnly, TooSlow, until_delivered

@@ -8,7 +8,7 @@ import pytest
 from swarm.v1.image_peers_pb2 import LocateImageRequest as Request
 from swarm.v1.types_pb2 import TASK_STATE_RUNNING
 
-from orchestrator.images.tracker import MAX_PULLS, MAX_UPLOADS, OVERDUE
+from orchestrator.core.images.tracker import MAX_PULLS, MAX_UPLOADS, OVERDUE
 from tests.simulation.images.swarm import DIGEST, PULL, TRANSFER, Swarm
 
 pytestmark = pytest.mark.slow

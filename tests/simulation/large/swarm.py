@@ -12,25 +12,25 @@ from dataclasses import dataclass, field
 from types import SimpleNamespace
 
 import grpc
-from swarm.cancellation import cancel_and_wait
-from swarm.errors import SwarmError
-from swarm.ids import id_source
+from swarm.basics.errors import SwarmError
+from swarm.basics.ids import id_source
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.controllers import ControlLoop
-from orchestrator.controllers.progress import TaskCounts
-from orchestrator.dispatcher.dispatcher import Dispatcher
-from orchestrator.dispatcher.leader.hub import LeaderSide
-from orchestrator.dispatcher.leader.slow_nodes import SlowNodes
-from orchestrator.dispatcher.relay.client import RelayClient
-from orchestrator.dispatcher.relay.server import RelayServicer
-from orchestrator.services.changes import create_service
-from orchestrator.store import Create, Store, Transactions
+from orchestrator.core.controllers import ControlLoop
+from orchestrator.core.controllers.progress import TaskCounts
+from orchestrator.core.dispatcher.dispatcher import Dispatcher
+from orchestrator.core.dispatcher.leader.hub import LeaderSide
+from orchestrator.core.dispatcher.leader.slow_nodes import SlowNodes
+from orchestrator.core.dispatcher.relay.client import RelayClient
+from orchestrator.core.dispatcher.relay.server import RelayServicer
+from orchestrator.core.services.changes import create_service
+from orchestrator.core.store import Create, Store, Transactions
 from tests.support.supervision import StrictSupervisor
 from tests.support.virtual_time import PROCESS
 from tests.support.waiting import until
-from tests.unit.orchestrator.dispatcher.managers import Log, View
+from tests.unit.orchestrator.core.dispatcher.managers import Log, View
 
 CALLER = contextvars.ContextVar("caller")  # of a relay
 NOTICED_AFTER = 3.0  # seconds until a manager's kernel ends the connection of a dead host

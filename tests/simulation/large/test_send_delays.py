@@ -2,19 +2,19 @@
 
 import asyncio
 
-from swarm.cancellation import cancel_and_wait
-from swarm.ids import id_source
+from swarm.basics.ids import id_source
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.rpc.call_priority import CallPriority
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.consensus import Leadership
-from orchestrator.dispatcher.dispatcher import Dispatcher
-from orchestrator.dispatcher.sessions.send_queue import MAX_PAUSE
-from orchestrator.store import Create, SetTaskStatus
+from orchestrator.core.consensus import Leadership
+from orchestrator.core.dispatcher.dispatcher import Dispatcher
+from orchestrator.core.dispatcher.sessions.send_queue import MAX_PAUSE
+from orchestrator.core.store import Create, SetTaskStatus
 from tests.support.supervision import StrictSupervisor
 from tests.support.virtual_time import VirtualLoop
-from tests.unit.orchestrator.dispatcher.worlds import BACK, World, task
+from tests.unit.orchestrator.core.dispatcher.worlds import BACK, World, task
 
 NODES = 250
 

@@ -6,12 +6,12 @@ import asyncio
 import os
 
 import pytest
-from swarm.task_causes import is_out_of_service
+from swarm.rules.task_causes import is_out_of_service
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.dispatcher import liveness
-from orchestrator.dispatcher.relay import server
-from orchestrator.store import Update, copy_of
+from orchestrator.core.dispatcher import liveness
+from orchestrator.core.dispatcher.relay import server
+from orchestrator.core.store import Update, copy_of
 from tests.simulation.large.swarm import CALLER, Swarm
 from tests.support.virtual_time import VirtualLoop
 

@@ -15,7 +15,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from swarm.errors import InternalError, Unavailable
+from swarm.basics.errors import InternalError, Unavailable
 
 from agent.network import plane
 from agent.network.bridge import devices as bridge_devices

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
-from swarm.errors import FailedPrecondition, SwarmError
-from swarm.mesh import held_generations, port_of, sending_generation
+from swarm.basics.errors import FailedPrecondition, SwarmError
+from swarm.network.mesh import held_generations, port_of, sending_generation
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalEndpoint

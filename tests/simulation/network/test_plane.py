@@ -11,8 +11,8 @@ from dataclasses import replace
 from unittest.mock import patch
 
 import pytest
-from swarm.errors import InternalError
-from swarm.mesh import Phase, port_of
+from swarm.basics.errors import InternalError
+from swarm.network.mesh import Phase, port_of
 
 from agent.network.mesh.plane import RETRY_INTERVAL
 from tests.simulation.network.node import ENCRYPTED, LOCAL, STANDALONE, TASKS, Node

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from swarm.errors import OutcomeUnknown
+from swarm.basics.errors import OutcomeUnknown
 
-from orchestrator.consensus import Committed
-from orchestrator.raft.engine import Role
-from orchestrator.raft.proposals import Outcome, Proposal
+from orchestrator.core.consensus import Committed
+from orchestrator.core.raft.engine import Role
+from orchestrator.core.raft.proposals import Outcome, Proposal
 from tests.simulation.raft.hosts import Host, RudeCaller
 from tests.support.linearizability import Operation
 

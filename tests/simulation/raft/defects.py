@@ -11,17 +11,17 @@ from contextlib import AbstractContextManager, contextmanager
 from typing import Any
 from unittest import mock
 
-from swarm.errors import Unavailable
+from swarm.basics.errors import Unavailable
 from swarm.v1 import raft_pb2 as pb
 
-from orchestrator.raft import records, snapshots
-from orchestrator.raft.core import Core
-from orchestrator.raft.elections import Elections
-from orchestrator.raft.engine import MemberNode, Role
-from orchestrator.raft.journal import Journal
-from orchestrator.raft.proposals import Proposal
-from orchestrator.raft.replication import Replication
-from orchestrator.raft.snapshots import Snapshot, SnapshotDamaged, SnapshotStore
+from orchestrator.core.raft import records, snapshots
+from orchestrator.core.raft.core import Core
+from orchestrator.core.raft.elections import Elections
+from orchestrator.core.raft.engine import MemberNode, Role
+from orchestrator.core.raft.journal import Journal
+from orchestrator.core.raft.proposals import Proposal
+from orchestrator.core.raft.replication import Replication
+from orchestrator.core.raft.snapshots import Snapshot, SnapshotDamaged, SnapshotStore
 from tests.simulation.raft import more_defects as more
 from tests.simulation.raft.virtual_disk import VirtualDirectory, VirtualFile
 

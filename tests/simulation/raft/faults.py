@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING
 
 from swarm.v1 import raft_pb2 as pb
 
-from orchestrator.consensus import Committed, Member
-from orchestrator.raft import membership
-from orchestrator.raft.proposals import Outcome, Proposal
+from orchestrator.core.consensus import Committed, Member
+from orchestrator.core.raft import membership
+from orchestrator.core.raft.proposals import Outcome, Proposal
 from tests.simulation.raft.hosts import Host
 
 if TYPE_CHECKING:

@@ -12,13 +12,13 @@ from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
-from swarm.errors import OutcomeUnknown, SwarmError
+from swarm.basics.errors import OutcomeUnknown, SwarmError
 from swarm.identity.peers import TlsFiles
 from swarm.rpc.servers import RpcServer
 
-from orchestrator.consensus import Member
-from orchestrator.raft import RaftConfig, RaftNode
-from orchestrator.raft.config import CompactionPolicy
+from orchestrator.core.consensus import Member
+from orchestrator.core.raft import RaftConfig, RaftNode
+from orchestrator.core.raft.config import CompactionPolicy
 from tests.support.json_lines import serve
 
 

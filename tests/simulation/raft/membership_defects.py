@@ -8,9 +8,9 @@ from unittest import mock
 
 from swarm.v1 import raft_pb2 as pb
 
-from orchestrator.consensus import Member
-from orchestrator.raft import membership
-from orchestrator.raft.elections import Elections
+from orchestrator.core.consensus import Member
+from orchestrator.core.raft import membership
+from orchestrator.core.raft.elections import Elections
 
 
 @contextmanager

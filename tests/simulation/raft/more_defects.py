@@ -11,15 +11,15 @@ from unittest import mock
 from pysyncobj import serializer
 from swarm.v1 import raft_pb2 as pb
 
-from orchestrator.consensus import Committed, Member
-from orchestrator.raft import framing, membership
-from orchestrator.raft.core import Core
-from orchestrator.raft.elections import Elections
-from orchestrator.raft.engine import MemberNode
-from orchestrator.raft.journal import Journal
-from orchestrator.raft.proposals import overwritten
-from orchestrator.raft.replication import PeerProgress, Replication
-from orchestrator.raft.snapshots import IncomingSnapshot
+from orchestrator.core.consensus import Committed, Member
+from orchestrator.core.raft import framing, membership
+from orchestrator.core.raft.core import Core
+from orchestrator.core.raft.elections import Elections
+from orchestrator.core.raft.engine import MemberNode
+from orchestrator.core.raft.journal import Journal
+from orchestrator.core.raft.proposals import overwritten
+from orchestrator.core.raft.replication import PeerProgress, Replication
+from orchestrator.core.raft.snapshots import IncomingSnapshot
 
 
 @contextmanager

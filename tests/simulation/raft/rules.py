@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any
 
 from swarm.v1 import raft_pb2 as pb
 
-from orchestrator.raft import membership
-from orchestrator.raft.engine import Role
+from orchestrator.core.raft import membership
+from orchestrator.core.raft.engine import Role
 
 if TYPE_CHECKING:
     from tests.simulation.raft.world import World

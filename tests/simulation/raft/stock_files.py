@@ -10,7 +10,7 @@ import errno
 from types import SimpleNamespace, TracebackType
 from typing import Any
 
-from orchestrator.raft.disk import DiskFull
+from orchestrator.core.raft.disk import DiskFull
 from tests.simulation.raft.virtual_disk import VirtualDirectory, VirtualFile
 
 

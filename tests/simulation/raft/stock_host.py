@@ -19,13 +19,13 @@ import pysyncobj.serializer
 import pysyncobj.syncobj as library
 from pysyncobj import FAIL_REASON, SyncObj, SyncObjConf, replicated
 from pysyncobj.transport import Transport
-from swarm.errors import OutcomeUnknown, SwarmError, Unavailable
+from swarm.basics.errors import OutcomeUnknown, SwarmError, Unavailable
 from swarm.v1 import raft_pb2 as pb
 
-from orchestrator.consensus import Committed, Member
-from orchestrator.raft import membership
-from orchestrator.raft.engine import MemberNode, Role, prepare_library, ticking
-from orchestrator.raft.proposals import Proposal
+from orchestrator.core.consensus import Committed, Member
+from orchestrator.core.raft import membership
+from orchestrator.core.raft.engine import MemberNode, Role, prepare_library, ticking
+from orchestrator.core.raft.proposals import Proposal
 from tests.simulation.raft.hosts import COMPACTION, TIMINGS, Host
 from tests.simulation.raft.network import BOMB, Bytes, VirtualLinks
 from tests.simulation.raft.stock_files import StockFiles

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from swarm.v1 import raft_pb2 as pb
 
-from orchestrator.raft.engine import Role
+from orchestrator.core.raft.engine import Role
 from tests.simulation.raft import world
 from tests.simulation.raft.hosts import TIMINGS, Host
 from tests.simulation.raft.test_scenarios import settled

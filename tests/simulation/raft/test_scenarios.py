@@ -8,14 +8,14 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 import pytest
-from swarm.errors import SwarmError, Unavailable
+from swarm.basics.errors import SwarmError, Unavailable
 from swarm.v1 import raft_pb2 as pb
 
-from orchestrator.consensus import Committed, Member
-from orchestrator.raft import framing, membership, replication
-from orchestrator.raft.config import CompactionPolicy
-from orchestrator.raft.engine import Role
-from orchestrator.raft.proposals import Outcome, Proposal
+from orchestrator.core.consensus import Committed, Member
+from orchestrator.core.raft import framing, membership, replication
+from orchestrator.core.raft.config import CompactionPolicy
+from orchestrator.core.raft.engine import Role
+from orchestrator.core.raft.proposals import Outcome, Proposal
 from tests.simulation.raft import world
 from tests.simulation.raft.hosts import Host
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from orchestrator.raft import adaptive_timeouts
-from orchestrator.raft.engine import Role
+from orchestrator.core.raft import adaptive_timeouts
+from orchestrator.core.raft.engine import Role
 from tests.simulation.raft import world
 from tests.simulation.raft.hosts import TIMINGS, Host
 from tests.simulation.raft.test_scenarios import settled

@@ -12,7 +12,7 @@ import random
 from collections import Counter
 from collections.abc import Callable
 
-from orchestrator.raft.disk import DiskFull
+from orchestrator.core.raft.disk import DiskFull
 
 SECTOR = 512
 
@@ -75,7 +75,7 @@ class _Contents:
 
 
 class VirtualDirectory:
-    """Implements `orchestrator.raft.disk.Directory`."""
+    """Implements `orchestrator.core.raft.disk.Directory`."""
 
     def __init__(self, rng: random.Random) -> None:
         self._rng = rng
@@ -166,7 +166,7 @@ class VirtualDirectory:
 
 
 class VirtualFile:
-    """Implements `orchestrator.raft.disk.StoredFile`."""
+    """Implements `orchestrator.core.raft.disk.StoredFile`."""
 
     def __init__(self, directory: VirtualDirectory, contents: _Contents) -> None:
         self._directory = directory

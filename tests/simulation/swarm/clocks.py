@@ -12,9 +12,9 @@ import random
 from dataclasses import dataclass
 from functools import partial
 
-from swarm.clock import is_ahead, seconds_of
+from swarm.basics.clock import is_ahead, seconds_of
 
-from orchestrator.store import kinds
+from orchestrator.core.store import kinds
 from tests.simulation.swarm import forge
 from tests.simulation.swarm.world import MANAGERS, WORKERS
 

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from unittest import mock
 
-from swarm.errors import InternalError
+from swarm.basics.errors import InternalError
 
 from orchestrator.cli import main
 from tests.simulation.swarm.machines.processes import BlockingProgram

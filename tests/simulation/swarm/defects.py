@@ -10,12 +10,12 @@ from swarm.v1.stacks_pb2 import StackRequest
 
 from orchestrator.api.stacks import image_updates
 from orchestrator.cli.commands.stack import deploy
-from orchestrator.controllers.disruption import Disruptions
-from orchestrator.delivery.releases import crashes
-from orchestrator.delivery.releases.history import History
-from orchestrator.delivery.requests import approval, deploying, rollbacks, states
-from orchestrator.objects import in_use
-from orchestrator.queries.requests import open_rehearsals
+from orchestrator.core.controllers.disruption import Disruptions
+from orchestrator.core.objects import in_use
+from orchestrator.core.queries.requests import open_rehearsals
+from orchestrator.features.delivery.releases import crashes
+from orchestrator.features.delivery.releases.history import History
+from orchestrator.features.delivery.requests import approval, deploying, rollbacks, states
 from tests.simulation.swarm import rules
 
 

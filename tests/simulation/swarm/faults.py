@@ -8,7 +8,7 @@ from contextlib import suppress
 
 from swarm.v1.store_pb2 import Command
 
-from orchestrator.store.changes import from_action, key_of_change
+from orchestrator.core.store.changes import from_action, key_of_change
 
 SHORT, LONG = (1.0, 10.0), (10.0, 90.0)  # seconds
 

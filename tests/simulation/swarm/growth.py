@@ -8,7 +8,7 @@ from collections.abc import Mapping
 
 from google.protobuf.message import Message
 
-from orchestrator.store import kinds
+from orchestrator.core.store import kinds
 from tests.simulation.swarm.machines.system import PRODUCT
 
 COLLECTIONS = (list, tuple, set, frozenset, deque, dict)

@@ -9,10 +9,10 @@ import random
 import shutil
 from functools import partial
 
-from swarm.clock import SystemClock
-from swarm.names import CLUSTER_PORT, ENROLMENT_PORT
+from swarm.basics.clock import SystemClock
+from swarm.basics.names import CLUSTER_PORT, ENROLMENT_PORT
+from swarm.concurrency.supervision import ROUTINE, Supervisor
 from swarm.rpc.servers import RpcServer
-from swarm.supervision import ROUTINE, Supervisor
 from swarm.v1 import node_pb2_grpc
 from swarm.v1.system_pb2_grpc import add_NodeSystemServicer_to_server
 from swarm.v1.traffic_pb2_grpc import add_NodeProxyServicer_to_server

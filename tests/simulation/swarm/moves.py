@@ -9,7 +9,7 @@ import asyncio
 import json
 import shlex
 
-from swarm.clock import seconds_of
+from swarm.basics.clock import seconds_of
 
 from tests.simulation.swarm.faults import Faults, NoSuchCommit
 from tests.simulation.swarm.forge import ADVICE, FILES, ONE_MOMENT, RETURNS, ROWS, STACK, Forge, simulate

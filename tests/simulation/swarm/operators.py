@@ -10,7 +10,7 @@ import math
 import shlex
 from dataclasses import dataclass, replace
 
-from orchestrator.store import kinds
+from orchestrator.core.store import kinds
 from tests.simulation.swarm.commands import Exit
 from tests.simulation.swarm.repository import URL
 from tests.simulation.swarm.shop import BAD, DATABASE_IMAGE, GOOD, STACK, WEB, Build, Database, Files

@@ -7,13 +7,13 @@ import hashlib
 import os
 from dataclasses import dataclass, field
 
-from swarm.errors import InternalError
+from swarm.basics.errors import InternalError
+from swarm.basics.names import CLUSTER_PORT
 from swarm.identity.peers import TlsMaterial
-from swarm.names import CLUSTER_PORT
 
 from orchestrator.client.target import Target
-from orchestrator.delivery.sources import workers
-from orchestrator.delivery.sources.repository import Polled
+from orchestrator.features.delivery.sources import workers
+from orchestrator.features.delivery.sources.repository import Polled
 from tests.simulation.swarm.commands import Command
 
 URL = "https://git.test/shop"

@@ -8,12 +8,12 @@ from __future__ import annotations
 from collections import Counter
 from itertools import pairwise
 
-from swarm.clock import seconds_of
-from swarm.errors import InvalidArgument, OutcomeUnknown, Unavailable
+from swarm.basics.clock import seconds_of
+from swarm.basics.errors import InvalidArgument, OutcomeUnknown, Unavailable
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.store import kinds
+from orchestrator.core.store import kinds
 from tests.simulation.swarm.history import UNFINISHED, Author
 from tests.simulation.swarm.shop import DATABASE, STACK, WEB
 from tests.soak.promises import Promise

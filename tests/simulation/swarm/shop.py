@@ -11,7 +11,7 @@ import asyncio
 import json
 from dataclasses import dataclass, field
 
-from orchestrator.store import kinds
+from orchestrator.core.store import kinds
 
 STACK, WEB, DATABASE, DOMAIN = "shop", "shop_web", "shop_db", "shop.test"
 WEB_PORT, DATABASE_PORT = 8080, 5432

@@ -14,23 +14,23 @@ import traceback
 from contextlib import contextmanager
 from unittest import mock
 
-from swarm.addresses import join_address
-from swarm.clock import SystemClock, duration
+from swarm.basics.clock import SystemClock, duration
+from swarm.basics.ids import id_source
+from swarm.basics.names import CLUSTER_PORT
 from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import Role, TlsFiles
-from swarm.ids import id_source
-from swarm.names import CLUSTER_PORT
+from swarm.network.addresses import join_address
 from swarm.v1 import types_pb2 as types
 
 from agent.node.record import NodeFile, NodeRecord
 from orchestrator.client.target import Target
-from orchestrator.consensus import Member
-from orchestrator.dispatcher.leader import hub
-from orchestrator.identity.authority import RootAuthority, Subject
-from orchestrator.identity.membership import join_changes
+from orchestrator.core.consensus import Member
+from orchestrator.core.dispatcher.leader import hub
+from orchestrator.core.identity.authority import RootAuthority, Subject
+from orchestrator.core.identity.membership import join_changes
+from orchestrator.core.store import Store, merge_changes
 from orchestrator.manager.bootstrap import initialize, read_bootstrap, write_bootstrap
 from orchestrator.manager.options import InitOptions
-from orchestrator.store import Store, merge_changes
 from tests.simulation.swarm.commands import Command, Exit, own_streams
 from tests.simulation.swarm.hosts import LEFT_OUT, Host
 from tests.simulation.swarm.machines.consensus import Log

@@ -6,16 +6,16 @@ import re
 from contextlib import suppress
 from types import SimpleNamespace
 
-from swarm import volume_versions
-from swarm.errors import FailedPrecondition, InUse, NotFound, SwarmError
+from swarm.basics.errors import FailedPrecondition, InUse, NotFound, SwarmError
+from swarm.rules import volume_versions
 from swarm.v1.control_pb2 import MoveServiceRequest, PromoteVolumeRequest
 from swarm.v1.types_pb2 import AVAILABILITY_ACTIVE, AVAILABILITY_DRAIN, NODE_STATE_DOWN
 
 from orchestrator.api.nodes import changes as nodes
 from orchestrator.api.volumes import moves
-from orchestrator.objects import volumes as declarations
-from orchestrator.queries.lookup import find_node
-from orchestrator.store import Update, copy_of, kinds
+from orchestrator.core.objects import volumes as declarations
+from orchestrator.core.queries.lookup import find_node
+from orchestrator.core.store import Update, copy_of, kinds
 from tests.simulation.volumes.hosts import Disk
 from tests.simulation.volumes.world import VolumeWorld
 

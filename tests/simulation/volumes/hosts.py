@@ -7,11 +7,11 @@ import random
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from swarm import volume_versions
-from swarm.clock import timestamp
-from swarm.errors import FailedPrecondition
+from swarm.basics.clock import timestamp
+from swarm.basics.errors import FailedPrecondition
+from swarm.rules import volume_versions
+from swarm.rules.volume_versions import Source
 from swarm.v1.types_pb2 import HeldVolume, NodeDescription, Successor, UsedVolume, Volume
-from swarm.volume_versions import Source
 
 from agent.volumes.copies import About, copied_to
 from agent.volumes.history import History

@@ -5,19 +5,19 @@ from __future__ import annotations
 import copy
 
 import pytest
-from swarm import volume_versions as versions
-from swarm.errors import InUse
-from swarm.reports import INCOMPLETE
+from swarm.basics.errors import InUse
+from swarm.rules import volume_versions as versions
+from swarm.rules.reports import INCOMPLETE
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import PromoteVolumeRequest
 from swarm.v1.stacks_pb2 import Stack
 
 from agent.volumes.copies import About
 from orchestrator.api.volumes.moves import promote
-from orchestrator.dispatcher.leader.nodes import Down, NodeIntent, NodeIntents, Ready
-from orchestrator.objects.volumes import check_dispensable, holders_of, volume_users
-from orchestrator.scheduler.volumes.given import MAX_UNREPORTED, after_report, before_forgetting, give
-from orchestrator.store import Create, Remove, Update, copy_of, features, kinds
+from orchestrator.core.dispatcher.leader.nodes import Down, NodeIntent, NodeIntents, Ready
+from orchestrator.core.objects.volumes import check_dispensable, holders_of, volume_users
+from orchestrator.core.scheduler.volumes.given import MAX_UNREPORTED, after_report, before_forgetting, give
+from orchestrator.core.store import Create, Remove, Update, copy_of, features, kinds
 from tests.simulation.control_plane.world import World
 from tests.simulation.volumes.histories import Operator
 from tests.simulation.volumes.hosts import Disk

@@ -5,14 +5,14 @@ from __future__ import annotations
 import importlib
 
 import pytest
-from swarm import volume_versions
-from swarm import volume_versions as versions
+from swarm.rules import volume_versions
+from swarm.rules import volume_versions as versions
 from swarm.v1.types_pb2 import Term
 
-from orchestrator.objects.volumes import volume_users
-from orchestrator.scheduler.volumes import contents as known_contents
-from orchestrator.scheduler.volumes.admission import Admission
-from orchestrator.scheduler.volumes.writers import OldWriters
+from orchestrator.core.objects.volumes import volume_users
+from orchestrator.core.scheduler.volumes import contents as known_contents
+from orchestrator.core.scheduler.volumes.admission import Admission
+from orchestrator.core.scheduler.volumes.writers import OldWriters
 from tests.simulation.volumes.histories import Operator, live
 from tests.simulation.volumes.world import VolumeWorld
 
@@ -181,7 +181,7 @@ def test_a_second_failure_loses_nothing(story) -> None:
 
 
 DEFECTS = {
-    "no admission": (importlib.import_module("orchestrator.scheduler.step"), "admit", lambda *_: Admission()),
+    "no admission": (importlib.import_module("orchestrator.core.scheduler.step"), "admit", lambda *_: Admission()),
     "no versions": (volume_versions, "compare", lambda *_: volume_versions.Relation.OLDER),
     "no conflicts": (known_contents, "may_conflict", lambda *_: False),
     "no wait": (OldWriters, "why_wait", lambda *_: ""),

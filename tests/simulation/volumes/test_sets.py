@@ -5,8 +5,8 @@ from __future__ import annotations
 import random
 
 import pytest
-from swarm.clock import duration, seconds_of
-from swarm.names import STACK_LABEL
+from swarm.basics.clock import duration, seconds_of
+from swarm.basics.names import STACK_LABEL
 from swarm.specs.scheduling.schedules import show_time
 from swarm.v1.control_pb2 import MoveServiceRequest, PromoteVolumeRequest
 from swarm.v1.overview_pb2 import ForecastRequest
@@ -14,10 +14,10 @@ from swarm.v1.types_pb2 import MOUNT_TYPE_VOLUME, Volume, VolumeCopy
 
 from orchestrator.api.forecasts import scenarios
 from orchestrator.api.volumes import moves
-from orchestrator.findings.storage.volumes import MENTIONED_FOR, volume_findings
-from orchestrator.forecast.report import forecast, summary
-from orchestrator.scheduler.volumes.remedies import volume_named
-from orchestrator.store import Update, copy_of
+from orchestrator.core.scheduler.volumes.remedies import volume_named
+from orchestrator.core.store import Update, copy_of
+from orchestrator.features.findings.storage.volumes import MENTIONED_FOR, volume_findings
+from orchestrator.features.forecast.report import forecast, summary
 from tests.simulation.control_plane.forecasts import managers, predicted
 from tests.simulation.control_plane.world import service_spec
 from tests.simulation.volumes.world import COPY_EVERY, VolumeWorld

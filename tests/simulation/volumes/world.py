@@ -15,10 +15,10 @@ from contextlib import suppress
 from dataclasses import dataclass
 from itertools import count
 
-from swarm import volume_versions
-from swarm.clock import duration, timestamp
-from swarm.errors import Conflict, FailedPrecondition
-from swarm.leases import LEASE
+from swarm.basics.clock import duration, timestamp
+from swarm.basics.errors import Conflict, FailedPrecondition
+from swarm.rules import volume_versions
+from swarm.specs.scheduling.leases import LEASE
 from swarm.v1.store_pb2 import Command, CommandResult
 from swarm.v1.types_pb2 import (
     AVAILABILITY_ACTIVE,
@@ -38,14 +38,14 @@ from swarm.v1.types_pb2 import (
 )
 
 from agent.volumes.copies import About, copied_to
-from orchestrator.controllers.volumes.backups import obstacle
-from orchestrator.dispatcher.leader.nodes import NodeIntents, Ready
-from orchestrator.findings.storage.volumes import volume_findings
-from orchestrator.findings.workloads.services import service_findings
+from orchestrator.core.controllers.volumes.backups import obstacle
+from orchestrator.core.dispatcher.leader.nodes import NodeIntents, Ready
+from orchestrator.core.scheduler.volumes.contents import has_unknown_backups
+from orchestrator.core.store import Create, Store, Update, copy_of, kinds
+from orchestrator.core.store.changes import to_action
+from orchestrator.features.findings.storage.volumes import volume_findings
+from orchestrator.features.findings.workloads.services import service_findings
 from orchestrator.manager.offline import Cut, cut_changes
-from orchestrator.scheduler.volumes.contents import has_unknown_backups
-from orchestrator.store import Create, Store, Update, copy_of, kinds
-from orchestrator.store.changes import to_action
 from tests.simulation.control_plane.deliveries import NoLoop
 from tests.simulation.control_plane.world import DOWN_AFTER, World, service_spec
 from tests.simulation.volumes.hosts import Files, Host

@@ -17,7 +17,7 @@ from pathlib import Path
 from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import Role
 
-from orchestrator.identity.authority import RootAuthority, Subject
+from orchestrator.core.identity.authority import RootAuthority, Subject
 from tests.support.waiting import eventually
 
 

@@ -15,10 +15,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from unittest.mock import AsyncMock
 
-from swarm.errors import NotFound, SwarmError
-from swarm.packing import packed
+from swarm.basics.errors import NotFound, SwarmError
+from swarm.basics.packing import packed
+from swarm.concurrency.supervision import Supervisor
 from swarm.specs.networking.ports import PortKey
-from swarm.supervision import Supervisor
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2 as types

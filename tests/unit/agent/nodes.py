@@ -8,9 +8,9 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from swarm.errors import NodeRemoved
+from swarm.basics.errors import NodeRemoved
+from swarm.concurrency.supervision import Supervisor
 from swarm.identity.peers import Peer, TlsFiles
-from swarm.supervision import Supervisor
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
@@ -27,7 +27,7 @@ from agent.volumes.replication.freezing import Freezer
 from tests.support.waiting import until
 from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of
 from tests.unit.agent.manager_program import LOCKED_MANAGER
-from tests.unit.orchestrator.identity.certificates import WORKER, TestAuthority
+from tests.unit.orchestrator.core.identity.certificates import WORKER, TestAuthority
 
 AUTHORITY = TestAuthority("c1")
 

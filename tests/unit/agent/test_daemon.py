@@ -9,10 +9,10 @@ import random
 from pathlib import Path
 
 import pytest
-from swarm.clock import SystemClock
-from swarm.errors import ResourceExhausted
+from swarm.basics.clock import SystemClock
+from swarm.basics.errors import ResourceExhausted
+from swarm.concurrency.supervision import Supervisor
 from swarm.rpc.servers import RpcServer
-from swarm.supervision import Supervisor
 
 from agent.daemon import Daemon
 from agent.host import mounting

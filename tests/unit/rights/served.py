@@ -8,13 +8,13 @@ from pathlib import Path
 from typing import Any
 
 import grpc
+from swarm.basics.names import MANAGER_TLS_NAME
 from swarm.identity.peers import Role
-from swarm.names import MANAGER_TLS_NAME
 from swarm.rpc.channels import open_channel, open_enrolment_channel, open_local
 from swarm.rpc.servers import RpcServer
 from swarm.v1.audit_pb2 import AuditRecord
 
-from tests.unit.orchestrator.identity.certificates import MANAGER, WORKER, TestAuthority
+from tests.unit.orchestrator.core.identity.certificates import MANAGER, WORKER, TestAuthority
 from tests.unit.rights.world import METHODS
 
 

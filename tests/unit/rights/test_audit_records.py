@@ -19,7 +19,7 @@ NODES = {Role.MANAGER, Role.WORKER}
 READS = re.compile(r"/(Get|List|Check|Find|Resolve|Verify|Try|Exchange|Who)\w*$|/Report(Audit|Event)$")
 CREDENTIAL = re.compile(r"(?<!page_)token|secret$|password|(?<!public_)key$|key_pem|certificate_pem|^code$")
 PUBLIC = {"/swarm.v1.Control/GetSiteAuthority"}  # their responses only sound like credentials
-RECORD_THEMSELVES = {"/swarm.v1.Certificates/Renew"}  # tests/unit/orchestrator/identity/test_rejoins.py checks it
+RECORD_THEMSELVES = {"/swarm.v1.Certificates/Renew"}  # tests/unit/orchestrator/core/identity/test_rejoins.py checks it
 
 
 def hands_out_credential(method: str) -> bool:

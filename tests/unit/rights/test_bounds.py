@@ -9,10 +9,10 @@ from typing import Any
 import grpc
 import pytest
 from google.protobuf import message_factory
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
+from swarm.basics.packing import packed
 from swarm.identity.authorization import ALLOWED
 from swarm.identity.peers import Role
-from swarm.packing import packed
 from swarm.rpc import bounds
 from swarm.specs.syntax.values import MAX_TEXT as MAX_ARGUMENT
 from swarm.v1 import control_pb2 as control

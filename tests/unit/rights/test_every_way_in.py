@@ -14,9 +14,9 @@ from pathlib import Path
 import grpc
 import pytest
 from google.protobuf import message_factory
+from swarm.basics.names import MANAGER_TLS_NAME, NODE_METADATA_KEY
 from swarm.identity.authorization import ALLOWED, ALLOWED_KINDS, allowed
 from swarm.identity.peers import Peer, Role, TlsFiles
-from swarm.names import MANAGER_TLS_NAME, NODE_METADATA_KEY
 from swarm.rpc.channels import open_channel
 from swarm.v1 import control_pb2 as control
 
@@ -25,10 +25,10 @@ from orchestrator.client.target import Target
 from orchestrator.console.contents import Shared, page_at
 from orchestrator.console.layout import SECTIONS
 from orchestrator.console.reading import Managers
-from orchestrator.store import Update, copy_of
+from orchestrator.core.store import Update, copy_of
 from tests import ROOT
 from tests.unit.orchestrator.api.support import CONTEXT
-from tests.unit.orchestrator.identity.certificates import TestAuthority
+from tests.unit.orchestrator.core.identity.certificates import TestAuthority
 from tests.unit.rights.world import FOR_ADMINS, FOR_NO_ROLE, METHODS, NAME, World, running_world, types_within
 
 STRANGERS = (Role.WORKER, Role.SERVER)
@@ -51,8 +51,8 @@ def test_only_one_module_decides_by_the_roles_of_users() -> None:
         "proto/swarm/identity/users.py",
         # These issue and list certificates.
         "orchestrator/api/cluster_calls.py",
-        "orchestrator/identity/authority.py",
-        "orchestrator/identity/certificates.py",
+        "orchestrator/core/identity/authority.py",
+        "orchestrator/core/identity/certificates.py",
     }, "ask swarm.identity.authorization.allowed()"
 
 

@@ -6,20 +6,20 @@ import re
 from typing import Any
 
 import pytest
-from swarm.names import NO_PROXY
-from swarm.reports import FREE_SPACE
+from swarm.basics.names import NO_PROXY
+from swarm.rules.reports import FREE_SPACE
+from swarm.rules.task_causes import cannot_run_proxy
 from swarm.specs.storage.backups import left_behind
-from swarm.task_causes import cannot_run_proxy
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.teams_pb2 import Team
 
-from orchestrator.findings import all_findings
-from orchestrator.findings.teams import member_of, seen_findings
-from orchestrator.scheduler.volumes.primaries import command_to_move
-from orchestrator.store import Snapshot, features
-from orchestrator.store.objects import StoreObject
-from tests.unit.orchestrator.findings.test_findings import NOW, managers, node, service, swarm, task, three
+from orchestrator.core.scheduler.volumes.primaries import command_to_move
+from orchestrator.core.store import Snapshot, features
+from orchestrator.core.store.objects import StoreObject
+from orchestrator.features.findings import all_findings
+from orchestrator.features.findings.teams import member_of, seen_findings
+from tests.unit.orchestrator.features.findings.test_findings import NOW, managers, node, service, swarm, task, three
 
 FORGED = "swarmctl node promote forged"
 FLOATING = "192.0.2.100"

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 from swarm.audit.calls import acting_for, current_call
-from swarm.errors import PermissionDenied, ResourceExhausted
-from swarm.ids import id_source
+from swarm.basics.errors import PermissionDenied, ResourceExhausted
+from swarm.basics.ids import id_source
 from swarm.rpc.large import off_loop
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
@@ -19,15 +19,15 @@ from swarm.v1.teams_pb2 import Team, TeamSpec
 
 from orchestrator.client.session import Session
 from orchestrator.client.target import Target
-from orchestrator.controllers.core import ControlCore
-from orchestrator.delivery.releases import beginning
-from orchestrator.delivery.releases.contents import loaded
-from orchestrator.delivery.releases.options import ReleaseOptions
+from orchestrator.core.controllers.core import ControlCore
+from orchestrator.core.store import Create, Snapshot
+from orchestrator.core.store.threads import LARGE, in_thread
+from orchestrator.core.teams import admission
+from orchestrator.features.delivery.releases import beginning
+from orchestrator.features.delivery.releases.contents import loaded
+from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.stacks.model import CurrentObjects
 from orchestrator.stacks.plan import plan
-from orchestrator.store import Create, Snapshot
-from orchestrator.store.threads import LARGE, in_thread
-from orchestrator.teams import admission
 from tests.bench.stalls import largest_service, service, stack
 from tests.support.effort import at_most_lines
 from tests.support.members import served_to_members

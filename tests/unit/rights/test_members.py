@@ -11,18 +11,18 @@ import grpc
 import pytest
 from google.protobuf import message_factory
 from swarm.audit.methods import describe
+from swarm.basics.names import MANAGER_TLS_NAME
+from swarm.basics.packing import packed
 from swarm.identity.authorization import allowed
 from swarm.identity.peers import Peer, Role, TlsFiles
-from swarm.names import MANAGER_TLS_NAME
-from swarm.packing import packed
 from swarm.rpc.channels import open_channel
 from swarm.v1 import types_pb2 as types
 from swarm.v1.sources_pb2 import SourceSpec
 from swarm.v1.teams_pb2 import Team, TeamSpec
 from swarm.v1.users_pb2 import Credential
 
-from orchestrator.objects.plain import PLAIN
-from orchestrator.store import Create, Remove, Update, copy_of, features, kinds
+from orchestrator.core.objects.plain import PLAIN
+from orchestrator.core.store import Create, Remove, Update, copy_of, features, kinds
 from tests.support.members import member_certificate, with_rights
 from tests.unit.orchestrator.api.support import web
 from tests.unit.rights.world import FOR_ADMINS, METHODS, NAME, World, running_world

@@ -41,14 +41,14 @@ from orchestrator.api.nodes.inside import InsideService
 from orchestrator.api.nodes.proxy import NodeCalls
 from orchestrator.api.nodes.system import SystemService
 from orchestrator.client.target import Endpoint
+from orchestrator.core.store import Create, Update, copy_of
+from orchestrator.core.teams.sight import hides
 from orchestrator.docker_api.apis import LIMITS, api_of_node
 from orchestrator.docker_api.remote import Managers, Node
 from orchestrator.docker_api.tls import TlsListener
-from orchestrator.store import Create, Update, copy_of
-from orchestrator.teams.sight import hides
 from tests.support.members import with_rights
 from tests.unit.orchestrator.api.support import CONTEXT, Api, web
-from tests.unit.orchestrator.identity.certificates import MANAGER, WORKER, TestAuthority
+from tests.unit.orchestrator.core.identity.certificates import MANAGER, WORKER, TestAuthority
 
 NAME = "xx"
 FOR_ADMINS = "ONLY-ADMINS"  # the marker of what viewers must not see

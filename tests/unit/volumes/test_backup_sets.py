@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 
 import pytest
-from swarm.clock import timestamp
+from swarm.basics.clock import timestamp
 from swarm.specs.storage.backup_sets import as_tags, choose, is_one_moment, kept_sets, mixed_moments, set_of, sets_in
 from swarm.v1.control_pb2 import Backup
 from swarm.v1.types_pb2 import BackupPlan, BackupSet

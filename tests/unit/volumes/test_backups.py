@@ -5,17 +5,17 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from swarm.clock import timestamp
-from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.basics.clock import timestamp
+from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.specs.storage.backups import MAX_KEPT, check_plan, credentials, kept, set_keep
 from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import Stack
 
-from orchestrator.controllers.volumes.backups import RETRY, due_at, repository_of
-from orchestrator.findings.storage.backups import LATE, backup_findings
-from orchestrator.objects.backups import check_secret_update
-from orchestrator.objects.plain import PLAIN
-from orchestrator.store import Create, Snapshot, kinds
+from orchestrator.core.controllers.volumes.backups import RETRY, due_at, repository_of
+from orchestrator.core.objects.backups import check_secret_update
+from orchestrator.core.objects.plain import PLAIN
+from orchestrator.core.store import Create, Snapshot, kinds
+from orchestrator.features.findings.storage.backups import LATE, backup_findings
 from tests.unit.orchestrator.api.volumes.test_moves import node, volume, world
 
 DAY = 86400.0

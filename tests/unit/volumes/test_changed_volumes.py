@@ -6,9 +6,9 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from swarm.errors import FailedPrecondition
-from swarm.feature_levels import CHECKED_OPTIONS
-from swarm.names import FRESH_LABEL, STACK_LABEL, superseded_volume
+from swarm.basics.errors import FailedPrecondition
+from swarm.basics.names import FRESH_LABEL, STACK_LABEL, superseded_volume
+from swarm.rules.feature_levels import CHECKED_OPTIONS
 from swarm.specs.storage.volumes import differences
 from swarm.v1.types_pb2 import VolumeSpec
 

@@ -6,16 +6,16 @@ import shutil
 from pathlib import Path
 
 import pytest
-from swarm.errors import FailedPrecondition
-from swarm.names import FRESH_LABEL
+from swarm.basics.errors import FailedPrecondition
+from swarm.basics.names import FRESH_LABEL
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from agent.volumes.store import SwarmHooks
 from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.objects.task_table import MAX_ERROR, Line, task_row
-from orchestrator.scheduler.volumes.primaries import why_missing
-from orchestrator.store import Snapshot, Update
+from orchestrator.core.scheduler.volumes.primaries import why_missing
+from orchestrator.core.store import Snapshot, Update
 from tests.unit.volumes.test_volumes import STANDALONE, Swarm, mounting, swarm
 
 __all__ = ["swarm"]

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.dispatcher.leader.nodes import NodeIntents, Ready
-from orchestrator.findings.storage.volumes import volume_findings
-from orchestrator.store import Create, Snapshot, Update, copy_of
+from orchestrator.core.dispatcher.leader.nodes import NodeIntents, Ready
+from orchestrator.core.store import Create, Snapshot, Update, copy_of
+from orchestrator.features.findings.storage.volumes import volume_findings
 from tests.unit.orchestrator.cli.commands.stack.test_releases import COMPOSE, Swarm, swarm
 
 __all__ = ["swarm"]

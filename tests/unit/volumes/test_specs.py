@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from swarm.errors import InvalidArgument
-from swarm.names import FRESH_LABEL, OWNER_LABEL
+from swarm.basics.errors import InvalidArgument
+from swarm.basics.names import FRESH_LABEL, OWNER_LABEL
 from swarm.specs.storage.volumes import check_volume_mount, check_volume_spec
 from swarm.v1.types_pb2 import Mount, VolumeSpec
 

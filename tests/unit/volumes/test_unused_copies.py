@@ -7,14 +7,14 @@ import shutil
 from pathlib import Path
 
 import pytest
-from swarm.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from agent.volumes.copies import About, write_about
 from agent.volumes.replication.generations import superseded_name
 from agent.volumes.store import SwarmHooks
-from orchestrator.store import Create
+from orchestrator.core.store import Create
 from tests.unit.volumes.test_volumes import STANDALONE, Swarm, swarm
 
 __all__ = ["swarm"]

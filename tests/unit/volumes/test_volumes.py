@@ -16,8 +16,8 @@ from unittest.mock import AsyncMock, Mock, patch
 
 import grpc
 import pytest
-from swarm.clock import SystemClock, timestamp
-from swarm.errors import DeadlineExceeded, InvalidArgument, ResourceExhausted, Unavailable
+from swarm.basics.clock import SystemClock, timestamp
+from swarm.basics.errors import DeadlineExceeded, InvalidArgument, ResourceExhausted, Unavailable
 from swarm.rpc.channels import open_local
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import control_pb2 as control
@@ -35,7 +35,7 @@ from agent.volumes.replication.freezing import Freezer
 from agent.volumes.store import VolumeStore
 from orchestrator.api.listing import MAX_PAGE
 from orchestrator.cli import main
-from orchestrator.store import Create, Update, copy_of
+from orchestrator.core.store import Create, Update, copy_of
 from tests.support.hostile_archives import OUTSIDE, Member, tar
 from tests.unit.agent.fakes import FakeRuntime
 from tests.unit.orchestrator.api.support import ServedApi, web

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from swarm.basics.errors import InvalidArgument
 from swarm.builds.dockerfile.instruction import located
 from swarm.builds.dockerfile.limits import Budget
 from swarm.builds.dockerfile.parsing import read_instructions
 from swarm.builds.dockerfile.reading import Reader, decode
-from swarm.errors import InvalidArgument
 
 from agent.images.build.dockerfile.settings import SETTINGS
 from agent.images.build.dockerfile.state import State

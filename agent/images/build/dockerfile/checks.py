@@ -7,9 +7,9 @@ from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain, islice
 from typing import NamedTuple
 
+from swarm.basics.errors import InvalidArgument
 from swarm.builds.dockerfile.instruction import Instruction, Location, located, quoted
 from swarm.builds.dockerfile.parsing import Dockerfile
-from swarm.errors import InvalidArgument
 
 _MAX_FINDINGS = 100
 _SECRET = re.compile(

@@ -6,9 +6,9 @@ import posixpath
 import re
 from urllib.parse import unquote
 
+from swarm.basics.errors import InvalidArgument
 from swarm.builds import urls
 from swarm.builds.dockerfile.instruction import Instruction, quoted
-from swarm.errors import InvalidArgument
 
 from agent.images.build.dockerfile.running import file_name
 from agent.images.build.dockerfile.state import Scope, State, absolute

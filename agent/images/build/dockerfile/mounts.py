@@ -7,8 +7,8 @@ import posixpath
 import re
 from typing import Literal
 
+from swarm.basics.errors import InvalidArgument
 from swarm.builds.dockerfile.instruction import Instruction, quoted
-from swarm.errors import InvalidArgument
 from swarm.specs.syntax import quantities
 
 from agent.images.build.dockerfile.state import Scope, State, absolute

@@ -7,12 +7,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from swarm.basics.errors import InvalidArgument
 from swarm.builds.dockerfile.expansion import Expander
 from swarm.builds.dockerfile.instruction import Instruction, Location, located, quoted
 from swarm.builds.dockerfile.limits import MAX_STEPS, Budget
 from swarm.builds.dockerfile.parsing import Dockerfile, check_frontend
 from swarm.builds.urls import without_credentials
-from swarm.errors import InvalidArgument
 
 from agent.images.build.dockerfile import platforms
 from agent.images.build.dockerfile.checks import Finding, instruction_findings, run_checks

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import re
 
+from swarm.basics.errors import InvalidArgument
 from swarm.builds.dockerfile.instruction import quoted
-from swarm.errors import InvalidArgument
 
 _ALIASES = {
     "x86_64": "amd64",

@@ -5,8 +5,8 @@ from __future__ import annotations
 import shlex
 from typing import Literal
 
+from swarm.basics.errors import InvalidArgument
 from swarm.builds.dockerfile.instruction import Instruction, quoted
-from swarm.errors import InvalidArgument
 from swarm.host.http_proxy import proxy_variables
 
 from agent.images.build.dockerfile.mounts import plan_mounts

@@ -7,10 +7,10 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
+from swarm.basics.errors import InvalidArgument
 from swarm.builds.dockerfile.instruction import Instruction, quoted
-from swarm.errors import InvalidArgument
-from swarm.signals import parse_signal
 from swarm.specs.syntax import quantities
+from swarm.text.signals import parse_signal
 
 from agent.images.build.dockerfile.state import State, absolute
 

@@ -10,11 +10,11 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from swarm.basics.errors import InvalidArgument
 from swarm.builds.dockerfile.expansion import Expander
 from swarm.builds.dockerfile.instruction import Instruction, Location, located, quoted
 from swarm.builds.dockerfile.limits import MAX_INSTRUCTIONS
 from swarm.builds.dockerfile.parsing import Dockerfile, parse_trigger
-from swarm.errors import InvalidArgument
 from swarm.specs.images.references import parse_image_reference
 
 from agent.images.build.dockerfile import platforms

@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 from urllib.parse import unquote_to_bytes, urlsplit
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 
 from agent.images.build.client import BuildClient
 

@@ -11,8 +11,8 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
+from swarm.basics.errors import InvalidArgument
 from swarm.builds.patterns import clean, follow, is_directory, lstat
-from swarm.errors import InvalidArgument
 from swarm.host.unpacking import Owner
 
 from agent.images.build.files import unpacking

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
+from swarm.basics.errors import InvalidArgument
 from swarm.builds.limits import MAX_DOCKERFILE_BYTES
-from swarm.errors import InvalidArgument
 from swarm.v1.builds_pb2 import BuildOptions
 
 from agent.images.build.files.roots import file_errors, resolve

@@ -19,10 +19,10 @@ from functools import partial
 from pathlib import Path
 from urllib.parse import parse_qsl
 
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, NotFound, ResourceExhausted
 from swarm.builds import urls
 from swarm.builds.patterns import clean, walk
-from swarm.cancellation import cancel_and_wait
-from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, NotFound, ResourceExhausted
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.host.process import Completed, run
 
 from agent.host.disk import MAKE_ROOM, check_room

@@ -6,8 +6,8 @@ import os
 import stat
 from pathlib import Path
 
+from swarm.basics.errors import InvalidArgument
 from swarm.builds.patterns import Ignored, ignore_file_names, read_ignore_file, walk
-from swarm.errors import InvalidArgument
 
 from agent.images.build.files.roots import file_errors, resolve
 from agent.images.build.files.threads import Checkpoint, in_thread

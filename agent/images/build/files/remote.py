@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 from urllib.parse import quote, urljoin, urlsplit
 
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, NotFound, ResourceExhausted
 from swarm.builds import urls
 from swarm.builds.limits import MAX_CONTEXT_BYTES
-from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, NotFound, ResourceExhausted
 
 from agent.host.disk import check_room
 from agent.images import confined

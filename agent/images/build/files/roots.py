@@ -6,8 +6,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
+from swarm.basics.errors import FailedPrecondition, ResourceExhausted, is_host_exhausted
 from swarm.builds.patterns import follow
-from swarm.errors import FailedPrecondition, ResourceExhausted, is_host_exhausted
 
 from agent.host.disk import disk_error
 

@@ -10,9 +10,9 @@ from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
 
+from swarm.basics.errors import NotFound
 from swarm.builds import patterns
 from swarm.builds.patterns import Entry, PatternList
-from swarm.errors import NotFound
 
 from agent.images.build.graph import Context, Copy, Download, Selection, Text, Tree
 

@@ -21,8 +21,8 @@ from functools import partial
 from pathlib import Path
 from typing import IO, Any
 
+from swarm.basics.errors import InvalidArgument
 from swarm.builds.patterns import clean, follow
-from swarm.errors import InvalidArgument
 from swarm.host.operations import Values, main
 from swarm.host.unpacking import Owner
 

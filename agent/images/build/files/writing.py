@@ -15,8 +15,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
+from swarm.basics.errors import FailedPrecondition
 from swarm.builds.patterns import lstat
-from swarm.errors import FailedPrecondition
 from swarm.host.unpacking import Owner
 
 from agent.host.disk import check_room

@@ -15,8 +15,8 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from pathlib import Path
 
-from swarm.cancellation import run_shielded
-from swarm.errors import DeadlineExceeded, InternalError, ResourceExhausted
+from swarm.basics.errors import DeadlineExceeded, InternalError, ResourceExhausted
+from swarm.concurrency.cancellation import run_shielded
 from swarm.host import oom
 from swarm.host.process import kill_group
 

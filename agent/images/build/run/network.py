@@ -19,8 +19,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from functools import partial
 from pathlib import Path
 
-from swarm import names
-from swarm.errors import InternalError, ResourceExhausted
+from swarm.basics import names
+from swarm.basics.errors import InternalError, ResourceExhausted
 from swarm.v1.types_pb2 import Egress
 
 from agent.network.container import interfaces

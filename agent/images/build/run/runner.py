@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 
-from swarm.errors import FailedPrecondition, InternalError, InvalidArgument, PermissionDenied
+from swarm.basics.errors import FailedPrecondition, InternalError, InvalidArgument, PermissionDenied
 from swarm.host.labs import proxy_in_lab
 from swarm.v1.types_pb2 import DnsConfig
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from pathlib import Path
 
-from swarm.errors import InvalidArgument
-from swarm.names import HOST_GATEWAY, RAW_SOCKETS
+from swarm.basics.errors import InvalidArgument
+from swarm.basics.names import HOST_GATEWAY, RAW_SOCKETS
 from swarm.specs.containers.settings import check_ulimit
 from swarm.specs.syntax import fields
 from swarm.v1.builds_pb2 import BuildOptions

@@ -12,8 +12,8 @@ from contextlib import contextmanager, suppress
 from typing import Any
 
 from google.protobuf.message import DecodeError
-from swarm.cancellation import cancel_and_wait
-from swarm.errors import DeadlineExceeded, InvalidArgument, Unavailable
+from swarm.basics.errors import DeadlineExceeded, InvalidArgument, Unavailable
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.v1.builds_pb2 import BuildInput, BuildOutput
 
 TIMEOUT = 300.0  # seconds for the client to send or read one message; it may wait for a pipe or a password

@@ -18,7 +18,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
-from swarm.cancellation import run_shielded
+from swarm.concurrency.cancellation import run_shielded
 
 from agent.host.boot import kernel_boot_id
 from agent.host.disk import disk_error, remove_tree

@@ -12,9 +12,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from swarm.basics.errors import InvalidArgument, ResourceExhausted
 from swarm.builds.fingerprints import by_directory, fingerprint, serialized
 from swarm.builds.limits import MAX_CONTEXT_BYTES
-from swarm.errors import InvalidArgument, ResourceExhausted
 from swarm.v1.builds_pb2 import FileEntry, FileList
 
 _TYPES = (stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK, stat.S_IFIFO)

@@ -8,9 +8,9 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
+from swarm.basics.errors import DeadlineExceeded, InvalidArgument, Unavailable
 from swarm.builds.limits import MAX_SECRET_BYTES
-from swarm.cancellation import run_shielded
-from swarm.errors import DeadlineExceeded, InvalidArgument, Unavailable
+from swarm.concurrency.cancellation import run_shielded
 from swarm.specs.images.registries import registry_name
 from swarm.v1.builds_pb2 import BuildOptions, BuildOutput, ListFiles, ReadFiles
 from swarm.v1.types_pb2 import LoginSpec

@@ -8,8 +8,8 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
-from swarm.cancellation import cancel_and_wait
-from swarm.errors import SwarmError
+from swarm.basics.errors import SwarmError
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.v1.builds_pb2 import BuildOutput
 
 from agent.images.build.transfer.conversation import Channel, Conversation

@@ -15,13 +15,13 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from swarm.clock import Clock
-from swarm.copy_comparisons import MAX_KEPT
-from swarm.errors import InternalError, InvalidArgument, Unavailable
+from swarm.basics.clock import Clock
+from swarm.basics.errors import InternalError, InvalidArgument, Unavailable
+from swarm.basics.names import DIFFERING_LABEL
 from swarm.host import durable
 from swarm.host.paths import exists
 from swarm.host.threads import in_own_thread
-from swarm.names import DIFFERING_LABEL
+from swarm.rules.copy_comparisons import MAX_KEPT
 from swarm.v1.copies_pb2 import ChecksumRequest, ChecksumResponse, ComparisonRecord, UpdateComparisonRequest
 
 from agent.host.disk import disk_error

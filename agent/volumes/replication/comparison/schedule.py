@@ -15,12 +15,12 @@ from functools import partial
 from typing import TYPE_CHECKING, Protocol
 from weakref import WeakKeyDictionary
 
-from swarm.cancellation import raise_if_cancelled
-from swarm.clock import Clock, seconds_of
-from swarm.errors import InUse, NotFound, SwarmError
-from swarm.pulse import Pulse
+from swarm.basics.clock import Clock, seconds_of
+from swarm.basics.errors import InUse, NotFound, SwarmError
+from swarm.concurrency.cancellation import raise_if_cancelled
+from swarm.concurrency.pulse import Pulse
+from swarm.rules.volume_versions import contains, is_left_behind
 from swarm.v1.types_pb2 import HeldVolume, Volume
-from swarm.volume_versions import contains, is_left_behind
 
 from agent.volumes.copies import About, copied_to
 from agent.volumes.store import VolumeStore

@@ -27,10 +27,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import grpc
-from swarm.clock import Clock, seconds_of, timestamp
-from swarm.errors import InternalError, from_rpc
+from swarm.basics.clock import Clock, seconds_of, timestamp
+from swarm.basics.errors import InternalError, from_rpc
+from swarm.concurrency.task_groups import first_failure
 from swarm.host.threads import in_own_thread
-from swarm.rpc.task_groups import first_failure
 from swarm.v1.copies_pb2 import ChecksumRequest, ComparisonRecord, FilePiece, UpdateComparisonRequest
 from swarm.v1.copies_pb2_grpc import NodeCopiesStub
 

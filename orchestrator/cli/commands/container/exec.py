@@ -119,7 +119,7 @@ def _run_session(
     context: typer.Context, opening: inside.Opening, *, tty: bool, keys: str, detached: bool = False, node: str = ""
 ) -> int:
     """Runs a session on this terminal. Returns the exit code."""
-    from swarm.errors import InvalidArgument
+    from swarm.basics.errors import InvalidArgument
     from swarm.v1 import inside_pb2 as inside
 
     from orchestrator.cli.interactive import terminal

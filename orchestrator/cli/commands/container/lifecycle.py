@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 from google.protobuf.duration_pb2 import Duration
-from swarm.errors import InvalidArgument, NoSuchContainer
+from swarm.basics.errors import InvalidArgument, NoSuchContainer
 from swarm.specs.syntax.setting import Given
 from swarm.v1 import containers_pb2 as containers
 

@@ -9,9 +9,9 @@ from dataclasses import dataclass
 from typing import Annotated, Any
 
 import typer
-from swarm.addresses import join_address
-from swarm.errors import InvalidArgument, NotFound, PermissionDenied, SwarmError, is_unknown_method
-from swarm.feature_levels import DOCKER_FILTERS
+from swarm.basics.errors import InvalidArgument, NotFound, PermissionDenied, SwarmError, is_unknown_method
+from swarm.network.addresses import join_address
+from swarm.rules.feature_levels import DOCKER_FILTERS
 from swarm.v1 import containers_pb2 as containers
 
 from orchestrator.cli.container_host import CALL_TIMEOUT, ContainerHost

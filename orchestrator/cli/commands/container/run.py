@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Annotated
 
 import typer
-from swarm.errors import AlreadyExists, CommandNotExecutable, CommandNotFound, NotFound, SwarmError
+from swarm.basics.errors import AlreadyExists, CommandNotExecutable, CommandNotFound, NotFound, SwarmError
 from swarm.specs.syntax.setting import Given
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import node_pb2 as node

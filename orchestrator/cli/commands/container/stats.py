@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated
 
 import typer
-from swarm.errors import SwarmError
+from swarm.basics.errors import SwarmError
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import inside_pb2 as inside
 

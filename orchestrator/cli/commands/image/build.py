@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Annotated
 
 import typer
+from swarm.basics.errors import InvalidArgument
 from swarm.builds.limits import MAX_DOCKERFILE_BYTES
-from swarm.errors import InvalidArgument
 from swarm.specs.images.references import parse_image_reference
 from swarm.specs.syntax.fields import environment, labels
 from swarm.specs.syntax.quantities import byte_count

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Annotated, Any, BinaryIO
 
 import typer
-from swarm.errors import InvalidArgument, NotFound
+from swarm.basics.errors import InvalidArgument, NotFound
 from swarm.specs.images.registries import PUBLIC_REGISTRY
 from swarm.v1 import node_pb2 as node
 

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from typing import Annotated
 
 import typer
-from swarm.errors import AlreadyExists, InvalidArgument, NotFound
-from swarm.packing import packed, unpacked
+from swarm.basics.errors import AlreadyExists, InvalidArgument, NotFound
+from swarm.basics.packing import packed, unpacked
 from swarm.specs.images.registries import PUBLIC_REGISTRY, registry_name
 from swarm.v1 import control_pb2 as control
 from swarm.v1.types_pb2 import LoginSpec

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from swarm.errors import FailedPrecondition, NotFound, Unavailable
-from swarm.feature_levels import FINISH_UPGRADE, OWN_IMAGES
+from swarm.basics.errors import FailedPrecondition, NotFound, Unavailable
+from swarm.rules.feature_levels import FINISH_UPGRADE, OWN_IMAGES
 from swarm.specs.images.references import is_bare_id, swarm_name
 from swarm.v1 import image_catalog_pb2 as catalog
 

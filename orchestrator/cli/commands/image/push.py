@@ -10,7 +10,7 @@ from functools import cache, partial
 from typing import TYPE_CHECKING, Annotated
 
 import typer
-from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarm.specs.images.references import parse_image_reference, swarm_name
 from swarm.specs.images.registries import PUBLIC_REGISTRY
 from swarm.v1 import node_pb2 as node
@@ -167,7 +167,7 @@ def _cannot_publish(client: Session) -> FailedPrecondition:
 
 def _has_hub_login(client: Session, reference: str) -> bool:
     """Whether the user or the swarm is logged in to Docker Hub, where names such as `ann/web` then belong."""
-    from swarm.errors import SwarmError
+    from swarm.basics.errors import SwarmError
     from swarm.v1.types_pb2 import Login
 
     from orchestrator.cli.images.credentials import own_login

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Annotated
 
 import typer
-from swarm.clock import seconds_of
+from swarm.basics.clock import seconds_of
 from swarm.specs.syntax import quantities
 from swarm.v1.overview_pb2 import Forecast, ForecastRequest, Maintenance, MaintenanceRequest
 

@@ -8,7 +8,7 @@ from functools import partial
 from typing import Annotated
 
 import typer
-from swarm.errors import FailedPrecondition, InvalidArgument, PermissionDenied
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, PermissionDenied
 from swarm.v1.control_pb2 import RebalanceServicesRequest
 from swarm.v1.overview_pb2 import Forecast, ForecastRequest
 

@@ -8,9 +8,9 @@ from functools import partial
 from typing import Annotated
 
 import typer
-from swarm.advice import node_word, swarmctl
-from swarm.errors import InvalidArgument, NotFound, PermissionDenied
-from swarm.names import some_of
+from swarm.basics.errors import InvalidArgument, NotFound, PermissionDenied
+from swarm.basics.names import some_of
+from swarm.text.advice import node_word, swarmctl
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import RemoveNodeRequest
 from swarm.v1.overview_pb2 import ForecastRequest, Shortage

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Annotated
 
 import typer
-from swarm.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition
 from swarm.v1 import control_pb2 as control
 
 from orchestrator.cli.formatting import output

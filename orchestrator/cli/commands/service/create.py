@@ -6,7 +6,7 @@ from itertools import count
 from typing import Annotated
 
 import typer
-from swarm.errors import AlreadyExists
+from swarm.basics.errors import AlreadyExists
 from swarm.specs.services import flags, new_spec
 from swarm.specs.syntax.setting import Given
 from swarm.v1 import control_pb2 as control

@@ -9,11 +9,11 @@ from dataclasses import asdict, dataclass, replace
 from typing import Annotated
 
 import typer
-from swarm.clock import rfc3339_fixed
-from swarm.errors import Unavailable
-from swarm.escaping import visible, visible_output
-from swarm.log_lines import Line, Source, grep_filter
+from swarm.basics.clock import rfc3339_fixed
+from swarm.basics.errors import Unavailable
+from swarm.rules.log_lines import Line, Source, grep_filter
 from swarm.specs.syntax.quantities import count
+from swarm.text.escaping import visible, visible_output
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2
 

@@ -9,10 +9,10 @@ from dataclasses import dataclass
 from typing import Annotated
 
 import typer
-from swarm.clock import seconds_of
-from swarm.copy_comparisons import differing_files, file_count, kept_volumes, where_kept
-from swarm.errors import Conflict, DeadlineExceeded, FailedPrecondition, InvalidArgument, SwarmError
-from swarm.names import task_name
+from swarm.basics.clock import seconds_of
+from swarm.basics.errors import Conflict, DeadlineExceeded, FailedPrecondition, InvalidArgument, SwarmError
+from swarm.basics.names import task_name
+from swarm.rules.copy_comparisons import differing_files, file_count, kept_volumes, where_kept
 from swarm.specs.scheduling.modes import mode_name
 from swarm.specs.storage.volumes import binds
 from swarm.specs.syntax.quantities import byte_count

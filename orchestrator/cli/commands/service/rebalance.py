@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from typing import Annotated
 
 import typer
-from swarm.errors import FailedPrecondition
-from swarm.names import task_name
+from swarm.basics.errors import FailedPrecondition
+from swarm.basics.names import task_name
 from swarm.v1 import control_pb2 as control
 
 from orchestrator.cli import completion

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Annotated
 
 import typer
-from swarm.errors import NotFound
+from swarm.basics.errors import NotFound
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 

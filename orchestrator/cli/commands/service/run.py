@@ -42,7 +42,7 @@ def run(
 
     The service needs no running task. Flags come before SERVICE. The exit code is the command's.
     """
-    from swarm.errors import InvalidArgument
+    from swarm.basics.errors import InvalidArgument
     from swarm.specs.syntax.values import Words
     from swarm.v1.control_pb2 import CreateOneOffRequest
     from swarm.v1.types_pb2 import OneOff

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from typing import Annotated
 
 import typer
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.specs.scheduling.modes import set_mode, set_replicas
 from swarm.specs.syntax.quantities import count
 from swarm.v1 import control_pb2 as control

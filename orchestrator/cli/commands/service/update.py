@@ -9,7 +9,7 @@ from functools import cache
 from typing import Annotated
 
 import typer
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.specs.scheduling.modes import MAX_REPLICAS
 from swarm.specs.services import changed_spec, flags
 from swarm.specs.syntax.setting import Given, SettingContext

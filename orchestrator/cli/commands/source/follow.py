@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from typing import Annotated
 
 import typer
-from swarm.clock import seconds_of
-from swarm.errors import InvalidArgument
+from swarm.basics.clock import seconds_of
+from swarm.basics.errors import InvalidArgument
 from swarm.specs.syntax.fields import assignments, labels
 from swarm.specs.syntax.quantities import byte_count, duration
 from swarm.v1 import control_pb2 as control

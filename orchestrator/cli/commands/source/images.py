@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Annotated
 
 import typer
-from swarm.errors import InvalidArgument, NotFound
+from swarm.basics.errors import InvalidArgument, NotFound
 from swarm.specs.syntax.quantities import duration
 from swarm.v1.control_pb2 import RemoveRequest
 from swarm.v1.sources_pb2 import ImagePolicy, SourceSpec

@@ -12,9 +12,9 @@ from contextlib import suppress
 from typing import Annotated
 
 import typer
-from swarm.errors import DeadlineExceeded, FailedPrecondition, NotFound
-from swarm.feature_levels import RESTORED_LABEL
-from swarm.names import some_of
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, NotFound
+from swarm.basics.names import some_of
+from swarm.rules.feature_levels import RESTORED_LABEL
 from swarm.specs.https.console import ENABLE, WEBHOOKS_PATH
 from swarm.v1 import control_pb2 as control
 from swarm.v1.sources_pb2 import Source, SourceDeployment, SourceSpec

@@ -10,7 +10,7 @@ from typing import Annotated
 from urllib.parse import unquote
 
 import typer
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.v1.sources_pb2 import SourceSpec
 
 from orchestrator.cli.flags.text_files import read_text

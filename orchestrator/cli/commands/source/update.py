@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Annotated
 
 import typer
-from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.specs.syntax.fields import assignments
 from swarm.specs.syntax.quantities import byte_count, duration
 from swarm.v1.sources_pb2 import SourceSpec

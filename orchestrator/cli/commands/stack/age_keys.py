@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, PermissionDenied
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound, PermissionDenied
 from swarm.v1.teams_pb2 import DecryptDataKeyRequest
 
 from orchestrator.cli.flags.text_files import read_text, read_text_if_there

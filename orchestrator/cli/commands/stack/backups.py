@@ -9,13 +9,13 @@ from typing import Annotated
 
 import typer
 from google.protobuf.timestamp_pb2 import Timestamp
-from swarm.advice import swarmctl
-from swarm.errors import Conflict, FailedPrecondition, NotFound, kind_named
-from swarm.feature_levels import BACKUP_SETS, FINISH_UPGRADE
-from swarm.names import some_of
+from swarm.basics.errors import Conflict, FailedPrecondition, NotFound, kind_named
+from swarm.basics.names import some_of
+from swarm.rules.feature_levels import BACKUP_SETS, FINISH_UPGRADE
 from swarm.specs.scheduling.modes import is_job
 from swarm.specs.storage.backup_sets import Found, Listed, choose, sets_in
 from swarm.specs.storage.backups import SCHEDULE
+from swarm.text.advice import swarmctl
 from swarm.v1 import control_pb2 as control
 from swarm.v1.stacks_pb2 import StackRestore
 from swarm.v1.types_pb2 import Volume

@@ -5,9 +5,9 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+from swarm.basics.errors import InvalidArgument, NotFound
 from swarm.builds.limits import MAX_SECRET_BYTES
 from swarm.builds.urls import is_url
-from swarm.errors import InvalidArgument, NotFound
 from swarm.v1.builds_pb2 import BuildOptions
 
 from orchestrator.cli.builds.flags import network_mode

@@ -9,8 +9,16 @@ from dataclasses import dataclass, replace
 from typing import Annotated
 
 import typer
-from swarm.errors import AlreadyExists, DeadlineExceeded, InvalidArgument, NotFound, SwarmError, Unavailable, kind_named
-from swarm.names import CLONE_LABEL
+from swarm.basics.errors import (
+    AlreadyExists,
+    DeadlineExceeded,
+    InvalidArgument,
+    NotFound,
+    SwarmError,
+    Unavailable,
+    kind_named,
+)
+from swarm.basics.names import CLONE_LABEL
 from swarm.specs.containers.task_parts import image_users
 from swarm.specs.images.references import parse_image_reference
 from swarm.specs.scheduling.schedules import next_firing

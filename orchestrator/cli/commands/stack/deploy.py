@@ -8,9 +8,9 @@ from functools import partial
 from typing import Annotated
 
 import typer
-from swarm.errors import AlreadyExists, FailedPrecondition
-from swarm.feature_levels import CLONES, FINISH_UPGRADE, JOINED_COMMANDS, KEPT_REPLICAS, REQUESTS, has_defaults
-from swarm.names import CLONE_LABEL, DATABASE_LABEL
+from swarm.basics.errors import AlreadyExists, FailedPrecondition
+from swarm.basics.names import CLONE_LABEL, DATABASE_LABEL
+from swarm.rules.feature_levels import CLONES, FINISH_UPGRADE, JOINED_COMMANDS, KEPT_REPLICAS, REQUESTS, has_defaults
 from swarm.specs.storage.writers import written_data
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types

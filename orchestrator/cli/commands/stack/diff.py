@@ -7,11 +7,11 @@ from dataclasses import dataclass, replace
 from typing import Annotated, Any
 
 import typer
-from swarm.errors import PermissionDenied
-from swarm.escaping import visible
-from swarm.feature_levels import KEPT_REPLICAS, REQUESTS, STACK_RELEASES, has_defaults
-from swarm.names import CLONE_LABEL
-from swarm.packing import unpacked
+from swarm.basics.errors import PermissionDenied
+from swarm.basics.names import CLONE_LABEL
+from swarm.basics.packing import unpacked
+from swarm.rules.feature_levels import KEPT_REPLICAS, REQUESTS, STACK_RELEASES, has_defaults
+from swarm.text.escaping import visible
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import stacks_pb2 as stacks
 

@@ -11,7 +11,7 @@ from typing import Annotated, Any
 from urllib.parse import urlsplit
 
 import typer
-from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, SwarmError, Unavailable
+from swarm.basics.errors import AlreadyExists, FailedPrecondition, InvalidArgument, SwarmError, Unavailable
 from swarm.host.tls import client_context
 from swarm.http import client as http
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 
 import typer
-from swarm.escaping import visible
+from swarm.text.escaping import visible
 from swarm.v1 import control_pb2 as control
 
 from orchestrator.cli.invocation import Managers

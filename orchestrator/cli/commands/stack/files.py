@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Annotated, Any
 
 import typer
-from swarm.errors import InvalidArgument, SwarmError
+from swarm.basics.errors import InvalidArgument, SwarmError
 
 from orchestrator.cli.commands.stack.age_keys import DataKeys
 from orchestrator.cli.commands.stack.mounted import read_deployed, user_files

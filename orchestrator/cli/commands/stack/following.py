@@ -8,8 +8,8 @@ from collections.abc import Callable
 from contextlib import suppress
 
 import typer
-from swarm.errors import DeadlineExceeded, NotFound, SwarmError, Unavailable, kind_named
-from swarm.names import some_of
+from swarm.basics.errors import DeadlineExceeded, NotFound, SwarmError, Unavailable, kind_named
+from swarm.basics.names import some_of
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types

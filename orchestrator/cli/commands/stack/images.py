@@ -9,8 +9,8 @@ from hashlib import sha256
 from itertools import zip_longest
 from typing import TYPE_CHECKING, NamedTuple
 
-from swarm.errors import FailedPrecondition, NotFound
-from swarm.feature_levels import DEPLOYMENT_HINTS, OWN_IMAGES, PRODUCTION_FIRST, has_defaults
+from swarm.basics.errors import FailedPrecondition, NotFound
+from swarm.rules.feature_levels import DEPLOYMENT_HINTS, OWN_IMAGES, PRODUCTION_FIRST, has_defaults
 from swarm.specs.containers.task_parts import image_users
 from swarm.specs.https.routes import needs_default_port
 from swarm.specs.images.references import parse_image_reference

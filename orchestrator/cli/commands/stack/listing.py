@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from typing import Annotated
 
 import typer
-from swarm.errors import NotFound
-from swarm.names import STACK_LABEL
+from swarm.basics.errors import NotFound
+from swarm.basics.names import STACK_LABEL
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 

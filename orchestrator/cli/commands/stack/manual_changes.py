@@ -11,8 +11,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from copy import deepcopy
 
-from swarm.errors import NotFound, PermissionDenied
-from swarm.feature_levels import STACK_RELEASES
+from swarm.basics.errors import NotFound, PermissionDenied
+from swarm.rules.feature_levels import STACK_RELEASES
 from swarm.specs.containers.secret_variables import secrets_of
 from swarm.specs.containers.task_parts import configs_of, containers_of, image_users
 from swarm.v1 import control_pb2 as control

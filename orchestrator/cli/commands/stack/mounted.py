@@ -7,11 +7,11 @@ import os
 from collections.abc import Collection, Iterator
 from pathlib import Path
 
+from swarm.basics.errors import InvalidArgument, MissingInput
+from swarm.basics.names import STACK_LABEL
 from swarm.builds.dockerfile.parsing import parse
 from swarm.builds.limits import MAX_DOCKERFILE_BYTES
 from swarm.builds.patterns import Ignored
-from swarm.errors import InvalidArgument, MissingInput
-from swarm.names import STACK_LABEL
 from swarm.specs.containers.files import MAX_UNPACKED_BYTES
 
 from orchestrator.cli.builds.inputs import context_directory, find_dockerfile, read_limited

@@ -8,9 +8,9 @@ from dataclasses import dataclass
 from typing import Annotated
 
 import typer
-from swarm.errors import FailedPrecondition, NotFound
-from swarm.feature_levels import FINISH_UPGRADE, RELEASE_RULES, REQUESTS, STACK_RELEASES
-from swarm.names import some_of
+from swarm.basics.errors import FailedPrecondition, NotFound
+from swarm.basics.names import some_of
+from swarm.rules.feature_levels import FINISH_UPGRADE, RELEASE_RULES, REQUESTS, STACK_RELEASES
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import stacks_pb2 as stacks
 

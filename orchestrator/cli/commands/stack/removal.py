@@ -6,8 +6,8 @@ import time
 from typing import Annotated
 
 import typer
-from swarm.errors import DeadlineExceeded
-from swarm.feature_levels import CLONES
+from swarm.basics.errors import DeadlineExceeded
+from swarm.rules.feature_levels import CLONES
 
 from orchestrator.cli.commands.stack.clones import stored_stack
 from orchestrator.cli.formatting import output

@@ -8,8 +8,8 @@ from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 
 import typer
-from swarm.errors import OutcomeUnknown, SwarmError
-from swarm.feature_levels import STACK_RELEASES
+from swarm.basics.errors import OutcomeUnknown, SwarmError
+from swarm.rules.feature_levels import STACK_RELEASES
 from swarm.v1 import control_pb2 as control
 from swarm.v1.stacks_pb2 import Pruning, ReleaseLogin
 from swarm.v1.types_pb2 import LoginSpec

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from typing import Annotated
 
 import typer
-from swarm.errors import InvalidArgument
-from swarm.names import some_of
+from swarm.basics.errors import InvalidArgument
+from swarm.basics.names import some_of
 from swarm.v1 import control_pb2 as control
 
 from orchestrator.cli.flags.swarm_settings import ClusterFlags, change_cluster

@@ -10,11 +10,11 @@ from pathlib import Path
 from typing import Annotated
 
 import typer
-from swarm.clock import rfc3339
-from swarm.errors import AlreadyExists, InvalidArgument, SwarmError
+from swarm.basics.clock import rfc3339
+from swarm.basics.errors import AlreadyExists, InvalidArgument, SwarmError
+from swarm.basics.names import CLUSTER_PORT
 from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import TlsFiles
-from swarm.names import CLUSTER_PORT
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 

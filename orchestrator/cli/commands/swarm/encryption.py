@@ -7,9 +7,9 @@ from collections.abc import Callable
 from typing import Annotated
 
 import typer
-from swarm.errors import DeadlineExceeded, FailedPrecondition
-from swarm.mesh import WIREGUARD_OVERHEAD, Phase, phase_of
-from swarm.names import VXLAN_PORT, WIREGUARD_PORTS, some_of
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition
+from swarm.basics.names import VXLAN_PORT, WIREGUARD_PORTS, some_of
+from swarm.network.mesh import WIREGUARD_OVERHEAD, Phase, phase_of
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 

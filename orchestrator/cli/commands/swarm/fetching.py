@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from swarm.errors import InvalidArgument, NotFound
+from swarm.basics.errors import InvalidArgument, NotFound
 from swarm.host.restic import Restic
 from swarm.specs.storage.backups import check_plan
 from swarm.v1.control_pb2 import BackupRepository

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from typing import Annotated
 
 import typer
-from swarm.errors import InvalidArgument, ManagerLocked
-from swarm.names import ENROLMENT_PORT
+from swarm.basics.errors import InvalidArgument, ManagerLocked
+from swarm.basics.names import ENROLMENT_PORT
 from swarm.specs.syntax import quantities
 from swarm.specs.syntax.removals import Warn
 from swarm.v1 import control_pb2 as control

@@ -12,9 +12,9 @@ from pathlib import Path
 from typing import Annotated
 
 import typer
-from swarm.addresses import split_address
-from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, SwarmError
-from swarm.names import SOCKET_GROUP, VXLAN_PORT
+from swarm.basics.errors import AlreadyExists, FailedPrecondition, InvalidArgument, SwarmError
+from swarm.basics.names import SOCKET_GROUP, VXLAN_PORT
+from swarm.network.addresses import split_address
 from swarm.specs.networking.firewall import parse_source
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from typing import Annotated
 
 import typer
-from swarm.errors import FailedPrecondition
-from swarm.feature_levels import FINISH_UPGRADE, needed_level
+from swarm.basics.errors import FailedPrecondition
+from swarm.rules.feature_levels import FINISH_UPGRADE, needed_level
 from swarm.v1 import control_pb2 as control
 from swarm.v1.types_pb2 import ClusterSpec, EncryptionSpec
 

@@ -10,10 +10,17 @@ from functools import partial
 from typing import Annotated, NamedTuple
 
 import typer
-from swarm.addresses import with_default_port
-from swarm.advice import swarmctl
-from swarm.errors import FailedPrecondition, InvalidArgument, ManagerLocked, PermissionDenied, SwarmError, Unavailable
-from swarm.names import some_of
+from swarm.basics.errors import (
+    FailedPrecondition,
+    InvalidArgument,
+    ManagerLocked,
+    PermissionDenied,
+    SwarmError,
+    Unavailable,
+)
+from swarm.basics.names import some_of
+from swarm.network.addresses import with_default_port
+from swarm.text.advice import swarmctl
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 from swarm.v1.types_pb2 import NODE_ROLE_MANAGER

@@ -10,12 +10,19 @@ from pathlib import Path
 from typing import Annotated, Any, BinaryIO
 
 import typer
-from swarm.errors import AlreadyExists, FailedPrecondition, InternalError, InvalidArgument, ManagerLocked, SwarmError
-from swarm.feature_levels import RESTORED_LABEL
+from swarm.basics.errors import (
+    AlreadyExists,
+    FailedPrecondition,
+    InternalError,
+    InvalidArgument,
+    ManagerLocked,
+    SwarmError,
+)
+from swarm.basics.names import SNAPSHOT_IMAGES_SUFFIX, some_of
 from swarm.host import durable
 from swarm.host.process import run
 from swarm.host.python import python
-from swarm.names import SNAPSHOT_IMAGES_SUFFIX, some_of
+from swarm.rules.feature_levels import RESTORED_LABEL
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 from swarm.v1.types_pb2 import ClusterSpec

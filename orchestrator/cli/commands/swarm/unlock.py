@@ -6,7 +6,7 @@ import time
 from typing import Annotated
 
 import typer
-from swarm.errors import ManagerLocked, Unavailable
+from swarm.basics.errors import ManagerLocked, Unavailable
 from swarm.v1 import control_pb2 as control
 
 from orchestrator.cli.flags.swarm_settings import ask_for_key, show_unlock_key

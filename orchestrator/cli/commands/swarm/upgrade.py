@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Annotated
 
 import typer
-from swarm.clock import seconds_of
-from swarm.errors import (
+from swarm.basics.clock import seconds_of
+from swarm.basics.errors import (
     DeadlineExceeded,
     FailedPrecondition,
     InvalidArgument,
@@ -19,7 +19,7 @@ from swarm.errors import (
     SwarmError,
     Unavailable,
 )
-from swarm.feature_levels import FIRST, UPGRADE_LABEL, level_of_node
+from swarm.rules.feature_levels import FIRST, UPGRADE_LABEL, level_of_node
 from swarm.specs.syntax import quantities
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types

@@ -9,7 +9,7 @@ import sys
 import threading
 
 import typer
-from swarm.errors import Unavailable
+from swarm.basics.errors import Unavailable
 
 SOCKET = "/var/run/docker.sock"
 CHUNK = 1 << 18  # bytes

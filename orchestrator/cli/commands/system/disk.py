@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Annotated
 
 import typer
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import system_pb2 as system
 

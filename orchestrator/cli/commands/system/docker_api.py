@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Annotated
 
 import typer
-from swarm.cancellation import wake_on_signals
-from swarm.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition
+from swarm.concurrency.cancellation import wake_on_signals
 from swarm.http.server import HttpServer
 from swarm.v1 import control_pb2 as control
 

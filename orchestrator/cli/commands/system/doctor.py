@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
-from swarm.errors import InvalidArgument
-from swarm.names import some_of
+from swarm.basics.errors import InvalidArgument
+from swarm.basics.names import some_of
 from swarm.v1 import system_pb2 as system
 from swarm.v1.overview_pb2 import Finding
 

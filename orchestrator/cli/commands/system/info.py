@@ -6,8 +6,8 @@ import platform
 from typing import Annotated, Any
 
 import typer
-from swarm.errors import SwarmError
-from swarm.feature_levels import FIRST, known_to_nodes
+from swarm.basics.errors import SwarmError
+from swarm.rules.feature_levels import FIRST, known_to_nodes
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.version import VERSION

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from typing import Annotated
 
 import typer
-from swarm.errors import Unavailable
+from swarm.basics.errors import Unavailable
 from swarm.v1 import overview_pb2 as overview
 from swarm.v1.overview_pb2_grpc import OverviewStub
 

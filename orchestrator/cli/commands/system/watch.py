@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import Annotated
 
 import typer
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.host.python import python
 
 from orchestrator.cli.formatting import output

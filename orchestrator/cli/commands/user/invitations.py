@@ -8,7 +8,7 @@ from typing import Annotated
 
 import typer
 from google.protobuf.timestamp_pb2 import Timestamp
-from swarm.errors import AlreadyExists
+from swarm.basics.errors import AlreadyExists
 from swarm.specs.https.console import login_link
 from swarm.specs.syntax.checks import check_duration
 from swarm.specs.syntax.quantities import duration

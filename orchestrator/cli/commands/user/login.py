@@ -9,10 +9,10 @@ from pathlib import Path
 from typing import Annotated
 
 import typer
-from swarm.addresses import join_address, split_address
-from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, SwarmError, Unauthenticated
+from swarm.basics.errors import AlreadyExists, FailedPrecondition, InvalidArgument, SwarmError, Unauthenticated
 from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import TlsFiles, peer_from_certificate
+from swarm.network.addresses import join_address, split_address
 from swarm.v1 import users_pb2 as users
 from swarm.v1.users_pb2_grpc import UsersStub
 

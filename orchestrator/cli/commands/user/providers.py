@@ -8,7 +8,7 @@ from functools import cached_property
 from typing import Annotated, Any
 
 import typer
-from swarm.errors import InvalidArgument, SwarmError
+from swarm.basics.errors import InvalidArgument, SwarmError
 from swarm.specs.syntax.quantities import duration
 from swarm.v1.users_pb2 import CheckProviderRequest, IdentityProviderSpec
 from swarm.v1.users_pb2_grpc import UsersStub

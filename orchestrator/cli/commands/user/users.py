@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Annotated
 
 import typer
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.specs.syntax.fields import assignments
 from swarm.v1.control_pb2 import RemoveRequest
 from swarm.v1.users_pb2 import User, UserSpec

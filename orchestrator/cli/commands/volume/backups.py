@@ -13,14 +13,14 @@ from dataclasses import dataclass
 from typing import IO, Annotated, Any
 
 import typer
-from swarm.advice import node_constraint, swarmctl
-from swarm.errors import FailedPrecondition, InternalError, InUse, InvalidArgument, NotFound, SwarmError
-from swarm.feature_levels import RESTORE_QUESTION, has_defaults
-from swarm.names import STACK_LABEL, is_volume_name, some_of
-from swarm.packing import unpacked
+from swarm.basics.errors import FailedPrecondition, InternalError, InUse, InvalidArgument, NotFound, SwarmError
+from swarm.basics.names import STACK_LABEL, is_volume_name, some_of
+from swarm.basics.packing import unpacked
+from swarm.rules.feature_levels import RESTORE_QUESTION, has_defaults
 from swarm.specs.scheduling.modes import most_replicas
 from swarm.specs.storage.backups import left_behind
 from swarm.specs.storage.volumes import binds, has_lost
+from swarm.text.advice import node_constraint, swarmctl
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 

@@ -8,17 +8,17 @@ from dataclasses import dataclass
 from typing import Annotated, Any, cast
 
 import typer
-from swarm.clock import seconds_of
-from swarm.copy_comparisons import last_compared
-from swarm.errors import DeadlineExceeded, FailedPrecondition, NotFound
-from swarm.escaping import visible
-from swarm.leases import TAKEOVER_DELAY
-from swarm.names import SINGLE_WRITER_LABEL
-from swarm.packing import unpacked
+from swarm.basics.clock import seconds_of
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, NotFound
+from swarm.basics.names import SINGLE_WRITER_LABEL
+from swarm.basics.packing import unpacked
+from swarm.rules.copy_comparisons import last_compared
 from swarm.specs.scheduling.declarations import quorum_of
+from swarm.specs.scheduling.leases import TAKEOVER_DELAY
 from swarm.specs.scheduling.schedules import show_time
 from swarm.specs.storage.volumes import MAX_COPIES, failover_warning
 from swarm.specs.syntax.quantities import duration
+from swarm.text.escaping import visible
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 

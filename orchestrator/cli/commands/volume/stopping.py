@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 
-from swarm.errors import FailedPrecondition, InUse, InvalidArgument, NotFound, SwarmError
+from swarm.basics.errors import FailedPrecondition, InUse, InvalidArgument, NotFound, SwarmError
 from swarm.v1.control_pb2 import SetServiceStoppedRequest
 from swarm.v1.types_pb2 import Service
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Annotated
 
 import typer
-from swarm.errors import AlreadyExists, NotFound
+from swarm.basics.errors import AlreadyExists, NotFound
 from swarm.specs.storage.volumes import is_single_writer
 from swarm.specs.syntax.fields import assignments
 from swarm.v1 import control_pb2 as control

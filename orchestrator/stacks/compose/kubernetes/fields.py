@@ -15,7 +15,7 @@ from dataclasses import replace
 from decimal import Decimal
 from typing import Any, TypeVar
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 
 from orchestrator.stacks.compose.kubernetes.verdicts import Place, Verdict, names_below
 from orchestrator.stacks.compose.nodes import Node, Problems, plain

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from swarm.names import HOOK_LABEL, HOOK_WEIGHT_LABEL
+from swarm.basics.names import HOOK_LABEL, HOOK_WEIGHT_LABEL
 
 from orchestrator.stacks.compose.installed import Installed
 from orchestrator.stacks.compose.kubernetes.document import Document

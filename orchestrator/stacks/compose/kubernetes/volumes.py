@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pathlib import PurePosixPath
 from typing import NamedTuple
 
-from swarm.names import OWNER_LABEL
+from swarm.basics.names import OWNER_LABEL
 
 from orchestrator.stacks.compose.kubernetes.document import Keys, literal
 from orchestrator.stacks.compose.kubernetes.environment import downward, template_of

@@ -7,9 +7,9 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from swarm.basics.errors import InvalidArgument
 from swarm.builds.dockerfile.instruction import quoted
 from swarm.builds.dockerfile.limits import MAX_EXPANDED_LENGTH, MAX_NESTING, MAX_PATTERN_LENGTH, Budget
-from swarm.errors import InvalidArgument
 
 _NAME = re.compile(r"\d+|[@*#?$!-]|\w*")
 _OPERATOR = re.compile(r"\}|:?[-+?]|##?|%%?|//?")

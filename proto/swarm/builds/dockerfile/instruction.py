@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 
 
 @dataclass(frozen=True)

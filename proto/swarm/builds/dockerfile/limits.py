@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 
 MAX_LINE_BYTES = 65_535  # as in Docker
 MAX_INSTRUCTIONS = 5_000  # in the file, and again among the ONBUILD triggers of a build

@@ -9,10 +9,10 @@ from dataclasses import dataclass, replace
 from difflib import get_close_matches
 from typing import Literal
 
+from swarm.basics.errors import InvalidArgument
 from swarm.builds.dockerfile.instruction import Instruction, Location, located, quoted
 from swarm.builds.dockerfile.limits import MAX_INSTRUCTIONS, MAX_SOURCES
 from swarm.builds.dockerfile.reading import Reader, check_text, decode
-from swarm.errors import InvalidArgument
 
 _Flags = Mapping[str, Literal["value", "values", "switch"]]
 _COPY_FLAGS: _Flags = {"chown": "value", "chmod": "value", "link": "switch", "exclude": "values"}

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping, Sequence
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.specs.containers import devices
 from swarm.specs.syntax.checks import check_count, refuse
 from swarm.specs.syntax.quantities import count

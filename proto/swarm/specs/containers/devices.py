@@ -6,7 +6,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.specs.syntax.checks import refuse
 from swarm.specs.syntax.quantities import count
 from swarm.v1 import types_pb2 as types

@@ -6,7 +6,7 @@ import hashlib
 import hmac
 from typing import Any
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.specs.syntax.checks import check_text, refuse
 from swarm.specs.syntax.fields import octal, pairs
 from swarm.specs.syntax.quantities import count, truth

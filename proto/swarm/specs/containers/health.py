@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
-from swarm.clock import seconds_of
+from swarm.basics.clock import seconds_of
 from swarm.specs.syntax.checks import check_text, refuse
 from swarm.specs.syntax.setting import Flag, Given, One, Section, Setting, SettingContext, Switch, exclude
 from swarm.specs.syntax.values import MAX_UINT32, Count, Span, Words

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.specs.syntax.checks import check_count, check_text, in_field, refuse
 from swarm.specs.syntax.fields import assignments
 from swarm.specs.syntax.quantities import byte_count, count, truth

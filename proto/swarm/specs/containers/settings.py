@@ -8,9 +8,8 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from swarm.errors import InvalidArgument
-from swarm.names import HOST_GATEWAY, MAX_HOST_NAME, is_domain, is_host_name, some_of
-from swarm.signals import parse_signal
+from swarm.basics.errors import InvalidArgument
+from swarm.basics.names import HOST_GATEWAY, MAX_HOST_NAME, is_domain, is_host_name, some_of
 from swarm.specs.containers import devices
 from swarm.specs.containers.cdi import Devices, Gpus
 from swarm.specs.containers.files import Files
@@ -22,6 +21,7 @@ from swarm.specs.syntax import fields, wording
 from swarm.specs.syntax.checks import check_labels, check_text, in_field, refuse
 from swarm.specs.syntax.setting import Flag, Given, Many, One, Pairs, Section, Setting, SettingContext, Switch, unique
 from swarm.specs.syntax.values import MAX_TEXT, MAX_UINT32, Count, Number, Span, Text, Words
+from swarm.text.signals import parse_signal
 from swarm.v1 import types_pb2 as types
 
 ATIME_OPTIONS = ("noatime", "nodiratime", "strictatime")  # of a tmpfs; the default is relatime

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarm.clock import seconds_of
+from swarm.basics.clock import seconds_of
 from swarm.v1.types_pb2 import ContainerSpec
 
 DEFAULT_GRACE_PERIOD = 10.0  # seconds

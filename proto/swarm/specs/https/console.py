@@ -6,9 +6,9 @@ import hashlib
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from swarm.advice import swarmctl
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.specs.networking.domains import WILDCARD
+from swarm.text.advice import swarmctl
 from swarm.v1.routes_pb2 import Route
 from swarm.v1.types_pb2 import ClusterSpec, ServiceSpec
 

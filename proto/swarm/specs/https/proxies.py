@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 from ipaddress import ip_address
 
-from swarm.errors import InvalidArgument
-from swarm.mesh import is_mesh_address
+from swarm.basics.errors import InvalidArgument
+from swarm.network.mesh import is_mesh_address
+from swarm.network.subnets import is_public
 from swarm.specs.networking.domains import MAX_SUBNETS, check_stored, parse_domain, parse_subnet
 from swarm.specs.scheduling.constraints import MAX_CONSTRAINTS, Constraint, check_constraint, parse_constraint
 from swarm.specs.syntax.checks import check_count, check_name, check_text, in_field, refuse
-from swarm.subnets import is_public
 from swarm.v1.routes_pb2 import ProxySpec
 from swarm.v1.types_pb2 import PORT_PROTOCOL_UDP, PUBLISH_MODE_HOST, Cluster, NamedNodes, Node, ServiceSpec
 

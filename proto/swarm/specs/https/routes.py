@@ -14,8 +14,8 @@ from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from copy import deepcopy
 from typing import Any, NamedTuple
 
-from swarm.errors import FailedPrecondition, InvalidArgument
-from swarm.names import PREDEFINED_NETWORKS, some_of
+from swarm.basics.errors import FailedPrecondition, InvalidArgument
+from swarm.basics.names import PREDEFINED_NETWORKS, some_of
 from swarm.specs.https.conflicts import certificate_choice
 from swarm.specs.https.guards import Prefix, prefix_of
 from swarm.specs.networking.domains import MAX_SUBNETS, WILDCARD, check_stored, parse_domain, parse_subnet

@@ -9,8 +9,8 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING
 
-from swarm.errors import InvalidArgument
-from swarm.names import some_of
+from swarm.basics.errors import InvalidArgument
+from swarm.basics.names import some_of
 from swarm.specs.networking.domains import WILDCARD
 from swarm.specs.syntax.checks import in_field
 from swarm.specs.syntax.env_files import decoded

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.v1.types_pb2 import NodeDescription, Platform
 
 # The kernel's names, which Docker uses for nodes → those of image indexes

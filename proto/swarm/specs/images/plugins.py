@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from copy import deepcopy
 from typing import Any
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.specs.images.references import tagged_name
 from swarm.specs.syntax.checks import check_text
 from swarm.v1.plugins_pb2 import PluginConfig, PluginPrivilege, PluginSpec, PluginSummary

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.specs.images.references import parse_image_reference
 
 PUBLIC_REGISTRY = "docker.io"

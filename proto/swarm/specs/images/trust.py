@@ -6,10 +6,10 @@ import hashlib
 import re
 from collections.abc import Iterable
 
-from swarm.advice import swarmctl
-from swarm.errors import InvalidArgument, PermissionDenied
+from swarm.basics.errors import InvalidArgument, PermissionDenied
 from swarm.specs.images.references import parse_image_reference
 from swarm.specs.images.registries import registry_name, registry_of
+from swarm.text.advice import swarmctl
 from swarm.v1.trust_pb2 import TrustRuleSpec, Verification
 
 EVERY_IMAGE = "*"

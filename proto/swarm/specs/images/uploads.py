@@ -6,7 +6,7 @@ import json
 import re
 from dataclasses import dataclass
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.specs.images.platforms import architecture_of
 from swarm.v1.types_pb2 import Platform
 

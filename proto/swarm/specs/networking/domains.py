@@ -8,7 +8,7 @@ from __future__ import annotations
 import ipaddress
 import re
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 
 MAX_DOMAIN = 253  # characters, the limit of DNS
 MAX_SUBNETS = 256  # in one list

@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterable, Mapping
 
-from swarm.errors import AlreadyExists, InvalidArgument
-from swarm.names import NO_NETWORK
+from swarm.basics.errors import AlreadyExists, InvalidArgument
+from swarm.basics.names import NO_NETWORK
 from swarm.specs.syntax import quantities
 from swarm.specs.syntax.fields import separated
 from swarm.v1.types_pb2 import (

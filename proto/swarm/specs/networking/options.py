@@ -11,8 +11,8 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from swarm.errors import InvalidArgument
-from swarm.mesh import ENCRYPTED_OPTION
+from swarm.basics.errors import InvalidArgument
+from swarm.network.mesh import ENCRYPTED_OPTION
 from swarm.specs.networking.networks import MTU_OPTIONS
 
 _BRIDGE = "com.docker.network.bridge."

@@ -13,9 +13,9 @@ from contextlib import suppress
 from itertools import islice
 from typing import Any, TypeVar
 
-from swarm.addresses import bracketed
-from swarm.errors import FailedPrecondition, InvalidArgument
-from swarm.names import AGENT_PORT, CLUSTER_PORT, ENROLMENT_PORT, VXLAN_PORT
+from swarm.basics.errors import FailedPrecondition, InvalidArgument
+from swarm.basics.names import AGENT_PORT, CLUSTER_PORT, ENROLMENT_PORT, VXLAN_PORT
+from swarm.network.addresses import bracketed
 from swarm.specs.syntax import wording
 from swarm.specs.syntax.checks import refuse
 from swarm.specs.syntax.fields import pairs

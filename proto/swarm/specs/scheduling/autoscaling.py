@@ -1,7 +1,7 @@
 """The settings of autoscaling. Pure.
 
 The replicas in the spec are the minimum. The managers keep their own count in `Service.scaling`, so it is no drift, and
-neither a deployment nor a rollback resets it. `orchestrator.controllers.scaling` chooses it.
+neither a deployment nor a rollback resets it. `orchestrator.core.controllers.scaling` chooses it.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.specs.networking.networks import partner_of
 from swarm.specs.scheduling.modes import replicas_of
 from swarm.specs.syntax.checks import check_name, refuse

@@ -11,7 +11,7 @@ import re
 from dataclasses import dataclass
 from functools import lru_cache
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.specs.images.platforms import architecture_of
 from swarm.specs.syntax.checks import check_line, in_field, refuse
 from swarm.v1.types_pb2 import NODE_ROLE_MANAGER, Node

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from swarm.names import QUORUM_LABEL, SINGLETON_LABEL, STACK_LABEL
+from swarm.basics.names import QUORUM_LABEL, SINGLETON_LABEL, STACK_LABEL
 from swarm.v1.types_pb2 import ServiceSpec
 
 OFF = ("", "false", "0", "no")

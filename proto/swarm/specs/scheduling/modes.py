@@ -1,13 +1,13 @@
 """The mode of a service: its flags, name and number of replicas.
 
-`orchestrator.controllers.modes` defines how services of each mode behave.
+`orchestrator.core.controllers.modes` defines how services of each mode behave.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.specs.syntax import quantities
 from swarm.specs.syntax.checks import refuse
 from swarm.specs.syntax.setting import Flag, Given, One, Setting, SettingContext

@@ -11,8 +11,8 @@ from collections.abc import Iterable, Mapping
 from datetime import datetime, tzinfo
 from typing import Any
 
-from swarm.clock import seconds_of
-from swarm.errors import InvalidArgument
+from swarm.basics.clock import seconds_of
+from swarm.basics.errors import InvalidArgument
 from swarm.specs.syntax.checks import in_field, refuse
 from swarm.specs.syntax.setting import Given, One, SettingContext
 from swarm.specs.syntax.values import Choice, Span, Text

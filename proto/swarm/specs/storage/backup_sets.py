@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from swarm.names import some_of
+from swarm.basics.names import some_of
 from swarm.specs.storage.backups import kept
 from swarm.v1.control_pb2 import Backup
 from swarm.v1.types_pb2 import BackupPlan, BackupSet

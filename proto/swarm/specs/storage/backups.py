@@ -6,12 +6,12 @@ import re
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from swarm.advice import is_plain_name, swarmctl
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.specs.scheduling.schedules import Cron
 from swarm.specs.syntax.checks import check_text, refuse
 from swarm.specs.syntax.env_files import Value, decoded, secret_entries
 from swarm.specs.syntax.quantities import count
+from swarm.text.advice import is_plain_name, swarmctl
 from swarm.v1.types_pb2 import BackupPlan, BackupStatus, ReadBack, Volume
 
 SCHEDULE = "@daily"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
-from swarm.names import STACK_LABEL
+from swarm.basics.names import STACK_LABEL
 from swarm.specs.scheduling.declarations import quorum_of
 from swarm.specs.scheduling.modes import is_job, most_replicas
 from swarm.specs.storage.volumes import binds, volume_mounts

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from copy import deepcopy
 
-from swarm.names import SLOTS_LABEL
+from swarm.basics.names import SLOTS_LABEL
 from swarm.specs.templates import in_slot
 from swarm.v1.types_pb2 import VolumeSpec
 

@@ -9,10 +9,10 @@ from __future__ import annotations
 
 import re
 
-from swarm.clock import seconds_of
-from swarm.errors import InvalidArgument
-from swarm.leases import TAKEOVER_DELAY
-from swarm.names import FRESH_LABEL, OWNER_LABEL, SINGLE_WRITER_LABEL, STACK_LABEL, is_volume_name
+from swarm.basics.clock import seconds_of
+from swarm.basics.errors import InvalidArgument
+from swarm.basics.names import FRESH_LABEL, OWNER_LABEL, SINGLE_WRITER_LABEL, STACK_LABEL, is_volume_name
+from swarm.specs.scheduling.leases import TAKEOVER_DELAY
 from swarm.specs.scheduling.modes import most_replicas, replicas_of
 from swarm.specs.storage.backups import check_plan
 from swarm.specs.syntax.checks import check_labels, check_name, check_text, refuse

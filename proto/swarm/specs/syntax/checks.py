@@ -8,8 +8,8 @@ from contextlib import contextmanager
 
 from google.protobuf.duration_pb2 import Duration
 
-from swarm.clock import seconds_of
-from swarm.errors import InvalidArgument
+from swarm.basics.clock import seconds_of
+from swarm.basics.errors import InvalidArgument
 from swarm.specs.syntax import wording
 
 MAX_NAME = 63  # the limit of a DNS label: containers look up services by name

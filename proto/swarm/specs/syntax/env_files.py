@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 
 _KEY = re.compile(r"\s*(?:export\s+)?([^\s=:#'\"]+)\s*([=:])?")
 _OPENING_QUOTE = re.compile(r"[^\S\n]*(['\"])")

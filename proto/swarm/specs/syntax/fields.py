@@ -7,7 +7,7 @@ import io
 import re
 from collections.abc import Iterable, Mapping
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.specs.syntax.env_files import raw_lines
 from swarm.specs.syntax.quantities import byte_count, count, truth
 from swarm.specs.syntax.values import MAX_UINT32

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from google.protobuf.duration_pb2 import Duration
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 
 if TYPE_CHECKING:
     from decimal import Decimal

@@ -6,7 +6,7 @@ import re
 import shlex
 from collections.abc import Callable, Iterable, Mapping, MutableMapping
 
-from swarm.names import some_of
+from swarm.basics.names import some_of
 
 Warn = Callable[[str], object]  # shows the user a warning
 MAX_SHOWN = 5  # entries

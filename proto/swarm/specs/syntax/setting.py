@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 from google.protobuf.message import Message
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.specs.syntax.checks import check_count, refuse
 from swarm.specs.syntax.fields import assignments, labels
 from swarm.specs.syntax.removals import no_match, remove_keys

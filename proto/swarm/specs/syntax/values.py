@@ -9,7 +9,7 @@ import shlex
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.specs.syntax import quantities, wording
 from swarm.specs.syntax.checks import MAX_DURATION, check_count, check_duration, check_range, check_text, refuse
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from ipaddress import IPv4Network
 from typing import NamedTuple
 
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.specs.teams.ownership import Allowance
 from swarm.v1.teams_pb2 import TeamSpec
 from swarm.v1.types_pb2 import Egress

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from swarm.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition
 from swarm.images.documents import MANIFEST, manifest_of
 
 from agent.host.mounting import unmount_below

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from swarm.errors import NotFound, PermissionDenied, SwarmError
+from swarm.basics.errors import NotFound, PermissionDenied, SwarmError
 from swarm.images.documents import INDEX, MANIFEST, descriptor, manifest_of
 from swarm.rpc.frames import compressed
 from swarm.v1.image_uploads_pb2 import FindLayersRequest, UploadRequest

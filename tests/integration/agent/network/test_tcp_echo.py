@@ -51,7 +51,7 @@ from agent.network.host.devices import _entry_requests
 from agent.network.kernel.netlink import NetlinkSocket
 from agent.network.layout import tunnel_name
 from agent.network.overlay_plan import LEARNED, HostChanges
-from swarm.names import bridge_mac
+from swarm.basics.names import bridge_mac
 subprocess.run("ip link add c0 up master a1 type veth peer name c1; ip link set c1 up", shell=True, check=True)
 changes = HostChanges(added_forwards=((5000, bridge_mac(7), LEARNED),))
 for request in _entry_requests(changes, {tunnel_name(5000): socket.if_nametoindex("a0")}):

@@ -20,7 +20,7 @@ from typing import Any
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
-from swarm.cancellation import cancel_and_wait
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.specs.https.routes import parse_route, route_secrets
 from swarm.v1.dispatcher_pb2 import Endpoint
 from swarm.v1.proxy_pb2 import ProxySettings, RoutedService

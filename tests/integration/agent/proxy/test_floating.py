@@ -7,11 +7,11 @@ from ipaddress import ip_interface
 from pathlib import Path
 
 import pytest
-from swarm.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition
 from swarm.v1.proxy_pb2 import Election
 
 from agent.proxy.floating.configuration import HEALTH, MAIN, SHELL, Interfaces, files_of
-from orchestrator.https.records import is_healthy
+from orchestrator.features.https.records import is_healthy
 from tests.integration.agent.proxy.support import Node, service, snapshot
 
 HOST = Interfaces(
@@ -62,7 +62,7 @@ def test_the_health_script_follows_the_proxy(proxy_protocol: bool, node: Node, t
 @pytest.mark.root
 @pytest.mark.slow
 def test_the_leaders_check_follows_the_proxy(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("orchestrator.https.records.TIMEOUT", 60)  # the machine may pause
+    monkeypatch.setattr("orchestrator.features.https.records.TIMEOUT", 60)  # the machine may pause
     assert not node.call(is_healthy("127.0.0.1", node.host.ports[0]))
     node.apply(snapshot([service("a", "shop.test")]))
     assert node.call(is_healthy("127.0.0.1", node.host.ports[0]))

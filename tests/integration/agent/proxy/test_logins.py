@@ -13,10 +13,10 @@ from unittest.mock import AsyncMock
 
 import pytest
 import websocket
-from swarm.cancellation import cancel_and_wait
-from swarm.clock import timestamp
-from swarm.errors import DeadlineExceeded, InternalError
-from swarm.older_agents import with_logins_closed, with_logins_opened
+from swarm.basics.clock import timestamp
+from swarm.basics.errors import DeadlineExceeded, InternalError
+from swarm.concurrency.cancellation import cancel_and_wait
+from swarm.rules.older_agents import with_logins_closed, with_logins_opened
 from swarm.specs.https.console import CONSOLE_ID, SITE_COOKIE, SITE_LOGIN_PATH, ConsoleSettings, cookie_digest
 from swarm.specs.https.routes import ADMINS
 from swarm.v1.proxy_pb2 import ProxyLogin

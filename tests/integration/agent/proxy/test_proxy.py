@@ -10,7 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from swarm.errors import SwarmError
+from swarm.basics.errors import SwarmError
 from swarm.v1.types_pb2 import HostProblem
 
 from agent.proxy import configuration, process

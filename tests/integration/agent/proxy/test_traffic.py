@@ -13,10 +13,10 @@ from itertools import islice
 from pathlib import Path
 
 import pytest
-from swarm.cancellation import cancel_and_wait
-from swarm.log_lines import Line
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.monitoring.exposition import Page
-from swarm.traffic import count, percentile
+from swarm.rules.log_lines import Line
+from swarm.rules.traffic import count, percentile
 from swarm.v1.node_pb2 import AccessFilter
 from swarm.v1.traffic_pb2 import ServiceTraffic, Traffic
 
@@ -31,8 +31,8 @@ from tests.support.clock import ManualClock
 from tests.support.metrics import check_format, samples
 from tests.support.prometheus import grafana_queries
 from tests.support.waiting import eventually
-from tests.unit.orchestrator.findings.routes.test_traffic import judged, running
-from tests.unit.orchestrator.findings.test_findings import NOW
+from tests.unit.orchestrator.features.findings.routes.test_traffic import judged, running
+from tests.unit.orchestrator.features.findings.test_findings import NOW
 
 pytestmark = pytest.mark.root
 

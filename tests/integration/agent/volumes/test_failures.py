@@ -11,7 +11,7 @@ from contextlib import aclosing, suppress
 from pathlib import Path
 
 import pytest
-from swarm.errors import FailedPrecondition, InternalError, InvalidArgument, ResourceExhausted
+from swarm.basics.errors import FailedPrecondition, InternalError, InvalidArgument, ResourceExhausted
 from swarm.host.process import run
 from swarm.v1.types_pb2 import VolumeSpec
 

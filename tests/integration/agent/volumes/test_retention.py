@@ -7,8 +7,8 @@ import shutil
 from pathlib import Path
 
 import pytest
-from swarm.clock import timestamp
-from swarm.errors import NotFound
+from swarm.basics.clock import timestamp
+from swarm.basics.errors import NotFound
 
 from agent.host.layout import Directories
 from agent.volumes.replication.earlier_copies import earlier_copy

@@ -10,23 +10,23 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.cancellation import cancel_and_wait
-from swarm.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.host.restic import Restic
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import BackupRepository
 
 from orchestrator.backups.read_back import BackupReader
 from orchestrator.backups.scheduled import ScheduledBackups
-from orchestrator.controllers.volumes.read_back import PARTS, progress_of
-from orchestrator.findings.storage.read_back import read_back_findings
-from orchestrator.store import Create, Update, copy_of
+from orchestrator.core.controllers.volumes.read_back import PARTS, progress_of
+from orchestrator.core.store import Create, Update, copy_of
+from orchestrator.features.findings.storage.read_back import read_back_findings
 from tests.integration.orchestrator.backups.test_scheduled import served
 from tests.integration.swarm.host.test_restic import version
 from tests.support.clock import ManualClock
 from tests.support.repositories import flip_a_bit, packs_by_size, part_of
 from tests.support.waiting import TIMEOUT
-from tests.unit.orchestrator.dispatcher.worlds import World
+from tests.unit.orchestrator.core.dispatcher.worlds import World
 
 __all__ = ["version"]
 pytestmark = pytest.mark.slow

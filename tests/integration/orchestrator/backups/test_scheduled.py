@@ -10,13 +10,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.errors import Unavailable
+from swarm.basics.errors import Unavailable
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.backups.scheduled import ScheduledBackups
-from orchestrator.store import Create, Update, copy_of
+from orchestrator.core.store import Create, Update, copy_of
 from tests.support.clock import ManualClock
-from tests.unit.orchestrator.dispatcher.worlds import World
+from tests.unit.orchestrator.core.dispatcher.worlds import World
 
 
 async def served(world: World, requested: int) -> types.Cluster:

@@ -8,7 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
+from swarm.basics.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
 
 from orchestrator.lab import forwarder
 from orchestrator.lab.forwarder import parse

@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from swarm.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition
 
 from orchestrator.lab import requirements
 from orchestrator.lab.requirements import check_kernel, check_programs

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from swarm.errors import InternalError
+from swarm.basics.errors import InternalError
 
 from orchestrator.lab import wiring
 

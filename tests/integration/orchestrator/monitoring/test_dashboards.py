@@ -19,10 +19,10 @@ from typing import Any, NamedTuple
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from swarm.errors import InvalidArgument, NotFound, PermissionDenied
+from swarm.basics.errors import InvalidArgument, NotFound, PermissionDenied
+from swarm.basics.names import PROMETHEUS_SERVICE, STACK_LABEL
 from swarm.identity.peers import LOCAL_PEER, Peer
 from swarm.monitoring import table
-from swarm.names import PROMETHEUS_SERVICE, STACK_LABEL
 from swarm.rpc.channels import open_local
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import types_pb2 as types
@@ -32,16 +32,16 @@ from swarm.v1.teams_pb2 import Team, TeamSpec
 
 from orchestrator.api.dashboards import prometheus as through_agents
 from orchestrator.api.dashboards.reading import read_dashboard
-from orchestrator.findings.teams import member_of
+from orchestrator.core.store import Snapshot
+from orchestrator.features.findings.teams import member_of
 from orchestrator.lab.monitoring import PROGRAM
 from orchestrator.monitoring.panels import definitions, model
 from orchestrator.monitoring.settings import DASHBOARDS, as_yaml
-from orchestrator.store import Snapshot
 from tests.integration.agent.proxy.support import reserved_port
 from tests.integration.orchestrator.monitoring.test_rules import promtool
 from tests.support.prometheus import Prometheus, grafana_queries
 from tests.support.waiting import eventually
-from tests.unit.orchestrator.findings.test_findings import node, swarm
+from tests.unit.orchestrator.features.findings.test_findings import node, swarm
 
 pytestmark = pytest.mark.slow
 DAY = 86400

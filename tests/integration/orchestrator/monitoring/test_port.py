@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from swarm.cancellation import cancel_and_wait
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.monitoring.service import MetricsService
 from swarm.rpc.channels import open_local
 from swarm.rpc.servers import RpcServer

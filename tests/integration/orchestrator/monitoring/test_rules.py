@@ -12,15 +12,15 @@ import pytest
 from swarm.monitoring import table
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.findings.workloads.services import service_findings
+from orchestrator.core.scheduler.volumes.primaries import waits_for
+from orchestrator.core.store import Create, Snapshot
+from orchestrator.features.findings.workloads.services import service_findings
 from orchestrator.monitoring.panels.definitions import UPDATES
 from orchestrator.monitoring.settings import DASHBOARDS, RULES
 from orchestrator.prometheus.counters import TaskCounters
 from orchestrator.prometheus.metrics import manager_page
-from orchestrator.scheduler.volumes.primaries import waits_for
-from orchestrator.store import Create, Snapshot
 from tests.support.metrics import PROMTOOL, samples
-from tests.unit.orchestrator.dispatcher.worlds import BACK, service, task
+from tests.unit.orchestrator.core.dispatcher.worlds import BACK, service, task
 from tests.unit.orchestrator.prometheus.test_metrics import cluster
 
 

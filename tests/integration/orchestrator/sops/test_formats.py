@@ -13,7 +13,7 @@ from unittest.mock import Mock
 
 import pytest
 import yaml
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.specs.syntax.env_files import decoded
 
 from orchestrator.cli.commands.stack.age_keys import DataKeys

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from orchestrator.cli import main
-from orchestrator.store import Update, kinds
-from orchestrator.store.hidden import without_hidden
+from orchestrator.core.store import Update, kinds
+from orchestrator.core.store.hidden import without_hidden
 from tests.support.members import served_to_members
 from tests.support.sops import encrypt, new_age_key
 from tests.unit.orchestrator.api.support import ServedApi, upgraded

@@ -12,7 +12,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from swarm.errors import InvalidArgument, ResourceExhausted, SwarmError, Unauthenticated
+from swarm.basics.errors import InvalidArgument, ResourceExhausted, SwarmError, Unauthenticated
 from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import Role, TlsFiles
 from swarm.v1 import users_pb2 as users
@@ -23,7 +23,7 @@ from orchestrator.client.login.addresses import parse_address
 from orchestrator.client.login.connection import LoginPort, find_port
 from orchestrator.client.session import Session
 from orchestrator.client.target import Endpoint, Target
-from orchestrator.identity.authority import DAY, RootAuthority, Subject
+from orchestrator.core.identity.authority import DAY, RootAuthority, Subject
 from tests.integration.orchestrator.users.conftest import Swarm
 from tests.support.laptop import TIMEOUT, Laptop
 from tests.support.waiting import eventually

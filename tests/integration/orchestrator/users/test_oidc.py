@@ -10,7 +10,7 @@ from urllib.parse import parse_qs, urlsplit
 
 import pytest
 from playwright.sync_api import Page, sync_playwright
-from swarm.errors import Unauthenticated
+from swarm.basics.errors import Unauthenticated
 from swarm.identity.keys import new_key_and_request
 from swarm.v1 import users_pb2 as users
 

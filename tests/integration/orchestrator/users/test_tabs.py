@@ -11,7 +11,7 @@ from contextlib import closing
 from urllib.parse import parse_qsl, urljoin, urlsplit
 
 import pytest
-from swarm.clock import SystemClock
+from swarm.basics.clock import SystemClock
 from swarm.http.messages import Pairs, Request
 from swarm.specs.https.console import SITE_COOKIE, SITE_LOGIN_PATH, ConsoleSettings
 

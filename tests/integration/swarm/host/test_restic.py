@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.cancellation import cancel_and_wait
-from swarm.clock import timestamp
-from swarm.errors import FailedPrecondition
+from swarm.basics.clock import timestamp
+from swarm.basics.errors import FailedPrecondition
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.host.process import Completed, kill_group, run
 from swarm.host.restic import Restic
 from swarm.specs.storage.backup_sets import as_tags, set_of

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from swarm.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition
 from swarm.host.process import run
 
 from tests.integration.swarm.host.test_restic import restic, version  # noqa: F401  each test runs with both versions

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition
 from swarm.host import restic as restic_module
 from swarm.host.process import Completed, run
 from swarm.v1.types_pb2 import ReadBack

@@ -10,10 +10,10 @@ import asyncio
 import contextvars
 from collections import deque
 
-from swarm.errors import NotLeader, OutcomeUnknown
+from swarm.basics.errors import NotLeader, OutcomeUnknown
 
-from orchestrator.consensus import Committed, ConsensusStatus, Leadership, MemberStatus
-from orchestrator.store import Store
+from orchestrator.core.consensus import Committed, ConsensusStatus, Leadership, MemberStatus
+from orchestrator.core.store import Store
 from tests.simulation.swarm.machines.processes import host_of
 from tests.support.virtual_time import PROCESS
 

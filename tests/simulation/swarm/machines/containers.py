@@ -12,7 +12,7 @@ import signal
 from collections import deque
 from pathlib import Path
 
-from swarm.errors import NotFound
+from swarm.basics.errors import NotFound
 from swarm.v1.traffic_pb2 import Traffic
 from swarm.v1.types_pb2 import Listener, Platform
 

@@ -13,7 +13,7 @@ import shutil
 from contextlib import asynccontextmanager, nullcontext
 from pathlib import Path
 
-from swarm.errors import Conflict, InternalError
+from swarm.basics.errors import Conflict, InternalError
 from swarm.host import durable, process
 
 from agent.host import disk

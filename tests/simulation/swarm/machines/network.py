@@ -15,7 +15,7 @@ from types import SimpleNamespace
 import grpc
 from grpc import StatusCode
 from grpc.aio import EOF
-from swarm.addresses import split_address
+from swarm.network.addresses import split_address
 
 from tests.simulation.swarm.machines.processes import block, host_of
 from tests.support.virtual_time import PROCESS

@@ -6,8 +6,8 @@ import asyncio
 import shutil
 from collections import defaultdict
 
-from swarm.clock import timestamp
-from swarm.errors import FailedPrecondition
+from swarm.basics.clock import timestamp
+from swarm.basics.errors import FailedPrecondition
 from swarm.v1.control_pb2 import Backup
 
 STEP = (0.1, 3.0)  # seconds for a command

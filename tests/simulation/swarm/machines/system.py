@@ -24,10 +24,10 @@ from types import SimpleNamespace
 from unittest import mock
 
 import grpc
-from swarm.addresses import split_address
-from swarm.errors import ResourceExhausted
+from swarm.basics.errors import ResourceExhausted
+from swarm.basics.ids import id_source
 from swarm.host import restic
-from swarm.ids import id_source
+from swarm.network.addresses import split_address
 from swarm.rpc import probe, silence
 from swarm.rpc.servers import RpcServer
 
@@ -43,7 +43,7 @@ from orchestrator.cli.commands.stack import submitting
 from orchestrator.cli.progress import wait
 from orchestrator.client import caller, failover
 from orchestrator.client.session import Session
-from orchestrator.store import collector
+from orchestrator.core.store import collector
 from tests.simulation.swarm.machines import copying, network, storage
 from tests.simulation.swarm.machines.copying import files_in
 from tests.simulation.swarm.machines.processes import BlockingProgram, block

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 
-from swarm.errors import Conflict, DeadlineExceeded, FailedPrecondition, OutcomeUnknown, Unavailable
+from swarm.basics.errors import Conflict, DeadlineExceeded, FailedPrecondition, OutcomeUnknown, Unavailable
 
 from tests.simulation.swarm.overlaps.evidence import LAG, is_bad
 from tests.simulation.swarm.overlaps.office import COLLECTOR, JOB, LASTING, WORKER

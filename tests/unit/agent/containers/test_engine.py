@@ -7,8 +7,8 @@ from contextlib import aclosing
 from pathlib import Path
 
 import pytest
-from swarm.errors import FailedPrecondition, InvalidArgument, NoSuchContainer
-from swarm.ids import container_id
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, NoSuchContainer
+from swarm.basics.ids import container_id
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import ContainerRequest, ListContainersRequest

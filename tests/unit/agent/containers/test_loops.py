@@ -9,8 +9,8 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
-from swarm.cancellation import cancel_and_wait
-from swarm.errors import NotFound, ResourceExhausted
+from swarm.basics.errors import NotFound, ResourceExhausted
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.v1.plugins_pb2 import Plugin
 from swarm.v1.types_pb2 import HEALTH_STATE_UNHEALTHY
 

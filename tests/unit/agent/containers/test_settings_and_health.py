@@ -8,9 +8,9 @@ from pathlib import Path
 from unittest.mock import AsyncMock
 
 import pytest
-from swarm.clock import duration
-from swarm.errors import DeadlineExceeded, InvalidArgument
-from swarm.signals import parse_signal
+from swarm.basics.clock import duration
+from swarm.basics.errors import DeadlineExceeded, InvalidArgument
+from swarm.text.signals import parse_signal
 from swarm.v1 import types_pb2 as types
 
 from agent.containers import settings

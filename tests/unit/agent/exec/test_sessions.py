@@ -7,7 +7,7 @@ import signal
 from pathlib import Path
 
 import pytest
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.rpc import conversation as talk
 from swarm.rpc.conversation import Conversation, Frame
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.errors import InternalError
+from swarm.basics.errors import InternalError
 
 from agent.host import processes
 from agent.runtime.oci import OciRuntime

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from swarm.errors import InvalidArgument, SwarmError
+from swarm.basics.errors import InvalidArgument, SwarmError
 
 from agent.images import confined
 from tests.support.hostile_archives import OUTSIDE, Member, tar

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 import pytest_asyncio
-from swarm.cancellation import cancel_and_wait
-from swarm.errors import Unavailable
+from swarm.basics.errors import Unavailable
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.v1 import types_pb2 as types
 
 from agent.images.keeping import ImageKeeper

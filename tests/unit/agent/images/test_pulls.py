@@ -7,7 +7,7 @@ import socket
 from collections.abc import AsyncGenerator, AsyncIterator
 
 import pytest
-from swarm.errors import NotFound, SwarmError, Unavailable
+from swarm.basics.errors import NotFound, SwarmError, Unavailable
 
 from agent.images.pulls import LINGER, OnStall, Pulls, Step, address_of, unreachable, uses_proxy_or_mirror, watched
 from agent.images.reference import parse

@@ -9,8 +9,8 @@ import shutil
 from pathlib import Path
 
 import pytest
-from swarm.cancellation import cancel_and_wait
-from swarm.clock import timestamp
+from swarm.basics.clock import timestamp
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.v1.node_pb2 import ArchivedLog
 
 from agent.logs import compressed

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.errors import ResourceExhausted
+from swarm.basics.errors import ResourceExhausted
 
 from agent.host import inotify
 from agent.logs import reading

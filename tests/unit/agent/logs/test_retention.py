@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 
 import pytest
-from swarm.clock import timestamp
+from swarm.basics.clock import timestamp
 from swarm.v1.node_pb2 import ArchivedLog
 
 from agent.logs.retention import LONG_RUN, Retention

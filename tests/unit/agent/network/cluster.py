@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from swarm import names
+from swarm.basics import names
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, ResourceExhausted, Unavailable
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound, ResourceExhausted, Unavailable
 from swarm.v1 import types_pb2 as types
 
 from agent.network import attachments

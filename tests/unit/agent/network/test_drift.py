@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import pytest
-from swarm.errors import InternalError
+from swarm.basics.errors import InternalError
 
 from agent.network import drift
 from agent.network.host.notifications import Change

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.errors import InternalError
+from swarm.basics.errors import InternalError
 from swarm.v1 import types_pb2 as types
 
 from agent.network import plane as plane_module

@@ -8,8 +8,8 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from swarm.errors import InvalidArgument
-from swarm.names import ADDRESS_LOST, MANAGER_ADDRESSES
+from swarm.basics.errors import InvalidArgument
+from swarm.basics.names import ADDRESS_LOST, MANAGER_ADDRESSES
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1.node_pb2 import LocalRejoinRequest, LocalState
 from swarm.v1.types_pb2 import FirewallSettings
@@ -25,7 +25,7 @@ from tests.support.ports import free_port
 from tests.support.waiting import until
 from tests.unit.agent.fakes import assignments
 from tests.unit.agent.nodes import Node
-from tests.unit.orchestrator.identity.certificates import MANAGER, WORKER
+from tests.unit.orchestrator.core.identity.certificates import MANAGER, WORKER
 
 RECORD = NodeRecord("n1", "c1", "10.1.0.5", listen_address="127.0.0.1", agent_port=0, managers=("10.1.0.1:2378",))
 

@@ -11,10 +11,10 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from swarm.cancellation import cancel_and_wait
-from swarm.clock import timestamp
-from swarm.errors import InUse, ResourceExhausted
-from swarm.feature_levels import LIMITED_GARBAGE
+from swarm.basics.clock import timestamp
+from swarm.basics.errors import InUse, ResourceExhausted
+from swarm.concurrency.cancellation import cancel_and_wait
+from swarm.rules.feature_levels import LIMITED_GARBAGE
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalContainer
 from swarm.v1.dispatcher_pb2 import SessionSettings

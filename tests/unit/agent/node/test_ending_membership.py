@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from swarm.errors import DeadlineExceeded, FailedPrecondition, ResourceExhausted, Unauthenticated
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, ResourceExhausted, Unauthenticated
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import types_pb2 as types
 
@@ -29,7 +29,7 @@ from tests.support.waiting import until
 from tests.unit.agent.fakes import assignments
 from tests.unit.agent.manager_program import LOCKED_MANAGER, process_of
 from tests.unit.agent.nodes import Node
-from tests.unit.orchestrator.identity.certificates import MANAGER
+from tests.unit.orchestrator.core.identity.certificates import MANAGER
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from contextlib import closing
 from unittest.mock import AsyncMock, Mock
 
 import pytest
-from swarm.cancellation import cancel_and_wait
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.v1.dispatcher_pb2 import NodePeer
 from swarm.v1.types_pb2 import HostFault
 

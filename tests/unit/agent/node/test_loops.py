@@ -10,8 +10,8 @@ from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
 import pytest
-from swarm.cancellation import cancel_and_wait
-from swarm.errors import FailedPrecondition, InternalError
+from swarm.basics.errors import FailedPrecondition, InternalError
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.v1.types_pb2 import TASK_STATE_SHUTDOWN, Network
 
 from agent.network.host.addresses import HostAddresses
@@ -26,7 +26,7 @@ from tests.unit.agent.fakes import assignments, make_revision, make_task, mirror
 from tests.unit.agent.node.test_docker_socket import PROGRAM, answer, options
 from tests.unit.agent.nodes import Node
 from tests.unit.agent.test_daemon import daemon_of
-from tests.unit.orchestrator.identity.certificates import MANAGER
+from tests.unit.orchestrator.core.identity.certificates import MANAGER
 
 __all__ = ["options"]
 

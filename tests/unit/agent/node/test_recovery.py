@@ -5,13 +5,13 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.v1 import node_pb2
 
 from agent.node import recovery
 from tests.support.waiting import until
 from tests.unit.agent.nodes import Node
-from tests.unit.orchestrator.identity.certificates import MANAGER
+from tests.unit.orchestrator.core.identity.certificates import MANAGER
 
 
 @pytest.mark.parametrize("what", ["recover", "restore"])

@@ -9,15 +9,15 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
+from swarm.basics.errors import FailedPrecondition, NodeRemoved, Unavailable
 from swarm.enrolment.renewal import Renewal
-from swarm.errors import FailedPrecondition, NodeRemoved, Unavailable
 from swarm.identity.peers import Role, TlsFiles, TlsMaterial
 
 from agent.node.manager_process import ManagerProcess
 from agent.node.member import Member
 from tests.support.waiting import until
 from tests.unit.agent.nodes import WORKER, Node, Renewals, wanted
-from tests.unit.orchestrator.identity.certificates import MANAGER
+from tests.unit.orchestrator.core.identity.certificates import MANAGER
 
 
 @pytest.fixture

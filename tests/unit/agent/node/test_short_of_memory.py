@@ -14,7 +14,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from swarm.errors import InternalError
+from swarm.basics.errors import InternalError
 
 from agent.host import processes
 from agent.network import plane

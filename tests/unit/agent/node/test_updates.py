@@ -8,8 +8,8 @@ from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
 import pytest
-from swarm.cancellation import cancel_and_wait
-from swarm.errors import DeadlineExceeded
+from swarm.basics.errors import DeadlineExceeded
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.v1.dispatcher_pb2 import SessionSettings
 
 from agent.host import kernel_limits, processes

@@ -6,8 +6,8 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from swarm.cancellation import cancel_and_wait
-from swarm.errors import NotFound
+from swarm.basics.errors import NotFound
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.monitoring.usage import KEPT, WHOLE_HOST
 from swarm.v1.inside_pb2 import HostUsage
 from swarm.v1.traffic_pb2 import Responses

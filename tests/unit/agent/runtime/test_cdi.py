@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 import yaml
-from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.basics.errors import FailedPrecondition, InvalidArgument
 
 from agent.runtime.cdi import MAX_NAMES, CdiFiles, check_mounts, device_nodes
 from agent.runtime.spec.access import apply_cdi_edits

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.errors import DeadlineExceeded, SwarmError
+from swarm.basics.errors import DeadlineExceeded, SwarmError
 
 from agent.host import processes
 from agent.runtime.execution import execute, new_pid_file

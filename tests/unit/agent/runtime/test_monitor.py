@@ -7,7 +7,7 @@ import os
 from pathlib import Path
 
 import pytest
-from swarm.errors import (
+from swarm.basics.errors import (
     CommandNotExecutable,
     CommandNotFound,
     FailedPrecondition,

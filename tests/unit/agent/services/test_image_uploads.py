@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.errors import InvalidArgument, NotFound, ResourceExhausted
+from swarm.basics.errors import InvalidArgument, NotFound, ResourceExhausted
 from swarm.v1.image_uploads_pb2 import FindLayersRequest, UploadRequest
 
 from agent.images.storage.partial import PartialImages

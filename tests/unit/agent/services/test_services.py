@@ -16,8 +16,8 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from swarm.errors import InvalidArgument, ResourceExhausted
-from swarm.log_lines import Line, grep_filter
+from swarm.basics.errors import InvalidArgument, ResourceExhausted
+from swarm.rules.log_lines import Line, grep_filter
 from swarm.v1 import node_pb2 as node
 from swarm.v1.containers_pb2 import LocalContainer
 

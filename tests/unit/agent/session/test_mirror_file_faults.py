@@ -8,7 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from swarm.errors import ResourceExhausted
+from swarm.basics.errors import ResourceExhausted
 from swarm.v1 import types_pb2 as types
 
 from agent.session.mirror import Mirror

@@ -6,7 +6,7 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
 from agent.session.mirror import Mirror
-from orchestrator.dispatcher.assignments import wire
+from orchestrator.core.dispatcher.assignments import wire
 from tests.unit.agent.fakes import assignments, make_task
 
 

@@ -9,8 +9,8 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 from google.protobuf.message import Message
-from swarm.cancellation import cancel_and_wait
-from swarm.packing import packed
+from swarm.basics.packing import packed
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 from swarm.v1.proxy_pb2 import ProxySettings, RoutedService

@@ -13,8 +13,8 @@ from typing import Any
 
 import grpc
 import pytest
-from swarm.clock import SystemClock, duration
-from swarm.errors import NodeRemoved, Unavailable, to_status
+from swarm.basics.clock import SystemClock, duration
+from swarm.basics.errors import NodeRemoved, Unavailable, to_status
 from swarm.identity.peers import TlsMaterial
 from swarm.rpc.channels import open_local
 from swarm.v1 import dispatcher_pb2 as dispatcher

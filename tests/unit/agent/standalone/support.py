@@ -7,9 +7,9 @@ import random
 from dataclasses import replace
 from pathlib import Path
 
-from swarm.errors import NotFound
-from swarm.names import ALL_CAPABILITIES
-from swarm.supervision import Supervisor
+from swarm.basics.errors import NotFound
+from swarm.basics.names import ALL_CAPABILITIES
+from swarm.concurrency.supervision import Supervisor
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 

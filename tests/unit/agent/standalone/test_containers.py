@@ -9,7 +9,7 @@ from pathlib import Path
 from unittest.mock import AsyncMock
 
 import pytest
-from swarm.errors import (
+from swarm.basics.errors import (
     AlreadyExists,
     CommandNotExecutable,
     CommandNotFound,
@@ -21,7 +21,7 @@ from swarm.errors import (
     PermissionDenied,
     SwarmError,
 )
-from swarm.names import SINGLE_WRITER_LABEL
+from swarm.basics.names import SINGLE_WRITER_LABEL
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import RestartRule

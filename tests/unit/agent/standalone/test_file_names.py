@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from swarm.errors import NotFound, to_status
+from swarm.basics.errors import NotFound, to_status
 from swarm.v1.containers_pb2 import ContainerRequest
 
 from agent.images.changes import Change, ChangeKind

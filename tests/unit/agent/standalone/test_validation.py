@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.errors import InvalidArgument, NotFound
+from swarm.basics.errors import InvalidArgument, NotFound
 from swarm.v1.containers_pb2 import CommitRequest, LocalEndpointSpec
 from swarm.v1.types_pb2 import VolumeSpec
 

@@ -8,9 +8,9 @@ from pathlib import Path
 from unittest.mock import AsyncMock
 
 import pytest
-from swarm.clock import duration
-from swarm.errors import ResourceExhausted
-from swarm.names import superseded_volume
+from swarm.basics.clock import duration
+from swarm.basics.errors import ResourceExhausted
+from swarm.basics.names import superseded_volume
 from swarm.v1 import types_pb2 as types
 
 from agent.session.mirror import Mirror

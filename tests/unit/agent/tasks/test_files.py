@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.packing import packed
+from swarm.basics.packing import packed
 from swarm.specs.containers.files import MAX_UNPACKED_BYTES
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types

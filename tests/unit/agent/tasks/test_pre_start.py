@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarm.clock import duration
+from swarm.basics.clock import duration
 from swarm.v1 import types_pb2 as types
 
 from agent.runtime.interface import BindMount, ContainerPhase

@@ -7,8 +7,8 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 
 import pytest
-from swarm.addresses import split_address
-from swarm.clock import seconds_of
+from swarm.basics.clock import seconds_of
+from swarm.network.addresses import split_address
 from swarm.v1 import types_pb2 as types
 from swarm.v1.dispatcher_pb2 import Endpoint, ServiceEndpoint
 

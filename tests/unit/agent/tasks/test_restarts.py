@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from swarm.errors import ResourceExhausted
+from swarm.basics.errors import ResourceExhausted
 from swarm.v1 import types_pb2 as types
 
 from agent.runtime.interface import ContainerPhase, ExecResult

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from swarm.errors import NotFound
+from swarm.basics.errors import NotFound
 
 from agent.host.layout import Directories, Owner
 from agent.tasks.sidecars import POLL, TIMEOUT, Partner, join, least_used

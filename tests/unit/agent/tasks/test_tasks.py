@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.clock import duration
-from swarm.errors import CommandNotFound, NotFound, ResourceExhausted
+from swarm.basics.clock import duration
+from swarm.basics.errors import CommandNotFound, NotFound, ResourceExhausted
 from swarm.v1 import types_pb2 as types
 
 from agent.host.layout import Directories, Owner

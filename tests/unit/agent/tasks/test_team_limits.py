@@ -7,7 +7,7 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
-from swarm.cancellation import cancel_and_wait
+from swarm.concurrency.cancellation import cancel_and_wait
 
 from agent.tasks import team_limits
 from tests.unit.agent.fakes import make_revision, make_task, mirror_of

@@ -10,7 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from swarm.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import CreateContainerRequest, RestartRule
 

@@ -12,11 +12,11 @@ from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
 import pytest
-from swarm.cancellation import cancel_and_wait
-from swarm.clock import duration
-from swarm.errors import InternalError, Unavailable
+from swarm.basics.clock import duration
+from swarm.basics.errors import InternalError, Unavailable
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.host.python import python
-from swarm.leases import LEASE, STOPPING
+from swarm.specs.scheduling.leases import LEASE, STOPPING
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.errors import DeadlineExceeded, FailedPrecondition
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition
 from swarm.host.process import CommandFailed, run
 
 from agent.volumes import mounting

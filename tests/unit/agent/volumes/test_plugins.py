@@ -14,10 +14,10 @@ from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
-from swarm.cancellation import cancel_and_wait
-from swarm.errors import FailedPrecondition
-from swarm.escaping import is_word
+from swarm.basics.errors import FailedPrecondition
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.host.process import run
+from swarm.text.escaping import is_word
 from swarm.v1 import types_pb2 as types
 from swarm.v1.types_pb2 import VolumeSpec
 

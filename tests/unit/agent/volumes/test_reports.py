@@ -9,7 +9,7 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
-from swarm.cancellation import cancel_and_wait
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.rpc import reads
 from swarm.v1.dispatcher_pb2 import VolumeReport
 from swarm.v1.node_pb2 import ListNodeVolumesResponse

@@ -10,7 +10,7 @@ from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
 import pytest
-from swarm.errors import FailedPrecondition, InUse, NotFound, ResourceExhausted, Unavailable
+from swarm.basics.errors import FailedPrecondition, InUse, NotFound, ResourceExhausted, Unavailable
 from swarm.host.process import Completed, run
 from swarm.v1 import types_pb2 as types
 from swarm.v1.node_pb2 import ListNodeVolumesRequest

@@ -12,9 +12,9 @@ from typing import Any, cast
 
 import grpc
 from swarm.audit.queue import AuditQueue
-from swarm.cancellation import cancel_and_wait
-from swarm.errors import Unavailable
-from swarm.ids import id_source
+from swarm.basics.errors import Unavailable
+from swarm.basics.ids import id_source
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import node_pb2, types_pb2
 from swarm.v1.inside_pb2_grpc import add_InsideServicer_to_server
@@ -29,13 +29,13 @@ from orchestrator.api.overview import EventRecorder, OverviewService
 from orchestrator.api.users.sessions import UsersService
 from orchestrator.client.session import Session
 from orchestrator.client.target import Target
-from orchestrator.findings.observer import Observer
-from orchestrator.identity.authority import RootAuthority
-from orchestrator.identity.membership import bootstrap_objects
+from orchestrator.core.identity.authority import RootAuthority
+from orchestrator.core.identity.membership import bootstrap_objects
+from orchestrator.core.store import Change, Snapshot, Store, Transactions, copy_of
+from orchestrator.features.findings.observer import Observer
+from orchestrator.features.notifications.notifier import Notifier
+from orchestrator.features.notifications.webhook import receiver
 from orchestrator.manager.bootstrap import with_defaults
-from orchestrator.notifications.notifier import Notifier
-from orchestrator.notifications.webhook import receiver
-from orchestrator.store import Change, Snapshot, Store, Transactions, copy_of
 from tests.support.clock import ManualClock
 from tests.support.consensus import LocalConsensus
 from tests.support.supervision import StrictSupervisor

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 import pytest_asyncio
-from swarm.errors import (
+from swarm.basics.errors import (
     AlreadyExists,
     Conflict,
     FailedPrecondition,
@@ -25,9 +25,9 @@ from swarm.rpc import servers
 from swarm.v1 import control_pb2, node_pb2, types_pb2
 
 from orchestrator.api.services.images import pin_image
-from orchestrator.consensus import Member, MemberStatus
-from orchestrator.objects.networks import remove_network
-from orchestrator.store import Change, Create, Result, Store, Update, copy_of
+from orchestrator.core.consensus import Member, MemberStatus
+from orchestrator.core.objects.networks import remove_network
+from orchestrator.core.store import Change, Create, Result, Store, Update, copy_of
 from tests.unit.orchestrator.api.support import CONTEXT, DIGEST, Api, first, web
 
 
@@ -500,7 +500,7 @@ async def test_watching_shows_each_change_and_ends_with_the_service(api: Api) ->
     assert [entry.id for entry in shown.tasks] == ["t1"]
     await api.service.RemoveService(control_pb2.RemoveRequest(reference="web"), CONTEXT)
     assert (await first(answers)).summary.service.removing
-    from orchestrator.store import Remove, kinds
+    from orchestrator.core.store import Remove, kinds
 
     await api.transactions.commit([Remove(kinds.SERVICE, service.id)])
     with pytest.raises(StopAsyncIteration):

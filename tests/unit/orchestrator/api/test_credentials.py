@@ -6,16 +6,16 @@ import base64
 from typing import Any
 
 import pytest
-from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, ResourceExhausted
+from swarm.basics.errors import AlreadyExists, FailedPrecondition, InvalidArgument, ResourceExhausted
+from swarm.basics.packing import packed, unpacked
 from swarm.identity.peers import LOCAL_PEER
-from swarm.packing import packed, unpacked
 from swarm.v1 import control_pb2 as control
 from swarm.v1.types_pb2 import LoginSpec
 
 from orchestrator.api.credentials import login_for
-from orchestrator.controllers.reaper import reap_service
-from orchestrator.objects.logins import MAX_LOGINS
-from orchestrator.store import Update, copy_of, features, kinds
+from orchestrator.core.controllers.reaper import reap_service
+from orchestrator.core.objects.logins import MAX_LOGINS
+from orchestrator.core.store import Update, copy_of, features, kinds
 from tests.unit.orchestrator.api.support import CONTEXT, Api, web
 
 

@@ -5,14 +5,14 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from swarm.clock import duration
-from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.basics.clock import duration
+from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.identity.peers import LOCAL_PEER
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.identity.membership import require_cluster
-from orchestrator.store import Create, Remove, Update, copy_of, kinds
+from orchestrator.core.identity.membership import require_cluster
+from orchestrator.core.store import Create, Remove, Update, copy_of, kinds
 from orchestrator.validation.clusters import check_cluster_spec
 from tests.unit.orchestrator.api.support import CONTEXT, Api, web
 

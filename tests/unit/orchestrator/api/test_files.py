@@ -7,13 +7,13 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from swarm.errors import Conflict, InvalidArgument, NotFound
-from swarm.packing import packed
+from swarm.basics.errors import Conflict, InvalidArgument, NotFound
+from swarm.basics.packing import packed
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli import main
-from orchestrator.store import kinds
+from orchestrator.core.store import kinds
 from tests.unit.orchestrator.api.support import ServedApi, web
 
 Run = Callable[..., str]

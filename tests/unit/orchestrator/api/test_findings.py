@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import pytest_asyncio
-from swarm.clock import timestamp
-from swarm.names import NODE_LEFT
+from swarm.basics.clock import timestamp
+from swarm.basics.names import NODE_LEFT
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import ExplainServiceRequest, ExplainServiceResponse, GetStatusRequest
 
-from orchestrator.consensus import ConsensusStatus, Member, MemberStatus
-from orchestrator.findings import Observed, all_findings
-from orchestrator.store import Change, Create, SetTaskStatus, Update, copy_of
+from orchestrator.core.consensus import ConsensusStatus, Member, MemberStatus
+from orchestrator.core.store import Change, Create, SetTaskStatus, Update, copy_of
+from orchestrator.features.findings import Observed, all_findings
 from tests.unit.orchestrator.api.support import CONTEXT, Api, web
 
 GIB = 1 << 30

@@ -7,11 +7,11 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
-from swarm.cancellation import cancel_and_wait
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.api.health_history import KEPT, PERIOD, Health, HealthHistory, HealthSeries
-from orchestrator.store import Create, Store
+from orchestrator.core.store import Create, Store
 from tests.support.waiting import idle
 from tests.unit.orchestrator.api.support import CONTEXT, Api, web
 

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import pytest
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, NODE_STATE_READY, Node
 
-from orchestrator.queries.lookup import find_node
-from orchestrator.store import Create, Snapshot, Store
+from orchestrator.core.queries.lookup import find_node
+from orchestrator.core.store import Create, Snapshot, Store
 
 ID = "0123456789abcdefghijklmno"
 

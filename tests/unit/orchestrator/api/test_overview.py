@@ -8,14 +8,14 @@ from contextlib import aclosing
 
 import pytest
 import pytest_asyncio
-from swarm.clock import timestamp
-from swarm.errors import InvalidArgument
+from swarm.basics.clock import timestamp
+from swarm.basics.errors import InvalidArgument
 from swarm.v1 import types_pb2
 from swarm.v1.control_pb2 import Filter
 from swarm.v1.overview_pb2 import ListEventsRequest
 
 from orchestrator.api.overview import DEDUPLICATION_WINDOW, EventRecorder
-from orchestrator.store import Create, Remove, kinds
+from orchestrator.core.store import Create, Remove, kinds
 from tests.unit.orchestrator.api.support import CONTEXT, Api, first, web
 
 

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.specs.images.plugins import configured
 from swarm.specs.images.trust import signer_of_key
 from swarm.v1 import node_pb2 as node
@@ -21,9 +21,9 @@ from swarm.v1 import plugins_pb2 as plugins
 from swarm.v1.trust_pb2 import Verification
 
 from orchestrator.cli import main
+from orchestrator.core.store import kinds
 from orchestrator.docker.plugins import read_config, shown_plugin
-from orchestrator.findings.workloads.trust import trust_findings
-from orchestrator.store import kinds
+from orchestrator.features.findings.workloads.trust import trust_findings
 from tests.support.plugins import CONFIG
 from tests.unit.agent.images.signatures.signing import Key
 from tests.unit.orchestrator.api.support import ServedApi

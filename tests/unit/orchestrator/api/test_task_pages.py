@@ -9,7 +9,7 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.api.lists import list_tasks
-from orchestrator.store import Create, Snapshot
+from orchestrator.core.store import Create, Snapshot
 
 
 @pytest.mark.parametrize("seed", range(20))

@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.clock import timestamp
-from swarm.errors import FailedPrecondition, NotFound
+from swarm.basics.clock import timestamp
+from swarm.basics.errors import FailedPrecondition, NotFound
 from swarm.rpc.channels import open_local
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import types_pb2 as types
@@ -21,7 +21,7 @@ from swarm.v1.node_pb2_grpc import NodeAgentServicer, add_NodeAgentServicer_to_s
 from swarm.v1.traffic_pb2 import Responses, ServiceTraffic, Traffic, TrafficRequest
 from swarm.v1.traffic_pb2_grpc import NodeProxyServicer, add_NodeProxyServicer_to_server
 
-from orchestrator.store import Create, Update, copy_of
+from orchestrator.core.store import Create, Update, copy_of
 from tests.unit.orchestrator.api.support import CONTEXT, Api, web
 
 

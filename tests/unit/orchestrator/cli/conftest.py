@@ -12,7 +12,7 @@ from typing import Any
 
 import grpc
 import pytest
-from swarm.errors import NotFound
+from swarm.basics.errors import NotFound
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import control_pb2_grpc, node_pb2_grpc
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from unittest.mock import Mock
 
 import pytest
-from swarm.errors import AlreadyExists, Unavailable
+from swarm.basics.errors import AlreadyExists, Unavailable
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 

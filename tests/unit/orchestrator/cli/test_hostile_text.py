@@ -9,7 +9,7 @@ import sys
 from collections.abc import Iterator
 
 import pytest
-from swarm.log_lines import Line, Source
+from swarm.rules.log_lines import Line, Source
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
@@ -17,7 +17,7 @@ from orchestrator.cli import main as program
 from orchestrator.cli.commands.service.logs import LogFlags, Printer
 from orchestrator.cli.formatting import output
 from orchestrator.cli.progress.display import Redrawn
-from orchestrator.store import Create
+from orchestrator.core.store import Create
 from tests.unit.orchestrator.api.support import ServedApi, web
 
 EVIL = "\x1b]0;owned\x07\x9b2J\u202egpj\r\x1b[8m"

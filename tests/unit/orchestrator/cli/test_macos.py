@@ -7,7 +7,7 @@ import subprocess
 import sys
 
 import pytest
-from swarm.signals import parse_signal
+from swarm.text.signals import parse_signal
 
 from tests.support import like_macos
 
@@ -17,7 +17,7 @@ import orchestrator.cli, orchestrator.client, orchestrator.servers
 for package in (orchestrator.cli, orchestrator.client, orchestrator.servers):
     for module in pkgutil.walk_packages(package.__path__, package.__name__ + "."):
         print(importlib.import_module(module.name).__name__)
-from swarm.signals import parse_signal
+from swarm.text.signals import parse_signal
 print(parse_signal("SIGPWR"), parse_signal("RTMIN+3"))
 """
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from swarm.errors import Unavailable
+from swarm.basics.errors import Unavailable
 from swarm.v1.control_pb2 import ListTasksResponse
 
 from orchestrator.client.calls import pages, read_ahead

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.specs.networking import ports
 from swarm.specs.networking.networks import parse_attachment
 from swarm.specs.services import preference

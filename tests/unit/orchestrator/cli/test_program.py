@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import swarm.errors
+import swarm.basics.errors
 import typer
-from swarm.errors import SwarmError, Unavailable
+from swarm.basics.errors import SwarmError, Unavailable
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
@@ -142,7 +142,9 @@ def test_a_certificate_is_for_a_manager_that_is_named(
 
 
 def test_each_error_has_its_exit_code_and_one_sentence(script: Script, swarmctl: Run) -> None:
-    kinds = [kind for kind in vars(swarm.errors).values() if isinstance(kind, type) and issubclass(kind, SwarmError)]
+    kinds = [
+        kind for kind in vars(swarm.basics.errors).values() if isinstance(kind, type) and issubclass(kind, SwarmError)
+    ]
     for kind in kinds:
         if kind.exit_code in (5, 9) or kind is SwarmError:
             continue  # those are repeated: see test_session
@@ -173,7 +175,9 @@ def test_words_that_make_no_sense_are_no_defect(
 def test_the_exit_codes_are_documented() -> None:
     text = (ROOT / "docs/reference/exit-codes.md").read_text()
     documented = {int(code) for code in re.findall(r"^\| (\d+) \|", text, re.MULTILINE)}
-    kinds = [kind for kind in vars(swarm.errors).values() if isinstance(kind, type) and issubclass(kind, SwarmError)]
+    kinds = [
+        kind for kind in vars(swarm.basics.errors).values() if isinstance(kind, type) and issubclass(kind, SwarmError)
+    ]
     assert {kind.exit_code for kind in kinds} | {0, 2, 130} <= documented
 
 

@@ -6,8 +6,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from swarm.errors import InUse, NotFound, Unavailable
-from swarm.feature_levels import OWN_IMAGES
+from swarm.basics.errors import InUse, NotFound, Unavailable
+from swarm.rules.feature_levels import OWN_IMAGES
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import image_catalog_pb2 as catalog
 from swarm.v1 import node_pb2 as node

@@ -8,7 +8,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from swarm.errors import Unavailable
+from swarm.basics.errors import Unavailable
 from swarm.rpc.conversation import END_OF_INPUT, EXIT, OUTPUT, Conversation
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import inside_pb2 as inside

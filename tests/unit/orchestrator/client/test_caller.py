@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.errors import (
+from swarm.basics.errors import (
     AlreadyExists,
     DeadlineExceeded,
     NotManager,
@@ -32,7 +32,7 @@ from orchestrator.client.failover import Effects, Policy
 from orchestrator.client.session import Session
 from orchestrator.client.target import Endpoint, Endpoints
 from tests.unit.orchestrator.cli.conftest import Result, Script, Served
-from tests.unit.orchestrator.identity.certificates import TestAuthority
+from tests.unit.orchestrator.core.identity.certificates import TestAuthority
 
 Serve = Callable[..., Served]
 

@@ -7,7 +7,7 @@ import random
 from unittest.mock import Mock
 
 import pytest
-from swarm.errors import ManagerLocked, NotFound, NotManager, OutcomeUnknown, SwarmError, Unavailable
+from swarm.basics.errors import ManagerLocked, NotFound, NotManager, OutcomeUnknown, SwarmError, Unavailable
 from swarm.v1.control_pb2 import GetInfoRequest
 from swarm.v1.control_pb2_grpc import ControlStub
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.errors import (
+from swarm.basics.errors import (
     FailedPrecondition,
     SwarmError,
     Unavailable,
@@ -19,7 +19,7 @@ from swarm.v1 import node_pb2 as node
 from orchestrator.client.session import Session
 from orchestrator.client.target import Endpoint, Endpoints, Target
 from tests.unit.orchestrator.cli.conftest import Script, Served
-from tests.unit.orchestrator.identity.certificates import TestAuthority
+from tests.unit.orchestrator.core.identity.certificates import TestAuthority
 
 Serve = Callable[..., Served]
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from swarm.errors import (
+from swarm.basics.errors import (
     InvalidArgument,
     NotFound,
 )

@@ -18,7 +18,7 @@ from swarm.v1.teams_pb2 import Team, TeamSpec
 from orchestrator.client.session import Session
 from orchestrator.client.target import Target
 from orchestrator.console.site import Site
-from orchestrator.store import Create, kinds
+from orchestrator.core.store import Create, kinds
 from tests.support.members import served_to_members
 from tests.unit.orchestrator.api.support import ServedApi, web
 from tests.unit.orchestrator.console.test_pages import words_in

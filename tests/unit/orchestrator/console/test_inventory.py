@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from swarm.names import STACK_LABEL
+from swarm.basics.names import STACK_LABEL
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2 as types
@@ -14,7 +14,7 @@ from orchestrator.console.health import Health
 from orchestrator.console.inventory import read_files, read_stacks
 from orchestrator.console.pages.inventory import files_page, images_page, stacks_page, volumes_page
 from orchestrator.console.rights import ADMIN
-from orchestrator.store import Create
+from orchestrator.core.store import Create
 from tests.unit.orchestrator.api.support import ServedApi, web
 from tests.unit.orchestrator.console.test_pages import words_in
 

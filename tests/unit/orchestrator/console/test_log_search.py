@@ -8,8 +8,8 @@ from contextlib import suppress
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from swarm.errors import InvalidArgument
-from swarm.log_lines import Line, Source, grep_filter
+from swarm.basics.errors import InvalidArgument
+from swarm.rules.log_lines import Line, Source, grep_filter
 
 from orchestrator.console.log_search import FIELDS, file_name, log_request
 

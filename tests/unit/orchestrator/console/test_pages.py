@@ -6,8 +6,8 @@ import json
 import re
 from contextlib import aclosing
 
-from swarm.clock import timestamp
-from swarm.errors import Unavailable
+from swarm.basics.clock import timestamp
+from swarm.basics.errors import Unavailable
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding

@@ -10,8 +10,8 @@ from pathlib import Path
 from urllib.parse import parse_qsl, urlencode
 
 import pytest
+from swarm.basics.names import STACK_LABEL
 from swarm.http.messages import Document, Pairs, Request, sent
-from swarm.names import STACK_LABEL
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.teams_pb2 import Team, TeamSpec
@@ -19,7 +19,7 @@ from swarm.v1.teams_pb2 import Team, TeamSpec
 from orchestrator.client.session import Session
 from orchestrator.client.target import Target
 from orchestrator.console.site import Site
-from orchestrator.store import Create
+from orchestrator.core.store import Create
 from tests.support.members import served_to_members
 from tests.unit.orchestrator.api.support import ServedApi, web
 from tests.unit.orchestrator.console.test_pages import words_in

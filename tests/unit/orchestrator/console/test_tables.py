@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from swarm.clock import timestamp
+from swarm.basics.clock import timestamp
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.audit_pb2 import Actor, AuditRecord

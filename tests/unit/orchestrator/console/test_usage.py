@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from swarm.errors import Unavailable
+from swarm.basics.errors import Unavailable
 from swarm.v1 import inside_pb2 as inside
 from swarm.v1 import types_pb2 as types
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import stat
 
 import pytest
+from swarm.basics.errors import SwarmError
 from swarm.buildkit.control_pb2 import CacheOptions, CacheOptionsEntry, Exporter, SolveRequest
 from swarm.buildkit.session_pb2 import Stat
-from swarm.errors import SwarmError
 from swarm.v1.builds_pb2 import BuildOptions, StepProgress
 
 from orchestrator.docker import build_cache

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 
 import pytest
-from swarm.errors import SwarmError
+from swarm.basics.errors import SwarmError
 from swarm.http.messages import Pairs
 from swarm.v1.builds_pb2 import BuildOptions, StepProgress
 

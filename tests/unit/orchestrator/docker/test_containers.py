@@ -6,8 +6,8 @@ import json
 from typing import Any
 
 import pytest
-from swarm.clock import timestamp
-from swarm.errors import InvalidArgument
+from swarm.basics.clock import timestamp
+from swarm.basics.errors import InvalidArgument
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 

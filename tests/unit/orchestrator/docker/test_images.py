@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 
 import pytest
-from swarm.clock import timestamp
+from swarm.basics.clock import timestamp
 from swarm.v1 import node_pb2 as node
 
 from orchestrator.docker.images import (

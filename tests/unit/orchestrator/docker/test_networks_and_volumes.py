@@ -6,8 +6,8 @@ import json
 from typing import Any
 
 import pytest
-from swarm.clock import timestamp
-from swarm.errors import AlreadyExists, InvalidArgument
+from swarm.basics.clock import timestamp
+from swarm.basics.errors import AlreadyExists, InvalidArgument
 from swarm.specs.networking.networks import check_bridge_name
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import control_pb2 as control

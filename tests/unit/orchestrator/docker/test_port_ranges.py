@@ -6,7 +6,7 @@ import json
 from typing import Any
 
 import pytest
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.specs.networking.ports import exposed_ports
 from swarm.specs.services import settings
 from swarm.specs.syntax.setting import SettingContext

@@ -25,7 +25,7 @@ from swarm.buildkit.session_pb2_grpc import (
     add_AuthServicer_to_server,
     add_FileSyncServicer_to_server,
 )
-from swarm.cancellation import cancel_and_wait
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.http.messages import RawStream
 
 from orchestrator.docker_api.buildkit import tunnels

@@ -13,9 +13,9 @@ from typing import Any
 
 import grpc
 import pytest
+from swarm.basics.errors import FailedPrecondition, InternalError, from_rpc
 from swarm.buildkit.control_pb2 import StatusResponse
-from swarm.cancellation import cancel_and_wait
-from swarm.errors import FailedPrecondition, InternalError, from_rpc
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.http.server import HttpServer
 from swarm.v1.builds_pb2 import (
     BuildInput,

@@ -16,8 +16,8 @@ from unittest.mock import AsyncMock, patch
 
 import pytest
 from google.protobuf.message_factory import GetMessageClass
-from swarm.errors import NotFound
-from swarm.packing import packed
+from swarm.basics.errors import NotFound
+from swarm.basics.packing import packed
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node

@@ -9,8 +9,8 @@ from typing import Any
 from unittest.mock import AsyncMock
 
 import pytest
-from swarm.clock import timestamp
-from swarm.errors import AlreadyExists, FailedPrecondition, NotFound, Unavailable
+from swarm.basics.clock import timestamp
+from swarm.basics.errors import AlreadyExists, FailedPrecondition, NotFound, Unavailable
 from swarm.identity.peers import Peer, Role
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import control_pb2 as control

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
 import pytest
-from swarm.errors import InvalidArgument, NotFound, NotManager, Unavailable
+from swarm.basics.errors import InvalidArgument, NotFound, NotManager, Unavailable
 from swarm.v1 import control_pb2 as control
 from swarm.v1.containers_pb2 import CreateContainerRequest
 

@@ -7,7 +7,7 @@ from collections.abc import AsyncGenerator
 from typing import Any
 
 import pytest
-from swarm.errors import Conflict, NotFound, Unavailable
+from swarm.basics.errors import Conflict, NotFound, Unavailable
 from swarm.http.messages import Document, HttpError
 
 from orchestrator.docker_api.call import Call

@@ -13,7 +13,7 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from swarm.errors import Unavailable
+from swarm.basics.errors import Unavailable
 from swarm.http.messages import Document, RawStream
 from swarm.http.server import HttpServer
 from swarm.identity.keys import new_key_and_request
@@ -23,16 +23,16 @@ from swarm.v1.control_pb2 import GetClusterResponse
 from swarm.v1.users_pb2 import Credential, User
 
 from orchestrator.client.target import Endpoint
+from orchestrator.core.identity.authority import Subject
+from orchestrator.core.identity.certificates import revoke_certificates
+from orchestrator.core.identity.users.credentials import DAY, new_credential
+from orchestrator.core.store import Create, Update, copy_of, kinds
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.remote import Managers, Node
 from orchestrator.docker_api.router import DockerApi, Routes, raw_stream
 from orchestrator.docker_api.tls import DEFAULT_TIMES, CheckTimes, TlsListener
-from orchestrator.identity.authority import Subject
-from orchestrator.identity.certificates import revoke_certificates
-from orchestrator.identity.users.credentials import DAY, new_credential
-from orchestrator.store import Create, Update, copy_of, kinds
 from tests.unit.orchestrator.api.support import ServedApi
-from tests.unit.orchestrator.identity.certificates import TestAuthority
+from tests.unit.orchestrator.core.identity.certificates import TestAuthority
 
 routes = Routes()
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 import pytest
-from swarm.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition
 from swarm.v1 import node_pb2, types_pb2
 
 from orchestrator.lab import formation, hosts, wiring

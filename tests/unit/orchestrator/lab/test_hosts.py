@@ -4,7 +4,7 @@ import errno
 from pathlib import Path
 
 import pytest
-from swarm.errors import InternalError
+from swarm.basics.errors import InternalError
 
 from orchestrator.lab import hosts, layout, wiring
 from tests.support.cgroups import refuse

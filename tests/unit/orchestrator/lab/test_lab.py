@@ -10,7 +10,7 @@ from pathlib import Path
 from unittest.mock import AsyncMock
 
 import pytest
-from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument
 
 from agent.node import options
 from orchestrator.client import labs

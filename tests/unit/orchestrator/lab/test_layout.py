@@ -6,7 +6,7 @@ import ipaddress
 import re
 
 import pytest
-from swarm.errors import InvalidArgument, NotFound, ResourceExhausted
+from swarm.basics.errors import InvalidArgument, NotFound, ResourceExhausted
 
 from orchestrator.lab.layout import LabOptions, plan, subnet_of
 from tests import ROOT

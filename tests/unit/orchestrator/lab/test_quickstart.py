@@ -14,7 +14,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from swarm.errors import DeadlineExceeded, FailedPrecondition, NotFound, SwarmError, Unavailable
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, NotFound, SwarmError, Unavailable
 from swarm.host.process import Completed
 
 from orchestrator.lab import lab, quickstart, requirements

@@ -13,17 +13,17 @@ from pathlib import Path
 
 import grpc
 import pytest
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, PermissionDenied, SwarmError, from_rpc
+from swarm.basics.names import MANAGER_TLS_NAME
 from swarm.enrolment.renewal import renew_at
-from swarm.errors import FailedPrecondition, InvalidArgument, PermissionDenied, SwarmError, from_rpc
 from swarm.host.process import run
 from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import Role, TlsFiles, TlsMaterial
-from swarm.names import MANAGER_TLS_NAME
 from swarm.rpc.channels import open_channel, open_local
 from swarm.v1 import control_pb2, types_pb2
 from swarm.v1.control_pb2_grpc import ControlStub, ManagerLockStub
 
-from orchestrator.identity import unlock_key
+from orchestrator.core.identity import unlock_key
 from orchestrator.manager.keys import ManagerKeys
 from orchestrator.manager.options import ManagerPaths
 from tests.support.waiting import until

@@ -5,15 +5,15 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from swarm.clock import SystemClock
-from swarm.errors import AlreadyExists, InternalError, InvalidArgument
+from swarm.basics.clock import SystemClock
+from swarm.basics.errors import AlreadyExists, InternalError, InvalidArgument
+from swarm.basics.ids import id_source
 from swarm.identity.peers import Role
-from swarm.ids import id_source
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.manager.bootstrap import ClusterLost, commit_bootstrap, initialize, is_bootstrapping
 from orchestrator.manager.options import InitOptions, ManagerPaths
-from tests.unit.orchestrator.dispatcher.worlds import World
+from tests.unit.orchestrator.core.dispatcher.worlds import World
 
 
 def options(directory: Path, spec: Path | None = None) -> InitOptions:

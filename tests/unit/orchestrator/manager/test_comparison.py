@@ -7,17 +7,17 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 
 import pytest
-from swarm.clock import SystemClock
-from swarm.errors import Unavailable
+from swarm.basics.clock import SystemClock
+from swarm.basics.errors import Unavailable
 from swarm.v1.raft_pb2 import HashStateRequest, StateHashes
 
-from orchestrator.consensus import Member
-from orchestrator.findings.cluster.faults import MISSES_FOR_WARNING, state_findings
-from orchestrator.findings.finding import Observed
+from orchestrator.core.consensus import Member
+from orchestrator.core.store import Create, Store
+from orchestrator.core.store.store import MAX_RECORDED
+from orchestrator.features.findings.cluster.faults import MISSES_FOR_WARNING, state_findings
+from orchestrator.features.findings.finding import Observed
 from orchestrator.manager.comparison import ManagerStateService, StateComparer
-from orchestrator.store import Create, Store
-from orchestrator.store.store import MAX_RECORDED
-from tests.unit.orchestrator.dispatcher.assignments.test_tracker import World, node
+from tests.unit.orchestrator.core.dispatcher.assignments.test_tracker import World, node
 
 pytestmark = pytest.mark.virtual_time
 

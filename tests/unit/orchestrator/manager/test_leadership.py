@@ -6,16 +6,16 @@ import asyncio
 import random
 
 import pytest
-from swarm.cancellation import cancel_and_wait
-from swarm.clock import Clock, SystemClock
-from swarm.errors import Unavailable
-from swarm.supervision import Supervisor
+from swarm.basics.clock import Clock, SystemClock
+from swarm.basics.errors import Unavailable
+from swarm.concurrency.cancellation import cancel_and_wait
+from swarm.concurrency.supervision import Supervisor
 
 from orchestrator.manager.bootstrap import ClusterLost
 from orchestrator.manager.leadership import LeaderWork
 from tests.support.clock import ManualClock
 from tests.support.waiting import idle, until
-from tests.unit.orchestrator.dispatcher.worlds import World
+from tests.unit.orchestrator.core.dispatcher.worlds import World
 
 pytestmark = pytest.mark.virtual_time
 

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from itertools import dropwhile
 
 import pytest
-from swarm.cancellation import cancel_and_wait
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.rpc.channels import open_local
 from swarm.v1.control_pb2 import CreateNetworkRequest
 from swarm.v1.overview_pb2 import GetStatusRequest
@@ -17,10 +17,10 @@ from swarm.v1.types_pb2 import NetworkSpec
 
 from agent.node.manager_process import ManagerProcess
 from agent.node.options import Options
+from orchestrator.core.store import collector
 from orchestrator.manager.autolock import wait_until_unlocked
 from orchestrator.manager.options import parse
 from orchestrator.manager.process import Manager
-from orchestrator.store import collector
 from tests.support.ports import free_port
 from tests.support.supervision import FaultySupervisor
 from tests.support.waiting import TIMEOUT, until
@@ -62,6 +62,6 @@ async def test_each_loop_restarts_alone_and_is_reported(
     finally:
         await cancel_and_wait(running, grace_period=TIMEOUT)
     assert not seen_by_agent.failed_loops()
-    supervisor.assert_failed_all_of("orchestrator/dispatcher/dispatcher.py")
+    supervisor.assert_failed_all_of("orchestrator/core/dispatcher/dispatcher.py")
     supervisor.assert_failed_all_of("orchestrator/manager/leadership.py")
     supervisor.assert_failed_all_of("orchestrator/manager/process.py")

@@ -7,15 +7,20 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from swarm.clock import SystemClock
-from swarm.errors import FailedPrecondition, InternalError, InvalidArgument, ResourceExhausted
-from swarm.ids import id_source
+from swarm.basics.clock import SystemClock
+from swarm.basics.errors import FailedPrecondition, InternalError, InvalidArgument, ResourceExhausted
+from swarm.basics.ids import id_source
 from swarm.v1 import types_pb2 as types
 from swarm.v1.users_pb2 import IdentityProvider, User
 
-from orchestrator.consensus import Member
-from orchestrator.identity.authority import RootAuthority
-from orchestrator.identity.membership import bootstrap_objects, new_node
+from orchestrator.core.consensus import Member
+from orchestrator.core.identity.authority import RootAuthority
+from orchestrator.core.identity.membership import bootstrap_objects, new_node
+from orchestrator.core.raft import membership, recovery
+from orchestrator.core.raft.disk import LocalDirectory
+from orchestrator.core.raft.snapshots import SnapshotStore
+from orchestrator.core.store import Create, Snapshot
+from orchestrator.core.store.persistence import dump
 from orchestrator.manager.bootstrap import initialize
 from orchestrator.manager.keys import data_key
 from orchestrator.manager.offline import (
@@ -29,12 +34,7 @@ from orchestrator.manager.offline import (
     restore,
 )
 from orchestrator.manager.options import InitOptions, ManagerPaths, OfflineOptions
-from orchestrator.raft import membership, recovery
-from orchestrator.raft.disk import LocalDirectory
-from orchestrator.raft.snapshots import SnapshotStore
-from orchestrator.store import Create, Snapshot
-from orchestrator.store.persistence import dump
-from tests.unit.orchestrator.dispatcher.worlds import World
+from tests.unit.orchestrator.core.dispatcher.worlds import World
 
 NOW = 1_700_000_000.0
 EPOCH = 1_700_000_000

@@ -6,16 +6,16 @@ import time
 from collections.abc import Callable
 
 import pytest
-from swarm.errors import Unauthenticated
+from swarm.basics.errors import Unauthenticated
 from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import TlsMaterial
 from swarm.v1 import types_pb2
 
-from orchestrator.consensus import Member
-from orchestrator.identity.authority import RootAuthority, successor
+from orchestrator.core.consensus import Member
+from orchestrator.core.identity.authority import RootAuthority, successor
+from orchestrator.core.raft.admission import supported_level
 from orchestrator.manager.bootstrap import read_bootstrap
 from orchestrator.manager.options import ManagerPaths
-from orchestrator.raft.admission import supported_level
 from tests.unit.orchestrator.manager.processes import DEADLINE, Host
 
 pytestmark = pytest.mark.slow

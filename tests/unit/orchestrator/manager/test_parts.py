@@ -13,20 +13,20 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from swarm.errors import AlreadyExists, FailedPrecondition, HistoryCut, ResourceExhausted
+from swarm.basics.errors import AlreadyExists, FailedPrecondition, HistoryCut, ResourceExhausted
 from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import TlsFiles, TlsMaterial
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.consensus import Leadership, Member
-from orchestrator.identity.authority import RootAuthority
+from orchestrator.core.consensus import Leadership, Member
+from orchestrator.core.identity.authority import RootAuthority
+from orchestrator.core.store import features
 from orchestrator.manager import bootstrap, joining, process
 from orchestrator.manager.__main__ import main
 from orchestrator.manager.backups import Backups
 from orchestrator.manager.keys import CertificateSource
 from orchestrator.manager.options import InitOptions, RunOptions, parse
 from orchestrator.manager.pidfile import locked
-from orchestrator.store import features
 from tests.unit.orchestrator.manager.processes import running
 
 

@@ -8,9 +8,9 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from swarm.errors import HistoryCut
+from swarm.basics.errors import HistoryCut
+from swarm.basics.names import MANAGER_TLS_NAME
 from swarm.identity.peers import TlsFiles
-from swarm.names import MANAGER_TLS_NAME
 from swarm.rpc.channels import open_channel
 from swarm.v1 import control_pb2, types_pb2
 from swarm.v1.control_pb2_grpc import ControlStub

@@ -6,23 +6,23 @@ import asyncio
 from typing import Any
 
 import pytest
-from swarm.cancellation import cancel_and_wait
-from swarm.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.v1 import types_pb2 as types
 from swarm.v1.site_certificates_pb2 import SiteCertificate
 
 from orchestrator.api.images.saving import ImageArchive
 from orchestrator.backups.scheduled import ScheduledBackups
-from orchestrator.controllers.volumes.backups import due_at, obstacle, subjects
-from orchestrator.findings.workloads.images import image_findings
-from orchestrator.https import orders
-from orchestrator.identity.membership import require_cluster
+from orchestrator.core.controllers.volumes.backups import due_at, obstacle, subjects
+from orchestrator.core.identity.membership import require_cluster
+from orchestrator.core.objects.backups import request_backup
+from orchestrator.core.queries.standby import may_serve_original
+from orchestrator.core.store import Create, Snapshot, Update, copy_of, kinds
+from orchestrator.features.findings.workloads.images import image_findings
+from orchestrator.features.https import orders
 from orchestrator.manager.offline import cut_changes
-from orchestrator.objects.backups import request_backup
-from orchestrator.queries.standby import may_serve_original
-from orchestrator.store import Create, Snapshot, Update, copy_of, kinds
 from tests.support.clock import ManualClock
-from tests.unit.orchestrator.dispatcher.worlds import World
+from tests.unit.orchestrator.core.dispatcher.worlds import World
 from tests.unit.orchestrator.manager.test_offline import NOW, cut, manager
 
 UNUSED: Any = None

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.consensus import ConsensusStatus, Member, MemberStatus
+from orchestrator.core.consensus import ConsensusStatus, Member, MemberStatus
+from orchestrator.core.store import Create, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.manager.roles import Blocked, HandOver, RemoveMember, WriteNode, next_step
-from orchestrator.store import Create, Remove, Snapshot, Update, copy_of, kinds
-from tests.unit.orchestrator.dispatcher.worlds import World, node
+from tests.unit.orchestrator.core.dispatcher.worlds import World, node
 
 
 async def managers(count: int) -> World:

@@ -5,17 +5,17 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 import pytest
-from swarm.errors import SwarmError, Unavailable
-from swarm.feature_levels import UPGRADE_LABEL
+from swarm.basics.errors import SwarmError, Unavailable
+from swarm.rules.feature_levels import UPGRADE_LABEL
 from swarm.v1 import types_pb2 as types
 from swarm.v1.store_pb2 import Command, SnapshotFrame
 
-from orchestrator.consensus import Member
+from orchestrator.core.consensus import Member
+from orchestrator.core.store import Create, Snapshot, Store, Update, copy_of, features, persistence
+from orchestrator.core.store.features import SUPPORTED, NewerVersion
 from orchestrator.manager.__main__ import EXIT_TOO_OLD, exit_code
 from orchestrator.manager.upgrades import FeatureKeeper
-from orchestrator.store import Create, Snapshot, Store, Update, copy_of, features, persistence
-from orchestrator.store.features import SUPPORTED, NewerVersion
-from tests.unit.orchestrator.dispatcher.worlds import World
+from tests.unit.orchestrator.core.dispatcher.worlds import World
 
 MEMBERS = tuple(Member(name, f"{name}:2378") for name in ("m1", "m2", "m3"))
 

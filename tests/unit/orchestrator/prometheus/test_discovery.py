@@ -5,12 +5,12 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from swarm.names import NODE_LEFT
+from swarm.basics.names import NODE_LEFT
 from swarm.v1 import types_pb2 as types
 
+from orchestrator.core.store import Create
 from orchestrator.prometheus import discovery
-from orchestrator.store import Create
-from tests.unit.orchestrator.dispatcher.worlds import BACK, FRONT, World, node, service, task
+from tests.unit.orchestrator.core.dispatcher.worlds import BACK, FRONT, World, node, service, task
 
 
 def page(world: World, path: str, **query: str) -> dict[str, dict[str, str]]:

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import time
 
-from swarm.clock import timestamp
+from swarm.basics.clock import timestamp
+from swarm.basics.names import NODE_LEFT
 from swarm.monitoring import table
-from swarm.names import NODE_LEFT
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.identity.authority import RootAuthority
+from orchestrator.core.identity.authority import RootAuthority
+from orchestrator.core.store import Change, Create, Remove, SetTaskStatus, Update, copy_of, kinds
 from orchestrator.prometheus.counters import TaskCounters
 from orchestrator.prometheus.metrics import manager_page
-from orchestrator.store import Change, Create, Remove, SetTaskStatus, Update, copy_of, kinds
 from tests.support.metrics import check_format, samples
-from tests.unit.orchestrator.dispatcher.worlds import BACK, World, node, service, task
+from tests.unit.orchestrator.core.dispatcher.worlds import BACK, World, node, service, task
 
 
 async def cluster(nodes: int) -> World:

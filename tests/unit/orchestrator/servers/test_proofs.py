@@ -7,13 +7,13 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
-from swarm.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition
+from swarm.basics.names import STATE_DIRECTORY
 from swarm.identity.peers import Role, TlsFiles
-from swarm.names import STATE_DIRECTORY
 
 from orchestrator.servers.hosts import require_node
 from orchestrator.servers.remote import Result
-from tests.unit.orchestrator.identity.certificates import MANAGER, WORKER, TestAuthority
+from tests.unit.orchestrator.core.identity.certificates import MANAGER, WORKER, TestAuthority
 
 
 def test_only_the_holder_of_the_key_passes(tmp_path: Path) -> None:

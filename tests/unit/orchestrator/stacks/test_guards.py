@@ -8,9 +8,9 @@ from contextlib import suppress
 from copy import deepcopy
 
 import pytest
-from swarm.errors import AlreadyExists, FailedPrecondition
-from swarm.ids import id_source
-from swarm.packing import packed
+from swarm.basics.errors import AlreadyExists, FailedPrecondition
+from swarm.basics.ids import id_source
+from swarm.basics.packing import packed
 from swarm.specs.https.routes import Routes, parse_route
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
@@ -18,15 +18,15 @@ from swarm.v1.routes_pb2 import Route
 from swarm.v1.stacks_pb2 import PRUNING_WHEN_SERVED
 
 from orchestrator.api.services.requests import change_service
-from orchestrator.delivery.releases import beginning, draft
-from orchestrator.delivery.releases import history as stack_history
-from orchestrator.delivery.releases.options import ReleaseOptions
-from orchestrator.delivery.releases.progression import advance
-from orchestrator.objects import plain
-from orchestrator.services.rollbacks import restored_spec
+from orchestrator.core.objects import plain
+from orchestrator.core.services.rollbacks import restored_spec
+from orchestrator.core.store import Snapshot, Update, copy_of, kinds
+from orchestrator.features.delivery.releases import beginning, draft
+from orchestrator.features.delivery.releases import history as stack_history
+from orchestrator.features.delivery.releases.options import ReleaseOptions
+from orchestrator.features.delivery.releases.progression import advance
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_served
-from orchestrator.store import Snapshot, Update, copy_of, kinds
 from tests.simulation.control_plane.world import World
 from tests.support.https.secrets import USERS
 from tests.unit.orchestrator.stacks.compose.test_converting import stack

@@ -7,13 +7,13 @@ from ipaddress import IPv4Network
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.v1.stacks_pb2 import StackCopy
 from swarm.v1.types_pb2 import Egress, Service
 
 from orchestrator.cli.commands.stack.clones import tag_builds
 from orchestrator.cli.commands.stack.files import stack_of_text
-from orchestrator.queries.clones import clone_egress
+from orchestrator.core.queries.clones import clone_egress
 from orchestrator.stacks.isolation import Confinement, isolated, own_name
 from orchestrator.stacks.model import Build, CurrentObjects, Stack
 

@@ -8,19 +8,19 @@ from collections.abc import Sequence
 from typing import Any
 
 import pytest
-from swarm.errors import AlreadyExists, FailedPrecondition, NotFound
-from swarm.ids import id_source
-from swarm.packing import packed
+from swarm.basics.errors import AlreadyExists, FailedPrecondition, NotFound
+from swarm.basics.ids import id_source
+from swarm.basics.packing import packed
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
-from orchestrator import store
-from orchestrator.objects import networks, plain
-from orchestrator.services import changes as services
-from orchestrator.services.routes import release_routes
+from orchestrator.core import store
+from orchestrator.core.objects import networks, plain
+from orchestrator.core.services import changes as services
+from orchestrator.core.services.routes import release_routes
+from orchestrator.core.store import kinds
 from orchestrator.stacks.model import CurrentObjects, Stack
 from orchestrator.stacks.plan import Create, DropRoutes, Plan, Remove, Step, Update, Vacate, merged, plan, removals
-from orchestrator.store import kinds
 from tests.support.https.secrets import certificate_pem
 from tests.unit.orchestrator.stacks.compose.test_converting import stack
 

@@ -8,7 +8,7 @@ import pytest
 from google.protobuf.duration_pb2 import Duration
 from hypothesis import given
 from hypothesis import strategies as st
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.specs.images.references import parse_image_reference
 from swarm.specs.services import check_service_spec, new_spec
 from swarm.specs.syntax.setting import SettingContext

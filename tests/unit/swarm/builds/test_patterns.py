@@ -7,8 +7,8 @@ import random
 from pathlib import Path
 
 import pytest
+from swarm.basics.errors import InvalidArgument
 from swarm.builds.patterns import Ignored, escape, read_ignore_file, select
-from swarm.errors import InvalidArgument
 
 from tests.support.trees import random_path, random_pattern, random_tree, write_tree
 

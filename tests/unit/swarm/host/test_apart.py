@@ -9,13 +9,13 @@ import time
 from pathlib import Path
 
 import pytest
-from swarm.errors import DeadlineExceeded, InternalError, InvalidArgument, SwarmError, Unavailable
+from swarm.basics.errors import DeadlineExceeded, InternalError, InvalidArgument, SwarmError, Unavailable
 from swarm.host import apart, operations
 from swarm.host.process import CommandFailed
 from swarm.identity import keys
 from swarm.v1 import types_pb2
 
-from orchestrator.identity.authority import RootAuthority
+from orchestrator.core.identity.authority import RootAuthority
 
 
 async def call(operation: str, **values: object) -> operations.Values:

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument
 from swarm.host.docker_logins import encoded, login_from, read_config
 from swarm.specs.images.registries import registry_name, registry_of
 from swarm.v1.types_pb2 import LoginSpec

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.errors import InternalError
+from swarm.basics.errors import InternalError
 from swarm.host import durable
 
 from tests.support import daemon_logs, syncs

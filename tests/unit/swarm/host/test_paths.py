@@ -16,5 +16,5 @@ def test_only_a_missing_path_does_not_exist(tmp_path: Path) -> None:
 
 
 def test_the_code_for_volumes_and_raft_uses_it() -> None:
-    sources = [path for top in ("agent/volumes", "orchestrator/raft") for path in (ROOT / top).rglob("*.py")]
+    sources = [path for top in ("agent/volumes", "orchestrator/core/raft") for path in (ROOT / top).rglob("*.py")]
     assert [path for path in sources if ".exists()" in path.read_text()] == []

@@ -7,7 +7,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.host.python import python
 
 from orchestrator.cli.commands.swarm import snapshots

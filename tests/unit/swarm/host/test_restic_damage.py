@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from swarm.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition
 from swarm.host import restic
 from swarm.host.process import Completed
 from swarm.v1.control_pb2 import BackupRepository

@@ -9,14 +9,14 @@ from collections.abc import Mapping
 from pathlib import Path
 
 import pytest
-from swarm.errors import FailedPrecondition, InternalError, InvalidArgument
+from swarm.basics.errors import FailedPrecondition, InternalError, InvalidArgument
 from swarm.http.listener import HttpListener
 from swarm.http.messages import DEFAULT, Document
 from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import TlsFiles
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.identity.authority import RootAuthority
+from orchestrator.core.identity.authority import RootAuthority
 
 TOKEN = "a-long-enough-token"
 

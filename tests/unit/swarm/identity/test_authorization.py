@@ -7,7 +7,7 @@ import pkgutil
 
 import pytest
 import swarm.v1
-from swarm.errors import PermissionDenied, Unauthenticated
+from swarm.basics.errors import PermissionDenied, Unauthenticated
 from swarm.identity.authorization import ALLOWED, authorize
 from swarm.identity.peers import ANONYMOUS_PEER, LOCAL_PEER, Peer, Role
 

@@ -3,7 +3,7 @@ from __future__ import annotations
 import random
 
 import pytest
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.identity.tokens import DIGEST_LENGTH, SECRET_LENGTH, JoinToken, new_secret, parse_token
 
 

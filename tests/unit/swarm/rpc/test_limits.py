@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from swarm.errors import Unavailable
+from swarm.basics.errors import Unavailable
 from swarm.rpc.limits import RateLimit, Slots
 
 

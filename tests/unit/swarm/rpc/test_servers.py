@@ -14,7 +14,7 @@ from typing import Any
 
 import grpc
 import pytest
-from swarm.errors import (
+from swarm.basics.errors import (
     Conflict,
     InternalError,
     ManagerDemoted,
@@ -39,7 +39,7 @@ from swarm.v1.enrolment_pb2_grpc import (
     add_EnrolmentServicer_to_server,
 )
 
-from tests.unit.orchestrator.identity.certificates import WORKER, TestAuthority
+from tests.unit.orchestrator.core.identity.certificates import WORKER, TestAuthority
 
 CALL_TIMEOUT = 20.0
 

@@ -7,7 +7,7 @@ import time
 from collections.abc import AsyncIterator
 
 import pytest
-from swarm.clock import SystemClock
+from swarm.basics.clock import SystemClock
 from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import TlsMaterial
 from swarm.rpc import silence
@@ -15,7 +15,7 @@ from swarm.rpc.servers import RpcServer
 from swarm.rpc.silence import Silence, examine
 from swarm.v1.types_pb2 import NODE_ROLE_WORKER
 
-from orchestrator.identity.authority import RootAuthority
+from orchestrator.core.identity.authority import RootAuthority
 from tests.support.clock import ManualClock
 
 DAY = 86400.0

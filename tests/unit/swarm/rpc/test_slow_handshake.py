@@ -6,14 +6,14 @@ import asyncio
 import time
 
 import pytest
+from swarm.basics.names import MANAGER_TLS_NAME
 from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import TlsMaterial
-from swarm.names import MANAGER_TLS_NAME
 from swarm.rpc.channels import SLOW_HANDSHAKE, open_channel
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.identity.authority import RootAuthority
+from orchestrator.core.identity.authority import RootAuthority
 
 ATTEMPT_TIMEOUT = 1.5  # an attempt may take this long; on a slow host a second one may follow
 DEADLINE = 20.0

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 
 import grpc
 import pytest
-from swarm.errors import Unavailable
+from swarm.basics.errors import Unavailable
 from swarm.rpc.cancellable_stream import CancellableStream
 from swarm.rpc.streams import start_call
 

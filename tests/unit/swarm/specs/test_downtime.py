@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from swarm.errors import InvalidArgument
-from swarm.routing import routed_service
+from swarm.basics.errors import InvalidArgument
+from swarm.rules.routing import routed_service
 from swarm.specs.https.routes import parse_route, show_route
 from swarm.specs.https.secrets import MAX_PAGE, check_contents
 from swarm.specs.services import new_spec

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.specs.containers.settings import file_variables
 from swarm.specs.storage.backups import credentials
 from swarm.specs.syntax.env_files import entries, raw_lines
@@ -17,7 +17,7 @@ from swarm.v1.acme_pb2 import AcmeJob
 from swarm.v1.types_pb2 import BackupPlan
 
 from orchestrator.cli.flags.text_files import read_text
-from orchestrator.https.client import dns_provider
+from orchestrator.features.https.client import dns_provider
 from orchestrator.stacks.compose.interpolation import environment_file
 from orchestrator.stacks.compose.nodes import Problems
 

@@ -8,7 +8,7 @@ import h11
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.specs.containers.health import has_check, parse_check_url
 from swarm.specs.services import changed_spec, check_service_spec, new_spec
 from swarm.specs.syntax.setting import SettingContext

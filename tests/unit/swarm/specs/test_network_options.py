@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 
 import pytest
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.specs.networking import options
 from swarm.specs.networking.options import ENDPOINT_SYSCTLS, GATEWAY_MODES, HOST_BINDING, ICC, INHIBIT_IPV4, MASQUERADE
 

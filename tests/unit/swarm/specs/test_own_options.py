@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from swarm.errors import InvalidArgument
-from swarm.feature_levels import MORE_PLACEHOLDERS, needed_level
+from swarm.basics.errors import InvalidArgument
+from swarm.rules.feature_levels import MORE_PLACEHOLDERS, needed_level
 from swarm.specs.services import check_service_spec, new_spec
 from swarm.specs.syntax.setting import SettingContext
 

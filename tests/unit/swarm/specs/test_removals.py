@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 
 import pytest
-from swarm.errors import FailedPrecondition, SwarmError
+from swarm.basics.errors import FailedPrecondition, SwarmError
 from swarm.specs.services import changed_spec, flags, new_spec
 from swarm.specs.syntax.setting import SettingContext
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
-from swarm.errors import InvalidArgument, SwarmError
+from swarm.basics.errors import InvalidArgument, SwarmError
 from swarm.specs.https.routes import check_route, parse_route, route_labels, show_route, take_labels
 from swarm.specs.https.secrets import check_contents, pem_of, users_of
 from swarm.specs.services import changed_spec, check_service_spec, new_spec

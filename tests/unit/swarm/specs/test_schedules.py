@@ -9,7 +9,7 @@ from zoneinfo import ZoneInfo
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.specs.scheduling.modes import set_mode
 from swarm.specs.scheduling.schedules import next_firing
 from swarm.specs.services import check_service_spec

@@ -5,8 +5,8 @@ from __future__ import annotations
 import random
 
 import pytest
-from swarm.errors import InvalidArgument
-from swarm.feature_levels import needed_level
+from swarm.basics.errors import InvalidArgument
+from swarm.rules.feature_levels import needed_level
 from swarm.specs.services import changed_spec, check_service_spec, new_spec
 from swarm.specs.syntax.setting import SettingContext
 

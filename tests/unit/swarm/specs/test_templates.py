@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.specs.templates import PLACEHOLDERS, SAMPLE, expand_container, expanded, values_of
 from swarm.v1 import types_pb2 as types
 

@@ -7,7 +7,7 @@ import math
 from collections.abc import Sequence
 from functools import partial
 
-from swarm.names import VXLAN_PORT, WIREGUARD_PORTS
+from swarm.basics.names import VXLAN_PORT, WIREGUARD_PORTS
 
 from orchestrator.cli.commands.system.acceptance.hosts import LARGE_MIB, Probe
 from orchestrator.cli.commands.system.acceptance.results import Check

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import chain, zip_longest
 
-from swarm.feature_levels import BUSYBOX_IMAGES
+from swarm.rules.feature_levels import BUSYBOX_IMAGES
 from swarm.specs.https.proxies import is_proxy_node, public_addresses
 from swarm.v1.types_pb2 import (
     AVAILABILITY_DRAIN,

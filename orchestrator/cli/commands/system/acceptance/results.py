@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 
-from swarm.names import some_of
+from swarm.basics.names import some_of
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.wording.words import plural

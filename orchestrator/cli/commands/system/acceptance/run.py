@@ -7,8 +7,8 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
-from swarm.errors import FailedPrecondition, SwarmError
-from swarm.feature_levels import BUSYBOX_IMAGES, FINISH_UPGRADE
+from swarm.basics.errors import FailedPrecondition, SwarmError
+from swarm.rules.feature_levels import BUSYBOX_IMAGES, FINISH_UPGRADE
 from swarm.v1.control_pb2 import GetRequest
 from swarm.v1.system_pb2 import DiagnoseResponse
 from swarm.v1.types_pb2 import NODE_STATE_READY, Node

@@ -10,11 +10,11 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from swarm.addresses import join_address
-from swarm.errors import SwarmError
+from swarm.basics.errors import SwarmError
+from swarm.basics.names import CHOSEN_PORTS
 from swarm.host.tls import client_context
 from swarm.http.client import HttpError, fetch
-from swarm.names import CHOSEN_PORTS
+from swarm.network.addresses import join_address
 from swarm.specs.https.proxies import ADDRESS_LABEL, THROWAWAY_ENDING, public_addresses
 from swarm.v1 import control_pb2 as control
 from swarm.v1.system_pb2 import DiagnoseRequest

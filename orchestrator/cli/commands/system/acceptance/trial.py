@@ -10,9 +10,9 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
-from swarm.clock import duration
-from swarm.errors import DeadlineExceeded, NotFound, SwarmError
-from swarm.names import NODE_METADATA_KEY
+from swarm.basics.clock import duration
+from swarm.basics.errors import DeadlineExceeded, NotFound, SwarmError
+from swarm.basics.names import NODE_METADATA_KEY
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2_grpc import ControlStub

@@ -7,7 +7,7 @@ import secrets
 from collections.abc import AsyncIterator
 from typing import Any
 
-from swarm.packing import unpacked
+from swarm.basics.packing import unpacked
 from swarm.specs.scheduling.constraints import MAX_CONSTRAINTS
 from swarm.v1 import control_pb2 as control
 from swarm.v1.types_pb2 import BackupPlan, Node, Volume

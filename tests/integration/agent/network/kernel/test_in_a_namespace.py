@@ -103,7 +103,7 @@ def test_netlink_messages_and_libnftables_write_the_same_virtual_ips() -> None:
 
 CROWDED = """
 import os, resource
-from swarm.errors import InternalError
+from swarm.basics.errors import InternalError
 from agent.network.kernel.nft import Nft
 
 resource.setrlimit(resource.RLIMIT_NOFILE, (2048, 2048))

@@ -14,8 +14,8 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
-from swarm.clock import SystemClock
-from swarm.errors import Conflict, DeadlineExceeded, InvalidArgument, ResourceExhausted, Unavailable
+from swarm.basics.clock import SystemClock
+from swarm.basics.errors import Conflict, DeadlineExceeded, InvalidArgument, ResourceExhausted, Unavailable
 from swarm.host.process import run
 from swarm.v1.copies_pb2 import CopyTransfer, FilePatch
 

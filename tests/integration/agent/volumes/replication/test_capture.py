@@ -16,9 +16,9 @@ from contextlib import asynccontextmanager, nullcontext, suppress
 from pathlib import Path
 
 import pytest
-from swarm.cancellation import cancel_and_wait
-from swarm.clock import SystemClock
-from swarm.errors import DeadlineExceeded, SwarmError
+from swarm.basics.clock import SystemClock
+from swarm.basics.errors import DeadlineExceeded, SwarmError
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.host.process import run
 from swarm.v1.copies_pb2 import CopyTransfer
 

@@ -13,9 +13,9 @@ from typing import Any
 from unittest.mock import AsyncMock, Mock
 
 import pytest
-from swarm.clock import SystemClock
-from swarm.errors import AlreadyExists, FailedPrecondition, ResourceExhausted, Unavailable
-from swarm.names import superseded_volume
+from swarm.basics.clock import SystemClock
+from swarm.basics.errors import AlreadyExists, FailedPrecondition, ResourceExhausted, Unavailable
+from swarm.basics.names import superseded_volume
 from swarm.v1.control_pb2 import Backup
 from swarm.v1.node_pb2 import CloneVolumesRequest, CloneVolumesResponse
 

@@ -14,8 +14,15 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from swarm.clock import SystemClock, timestamp
-from swarm.errors import DeadlineExceeded, FailedPrecondition, InternalError, PermissionDenied, SwarmError, Unavailable
+from swarm.basics.clock import SystemClock, timestamp
+from swarm.basics.errors import (
+    DeadlineExceeded,
+    FailedPrecondition,
+    InternalError,
+    PermissionDenied,
+    SwarmError,
+    Unavailable,
+)
 from swarm.rpc.channels import open_channel
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import types_pb2 as types
@@ -35,7 +42,7 @@ from agent.volumes.replication.rounds import copy_round
 from agent.volumes.replication.service import NodeCopiesService
 from agent.volumes.replication.transfer import CopyTarget, Steps, send
 from tests.support.waiting import idle
-from tests.unit.orchestrator.identity.certificates import WORKER, TestAuthority
+from tests.unit.orchestrator.core.identity.certificates import WORKER, TestAuthority
 
 AUTHORITY = TestAuthority()
 LONG_AGO, NOW = 1_000_000.0, 2_000_000.0

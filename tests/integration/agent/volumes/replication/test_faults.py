@@ -15,8 +15,8 @@ from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
 import pytest
-from swarm.clock import SystemClock, timestamp
-from swarm.errors import Conflict, InternalError, ResourceExhausted, SwarmError, Unavailable
+from swarm.basics.clock import SystemClock, timestamp
+from swarm.basics.errors import Conflict, InternalError, ResourceExhausted, SwarmError, Unavailable
 from swarm.host.process import run
 from swarm.v1.copies_pb2 import CopyTransfer
 

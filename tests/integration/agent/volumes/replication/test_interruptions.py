@@ -11,8 +11,8 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from swarm.cancellation import cancel_and_wait
-from swarm.errors import Unavailable
+from swarm.basics.errors import Unavailable
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.v1.copies_pb2 import CopyTransfer
 
 from agent.volumes import unfinished

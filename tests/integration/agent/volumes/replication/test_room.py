@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from swarm.clock import SystemClock
+from swarm.basics.clock import SystemClock
 from swarm.host.process import run
 from swarm.v1.types_pb2 import NodeDescription
 

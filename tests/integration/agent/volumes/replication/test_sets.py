@@ -11,8 +11,8 @@ from pathlib import Path
 
 import grpc
 import pytest
-from swarm.clock import SystemClock
-from swarm.errors import Unavailable
+from swarm.basics.clock import SystemClock
+from swarm.basics.errors import Unavailable
 from swarm.rpc.channels import open_channel
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import types_pb2 as types
@@ -27,7 +27,7 @@ from agent.volumes.replication.service import NodeCopiesService
 from agent.volumes.replication.sets import Member, SetRound
 from agent.volumes.replication.transfer import CopyTarget
 from tests.integration.agent.volumes.replication.test_copies import AUTHORITY
-from tests.unit.orchestrator.identity.certificates import WORKER
+from tests.unit.orchestrator.core.identity.certificates import WORKER
 
 pytestmark = pytest.mark.slow
 NAMES = ("files", "rows")

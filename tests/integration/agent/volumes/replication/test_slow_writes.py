@@ -12,7 +12,7 @@ from contextlib import ExitStack, asynccontextmanager
 from pathlib import Path
 
 import pytest
-from swarm.clock import SystemClock
+from swarm.basics.clock import SystemClock
 from swarm.host import durable
 
 from agent.volumes.blocks import files

@@ -5,8 +5,8 @@ from __future__ import annotations
 from types import SimpleNamespace
 
 import pytest
+from swarm.basics.errors import InvalidArgument
 from swarm.builds.dockerfile.instruction import Location
-from swarm.errors import InvalidArgument
 
 from agent.images.build import graph
 from agent.images.build.execution import Execution

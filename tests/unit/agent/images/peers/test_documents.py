@@ -6,7 +6,7 @@ import json
 import random
 
 import pytest
-from swarm.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition
 from swarm.images.documents import digest_of
 
 from agent.images.messages import NoVariant

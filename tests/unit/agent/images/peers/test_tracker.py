@@ -6,7 +6,7 @@ import asyncio
 from unittest.mock import AsyncMock, Mock
 
 import pytest
-from swarm.errors import Unavailable
+from swarm.basics.errors import Unavailable
 from swarm.v1.image_peers_pb2 import ResolveImageNameResponse
 
 from agent.images.peers import tracker

@@ -15,7 +15,7 @@ from typing import Any
 from unittest.mock import AsyncMock
 
 import pytest
-from swarm.errors import NotFound, PermissionDenied, Unavailable
+from swarm.basics.errors import NotFound, PermissionDenied, Unavailable
 from swarm.http import client as http
 from swarm.v1.types_pb2 import LoginSpec
 

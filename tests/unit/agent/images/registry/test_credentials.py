@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.v1.types_pb2 import LoginSpec
 
 from agent.images.registry.credentials import Logins, auth_of

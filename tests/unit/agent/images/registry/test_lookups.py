@@ -13,7 +13,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any, NamedTuple
 
 import pytest
-from swarm.errors import NotFound, PermissionDenied, Unavailable
+from swarm.basics.errors import NotFound, PermissionDenied, Unavailable
 from swarm.host.docker_logins import IDENTITY_TOKEN
 from swarm.specs.images.platforms import show_platforms
 from swarm.v1.types_pb2 import LoginSpec

@@ -10,7 +10,7 @@ from typing import Any
 from unittest.mock import AsyncMock
 
 import pytest
-from swarm.errors import NotFound, PermissionDenied, Unavailable
+from swarm.basics.errors import NotFound, PermissionDenied, Unavailable
 from swarm.specs.images.trust import is_signed, signers_of
 from swarm.v1.trust_pb2 import TrustRules, TrustRuleSpec, Verification
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.errors import InternalError, ResourceExhausted, SwarmError
+from swarm.basics.errors import InternalError, ResourceExhausted, SwarmError
 from swarm.identity.peers import TlsFiles
 
 from agent.host import mounting

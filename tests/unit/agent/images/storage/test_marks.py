@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from swarm.errors import SwarmError, Unavailable
+from swarm.basics.errors import SwarmError, Unavailable
 
 from agent.images.storage.marks import PrivateRepositories
 

@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from swarm.errors import ResourceExhausted, SwarmError, Unavailable
+from swarm.basics.errors import ResourceExhausted, SwarmError, Unavailable
 
 from agent.images.storage.partial import MAX_AGE, MAX_IMAGES, PartialImages
 

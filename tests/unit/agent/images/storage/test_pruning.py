@@ -6,7 +6,7 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from swarm.errors import InUse
+from swarm.basics.errors import InUse
 
 from agent.images.storage.layers import KEPT, Layers, Record
 from agent.images.storage.pruning import PruneLock, nameless, replaceable, unneeded

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.errors import InternalError, ResourceExhausted, SwarmError
+from swarm.basics.errors import InternalError, ResourceExhausted, SwarmError
 
 from agent.host import mounting
 from agent.images.storage import rootfs

@@ -14,7 +14,7 @@ from pathlib import Path
 from unittest.mock import AsyncMock
 
 import pytest
-from swarm.errors import (
+from swarm.basics.errors import (
     FailedPrecondition,
     InternalError,
     InUse,

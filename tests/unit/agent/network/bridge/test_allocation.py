@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from swarm.errors import InUse, InvalidArgument, NotFound, PermissionDenied, ResourceExhausted, SwarmError
+from swarm.basics.errors import InUse, InvalidArgument, NotFound, PermissionDenied, ResourceExhausted, SwarmError
 from swarm.v1 import containers_pb2 as containers
 
 from agent.network.bridge.allocation import (

@@ -7,7 +7,7 @@ from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
 import pytest
-from swarm.errors import AlreadyExists, NotFound
+from swarm.basics.errors import AlreadyExists, NotFound
 from swarm.v1 import containers_pb2 as containers
 
 from agent.network.bridge.networks import StandaloneNetworks

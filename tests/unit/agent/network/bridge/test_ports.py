@@ -7,7 +7,7 @@ from collections.abc import Collection
 from pathlib import Path
 
 import pytest
-from swarm.errors import InUse, InvalidArgument, ResourceExhausted
+from swarm.basics.errors import InUse, InvalidArgument, ResourceExhausted
 from swarm.v1.containers_pb2 import LocalPort
 
 from agent.network.bridge import ports as local_ports

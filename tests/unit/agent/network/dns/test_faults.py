@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 from dnslib import RCODE, DNSRecord
-from swarm.errors import Unavailable
+from swarm.basics.errors import Unavailable
 
 from agent.network.container.sandboxes import Sandbox
 from agent.network.dns.client import ResolverClient

@@ -9,8 +9,8 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from swarm.cancellation import cancel_and_wait
-from swarm.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.host.firewalls import BaseChain, base_chains
 from swarm.v1.types_pb2 import FirewallSettings
 

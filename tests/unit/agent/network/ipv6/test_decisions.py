@@ -6,8 +6,8 @@ import json
 from ipaddress import IPv4Address
 from pathlib import Path
 
-from swarm import older_agents
-from swarm.feature_levels import IPV6_PORTS, needed_level
+from swarm.rules import older_agents
+from swarm.rules.feature_levels import IPV6_PORTS, needed_level
 from swarm.specs.networking.ports import describe, published
 from swarm.v1.dispatcher_pb2 import AssignedObject, ServiceEndpoint
 from swarm.v1.types_pb2 import ServiceSpec

@@ -7,7 +7,7 @@ import struct
 import threading
 
 import pytest
-from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.v1 import types_pb2 as types
 
 from agent.network.kernel.conntrack import LISTEN, TcpSocket, inbound

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from swarm.mesh import Phase
+from swarm.network.mesh import Phase
 
 from agent.network.mesh.steps import CALL_TIMEOUT, DIRECT_TIMEOUT, Progress
 

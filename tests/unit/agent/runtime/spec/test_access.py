@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.basics.errors import FailedPrecondition, InvalidArgument
+from swarm.basics.names import ALL_CAPABILITIES
 from swarm.host import seccomp
-from swarm.names import ALL_CAPABILITIES
 from swarm.v1.containers_pb2 import DeviceRequest, HostAccess
 
 from agent.runtime.interface import BindMount, TmpfsMount

@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.errors import FailedPrecondition, InvalidArgument
-from swarm.names import ALL_CAPABILITIES
+from swarm.basics.errors import FailedPrecondition, InvalidArgument
+from swarm.basics.names import ALL_CAPABILITIES
 
 from agent.runtime.interface import BindMount, ContainerSettings, ExecSettings, TmpfsMount
 from agent.runtime.order import Rank

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.basics.errors import FailedPrecondition, InvalidArgument
 
 from agent.runtime.spec.users import Identity, identity, path_in_root
 

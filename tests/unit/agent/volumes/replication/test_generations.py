@@ -9,9 +9,9 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
-from swarm import volume_versions
-from swarm.clock import duration, timestamp
-from swarm.errors import Conflict, FailedPrecondition, InUse, ResourceExhausted, Unavailable
+from swarm.basics.clock import duration, timestamp
+from swarm.basics.errors import Conflict, FailedPrecondition, InUse, ResourceExhausted, Unavailable
+from swarm.rules import volume_versions
 from swarm.v1 import types_pb2 as types
 
 from agent.host.layout import Directories, Owner

@@ -9,14 +9,14 @@ from pathlib import Path
 from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
-from swarm.cancellation import cancel_and_wait
-from swarm.clock import SystemClock
-from swarm.errors import DeadlineExceeded, FailedPrecondition, Unavailable
-from swarm.names import superseded_volume
+from swarm.basics.clock import SystemClock
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, Unavailable
+from swarm.basics.names import superseded_volume
+from swarm.concurrency.cancellation import cancel_and_wait
+from swarm.rules.volume_versions import OPEN, contains
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import Backup, BackupRepository
-from swarm.volume_versions import OPEN, contains
 
 from agent.host.layout import Directories
 from agent.services import volumes as service

@@ -9,8 +9,8 @@ from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
 import pytest
-from swarm.cancellation import cancel_and_wait
-from swarm.errors import ResourceExhausted, Unavailable
+from swarm.basics.errors import ResourceExhausted, Unavailable
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import grpc
 import pytest
-from swarm.errors import (
+from swarm.basics.errors import (
     Conflict,
     ManagerDemoted,
     NotFound,
@@ -28,9 +28,9 @@ from swarm.v1.control_pb2_grpc import ControlServicer, ControlStub, add_ControlS
 
 from orchestrator.api.forwarding.channels import CLOSING_GRACE, PeerChannels
 from orchestrator.api.forwarding.forwarder import Forwarder, Route
-from orchestrator.consensus import ConsensusStatus, Leadership, Member, MemberStatus
-from orchestrator.store import features
-from tests.unit.orchestrator.identity.certificates import TestAuthority
+from orchestrator.core.consensus import ConsensusStatus, Leadership, Member, MemberStatus
+from orchestrator.core.store import features
+from tests.unit.orchestrator.core.identity.certificates import TestAuthority
 
 TIMEOUT = 30.0
 SEARCH = 2.0  # seconds to find a leader, in tests of calls that last longer than that

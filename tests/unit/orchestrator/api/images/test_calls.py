@@ -9,7 +9,7 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from swarm.errors import (
+from swarm.basics.errors import (
     DeadlineExceeded,
     FailedPrecondition,
     InUse,
@@ -30,12 +30,12 @@ from swarm.v1.node_pb2_grpc import ImagesServicer, add_ImagesServicer_to_server
 
 from orchestrator.cli import main
 from orchestrator.cli.commands.stack import images as stack_images
-from orchestrator.images import catalog
-from orchestrator.images.publishing import own_bases
+from orchestrator.core.images import catalog
+from orchestrator.core.images.publishing import own_bases
+from orchestrator.core.store import Create, Remove, Snapshot, Update, copy_of, features, kinds
 from orchestrator.stacks.plan import BUILT, merged
-from orchestrator.store import Create, Remove, Snapshot, Update, copy_of, features, kinds
 from tests.unit.orchestrator.api.support import DIGEST, ServedApi, upgraded, web
-from tests.unit.orchestrator.images.swarm import image_id, ready_node
+from tests.unit.orchestrator.core.images.swarm import image_id, ready_node
 
 ONE, TWO, ARM = map(image_id, ("one", "two", "arm"))
 

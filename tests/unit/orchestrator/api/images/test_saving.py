@@ -10,7 +10,7 @@ from typing import Any
 
 import grpc
 import pytest
-from swarm.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition
 from swarm.rpc.channels import open_local
 from swarm.rpc.frames import compressed
 from swarm.v1 import types_pb2 as types
@@ -19,7 +19,7 @@ from swarm.v1.image_peers_pb2_grpc import ImagePeersServicer, add_ImagePeersServ
 
 from orchestrator.api.images.saving import ImageArchive
 from orchestrator.cli.pushing.archive import open_archive
-from orchestrator.store import Create
+from orchestrator.core.store import Create
 from tests.support.image_archives import SmallImage, digest
 from tests.support.image_world import World
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.errors import FailedPrecondition, InvalidArgument, Unavailable
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, Unavailable
 from swarm.identity.peers import Peer, Role
 from swarm.rpc import servers
 from swarm.rpc.channels import open_local
@@ -20,7 +20,7 @@ from swarm.v1.inside_pb2_grpc import NodeInsideServicer, add_NodeInsideServicer_
 from swarm.v1.teams_pb2 import Team, TeamSpec
 
 from orchestrator.api.nodes.inside import InsideService, running_task
-from orchestrator.store import Create, Snapshot
+from orchestrator.core.store import Create, Snapshot
 from tests.support.members import with_rights
 from tests.support.waiting import idle
 from tests.unit.orchestrator.api.support import Api, web

@@ -6,7 +6,7 @@ import asyncio
 
 import grpc
 import pytest
-from swarm.errors import Unavailable
+from swarm.basics.errors import Unavailable
 from swarm.identity.peers import TlsMaterial
 from swarm.v1.types_pb2 import Node
 

@@ -8,8 +8,8 @@ from typing import Any
 
 import grpc
 import pytest
-from swarm.errors import FailedPrecondition, InvalidArgument, from_rpc
-from swarm.names import DISK_FULL, NODE_METADATA_KEY
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, from_rpc
+from swarm.basics.names import DISK_FULL, NODE_METADATA_KEY
 from swarm.rpc.channels import open_local
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import node_pb2, types_pb2
@@ -22,7 +22,7 @@ from swarm.v1.node_pb2_grpc import BuildHostStub, ImagesServicer, add_ImagesServ
 
 from orchestrator.api.nodes.image_hosts import build_host
 from orchestrator.api.nodes.proxy import NodeCalls
-from orchestrator.store import Create, Snapshot
+from orchestrator.core.store import Create, Snapshot
 from tests.unit.orchestrator.api.support import Api
 
 ACTIVE, DRAIN = types_pb2.AVAILABILITY_ACTIVE, types_pb2.AVAILABILITY_DRAIN

@@ -11,7 +11,7 @@ from typing import Any
 
 import grpc
 import pytest
-from swarm.errors import PermissionDenied, Unavailable
+from swarm.basics.errors import PermissionDenied, Unavailable
 from swarm.rpc.channels import open_local
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import system_pb2 as system
@@ -29,7 +29,7 @@ from orchestrator.api.nodes.diagnosis import GROUP, partners, tunnel_findings
 from orchestrator.cli import main
 from orchestrator.cli.formatting import output
 from orchestrator.client.caller import Caller
-from orchestrator.store import Create
+from orchestrator.core.store import Create
 from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of
 from tests.unit.orchestrator.api.support import ServedApi
 

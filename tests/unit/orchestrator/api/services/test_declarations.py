@@ -5,12 +5,12 @@
 from __future__ import annotations
 
 import pytest
-from swarm.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition
 from swarm.specs.scheduling.declarations import quorum_of
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.services.gate import Proposal, admit
-from orchestrator.store import Update, copy_of
+from orchestrator.core.services.gate import Proposal, admit
+from orchestrator.core.store import Update, copy_of
 from tests.unit.orchestrator.api.services.test_routes import Swarm, swarm  # noqa: F401
 from tests.unit.orchestrator.docker_api.support import SwarmClient
 

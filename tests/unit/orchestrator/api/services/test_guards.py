@@ -5,10 +5,10 @@
 from __future__ import annotations
 
 import pytest
-from swarm.errors import AlreadyExists
+from swarm.basics.errors import AlreadyExists
 from swarm.v1 import control_pb2 as control
 
-from orchestrator.store import Update, copy_of, features
+from orchestrator.core.store import Update, copy_of, features
 from tests.support.https.secrets import USERS
 from tests.unit.orchestrator.api.services.test_routes import Swarm, swarm  # noqa: F401
 from tests.unit.orchestrator.docker_api.support import SwarmClient

@@ -10,18 +10,18 @@ from pathlib import Path
 
 import grpc
 import pytest
-from swarm.cancellation import cancel_and_wait
-from swarm.clock import timestamp
-from swarm.errors import InvalidArgument, NotFound
-from swarm.log_lines import lines_of
+from swarm.basics.clock import timestamp
+from swarm.basics.errors import InvalidArgument, NotFound
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.rpc.channels import open_local
 from swarm.rpc.servers import RpcServer
+from swarm.rules.log_lines import lines_of
 from swarm.v1 import control_pb2, node_pb2, types_pb2
 from swarm.v1.dispatcher_pb2 import ReadResult
 from swarm.v1.node_pb2_grpc import NodeAgentServicer, add_NodeAgentServicer_to_server
 
 from orchestrator.api.services.logs import Limits, LogStream
-from orchestrator.store import Create, Remove, SetTaskStatus, Update, copy_of, kinds
+from orchestrator.core.store import Create, Remove, SetTaskStatus, Update, copy_of, kinds
 from tests.support.waiting import idle, until
 from tests.unit.orchestrator.api.support import Api, web
 

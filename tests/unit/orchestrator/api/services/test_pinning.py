@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import pytest_asyncio
-from swarm.errors import NotFound, Unavailable
+from swarm.basics.errors import NotFound, Unavailable
 from swarm.v1 import types_pb2
 from swarm.v1.control_pb2 import CheckImagesRequest, CreateServiceRequest, UpdateServiceRequest
 from swarm.v1.node_pb2 import ResolveImageResponse
 
-from orchestrator.store import Update, copy_of
+from orchestrator.core.store import Update, copy_of
 from tests.unit.orchestrator.api.support import CONTEXT, DIGEST, Api, web
 
 OTHER = f"sha256:{'b' * 64}"

@@ -10,7 +10,7 @@ from typing import Any
 
 import grpc
 import pytest
-from swarm.errors import AlreadyExists, FailedPrecondition
+from swarm.basics.errors import AlreadyExists, FailedPrecondition
 from swarm.specs.https.routes import parse_route, show_route
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
@@ -18,11 +18,11 @@ from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli import main
-from orchestrator.controllers.reaper import reap_versions
-from orchestrator.findings.routes.proxies import proxy_findings
-from orchestrator.services.changes import create_service
-from orchestrator.services.rollbacks import restored_spec
-from orchestrator.store import Create, Update, copy_of, features, kinds
+from orchestrator.core.controllers.reaper import reap_versions
+from orchestrator.core.services.changes import create_service
+from orchestrator.core.services.rollbacks import restored_spec
+from orchestrator.core.store import Create, Update, copy_of, features, kinds
+from orchestrator.features.findings.routes.proxies import proxy_findings
 from tests.support.https.secrets import USERS, certificate_pem
 from tests.unit.orchestrator.api.support import ServedApi, web
 from tests.unit.orchestrator.docker_api.support import SwarmClient

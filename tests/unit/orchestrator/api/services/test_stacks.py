@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 import pytest_asyncio
+from swarm.basics.names import STACK_LABEL
 from swarm.identity.peers import LOCAL_PEER
-from swarm.names import STACK_LABEL
 from swarm.specs.containers.files import keyed_digest
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.store import Create
+from orchestrator.core.store import Create
 from tests.unit.orchestrator.api.support import CONTEXT, Api, web
 
 KEY = b"key"

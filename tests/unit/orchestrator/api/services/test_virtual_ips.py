@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import pytest
-from swarm.errors import SwarmError
+from swarm.basics.errors import SwarmError
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.services.changes import create_service
-from orchestrator.store import Create
+from orchestrator.core.services.changes import create_service
+from orchestrator.core.store import Create
 from tests.simulation.control_plane.world import World, service_spec
 
 

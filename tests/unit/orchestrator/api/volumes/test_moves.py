@@ -3,22 +3,22 @@
 from __future__ import annotations
 
 import pytest
-from swarm.clock import timestamp
-from swarm.errors import FailedPrecondition, InUse
-from swarm.feature_levels import COPY_SETS, known_to_nodes
-from swarm.names import FRESH_LABEL
+from swarm.basics.clock import timestamp
+from swarm.basics.errors import FailedPrecondition, InUse
+from swarm.basics.names import FRESH_LABEL
+from swarm.rules.feature_levels import COPY_SETS, known_to_nodes
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.api.volumes import moves
-from orchestrator.controllers.volumes.copies import choose_copies
-from orchestrator.controllers.volumes.primaries import decide_primary
-from orchestrator.findings.storage.volumes import volume_findings
-from orchestrator.objects import volumes as declarations
-from orchestrator.scheduler.volumes.admission import admit
-from orchestrator.scheduler.volumes.primaries import primary_of
-from orchestrator.scheduler.volumes.remedies import remedy_commands, why_not_on_primary
-from orchestrator.store import Change, Create, Snapshot, Update, features, kinds
+from orchestrator.core.controllers.volumes.copies import choose_copies
+from orchestrator.core.controllers.volumes.primaries import decide_primary
+from orchestrator.core.objects import volumes as declarations
+from orchestrator.core.scheduler.volumes.admission import admit
+from orchestrator.core.scheduler.volumes.primaries import primary_of
+from orchestrator.core.scheduler.volumes.remedies import remedy_commands, why_not_on_primary
+from orchestrator.core.store import Change, Create, Snapshot, Update, features, kinds
+from orchestrator.features.findings.storage.volumes import volume_findings
 
 
 def node(number: int, *, down: bool = False, copy_at: float = 0.0) -> types.Node:

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from swarm.basics.errors import PermissionDenied
 from swarm.builds.patterns import Ignored
-from swarm.errors import PermissionDenied
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 from swarm.v1 import types_pb2 as types

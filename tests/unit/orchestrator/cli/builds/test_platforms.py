@@ -6,7 +6,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 from swarm.v1.builds_pb2 import BuildOutput

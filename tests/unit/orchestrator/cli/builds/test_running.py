@@ -21,7 +21,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from swarm.errors import FailedPrecondition, Unavailable
+from swarm.basics.errors import FailedPrecondition, Unavailable
 from swarm.v1 import node_pb2 as node
 from swarm.v1.builds_pb2 import BuildInput, BuildOptions, BuildOutput, BuildResult, StepProgress
 from swarm.v1.control_pb2 import GetClusterResponse

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.unit.orchestrator.teams.test_commands import Swarm, swarm
+from tests.unit.orchestrator.core.teams.test_commands import Swarm, swarm
 
 __all__ = ["swarm"]
 pytestmark = pytest.mark.slow

@@ -8,15 +8,15 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.errors import Conflict, FailedPrecondition, InUse, NotFound
-from swarm.names import NODE_LEFT
+from swarm.basics.errors import Conflict, FailedPrecondition, InUse, NotFound
+from swarm.basics.names import NODE_LEFT
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.commands import nodes
 from orchestrator.cli.commands.swarm import ca
-from orchestrator.store import features
+from orchestrator.core.store import features
 from tests.unit.orchestrator.cli.conftest import Result, Script, VirtualTime
 
 Run = Callable[..., Result]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from unittest.mock import AsyncMock, Mock
 
 import pytest
-from swarm.errors import InvalidArgument, NotFound
+from swarm.basics.errors import InvalidArgument, NotFound
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.commands.system.acceptance.plan import SAMPLE, Options, Plan, obstacle, sample

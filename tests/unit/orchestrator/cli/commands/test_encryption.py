@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import pytest
-from swarm.mesh import asks_for_encryption
+from swarm.network.mesh import asks_for_encryption
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import overview_pb2 as overview
 from swarm.v1 import types_pb2 as types

@@ -10,7 +10,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from swarm.errors import FailedPrecondition, NotFound
+from swarm.basics.errors import FailedPrecondition, NotFound
 
 from orchestrator.cli import main
 from orchestrator.client import labs

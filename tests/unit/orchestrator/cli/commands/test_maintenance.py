@@ -7,16 +7,16 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
-from swarm.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli import main
 from orchestrator.cli.commands.maintenance import reboot, replace
 from orchestrator.client import contexts
 from orchestrator.client.target import Target
+from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.servers.maintenance import replacement, waiting
 from orchestrator.servers.upgrade import host, rollout
-from orchestrator.store import Create, Update, copy_of
 from tests.unit.orchestrator.api.support import ServedApi
 from tests.unit.orchestrator.api.test_findings import worker
 from tests.unit.orchestrator.cli.commands.system.test_status import Run, managers, run, uploads

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 import yaml
-from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound
 
-from orchestrator.store import Update, copy_of, features, kinds
+from orchestrator.core.store import Update, copy_of, features, kinds
 from tests.unit.orchestrator.api.support import ServedApi
 from tests.unit.orchestrator.cli.commands.stack.test_releases import SilentAgent, Swarm
 

@@ -11,7 +11,7 @@ from unittest.mock import Mock
 
 import pytest
 import typer
-from swarm.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import GetJoinTokensResponse
 

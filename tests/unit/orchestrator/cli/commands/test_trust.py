@@ -8,14 +8,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.cancellation import cancel_and_wait
-from swarm.errors import InvalidArgument, PermissionDenied, Unavailable
+from swarm.basics.errors import InvalidArgument, PermissionDenied, Unavailable
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.specs.images.trust import rule_for, signer_of_key
 from swarm.v1 import control_pb2 as control
 from swarm.v1.trust_pb2 import TrustRuleSpec, Verification
 
-from orchestrator.findings.workloads.trust import trust_findings
-from orchestrator.store import kinds
+from orchestrator.core.store import kinds
+from orchestrator.features.findings.workloads.trust import trust_findings
 from tests.support.waiting import eventually
 from tests.unit.agent.images.signatures.signing import Key
 from tests.unit.orchestrator.api.support import web

@@ -1,7 +1,7 @@
 """What the commands for users and identity providers print."""
 
 import pytest
-from swarm.packing import packed
+from swarm.basics.packing import packed
 from swarm.v1 import control_pb2 as control
 from swarm.v1.types_pb2 import Cluster, ClusterSpec
 from swarm.v1.users_pb2 import User

@@ -6,7 +6,7 @@ import json
 from functools import reduce
 
 import pytest
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 

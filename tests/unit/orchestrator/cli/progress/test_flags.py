@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Any, cast
 
 import pytest
-from swarm.errors import NotFound, SwarmError, Unavailable
+from swarm.basics.errors import NotFound, SwarmError, Unavailable
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 

@@ -11,7 +11,7 @@ import random
 from collections.abc import Callable
 
 import pytest
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 
 from orchestrator.cli.pushing.archive import open_archive
 from tests.support.image_archives import SmallImage, classic_archive, containerd_archive, tar_of

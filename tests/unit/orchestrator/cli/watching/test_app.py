@@ -18,7 +18,7 @@ from orchestrator.cli.watching.logs import LogScreen
 from orchestrator.cli.watching.source import Swarm
 from orchestrator.client.session import Session
 from orchestrator.client.target import Target
-from orchestrator.store import Create
+from orchestrator.core.store import Create
 from tests.unit.orchestrator.api.support import ServedApi, web
 
 pytestmark = pytest.mark.slow

@@ -5,8 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from swarm.basics.errors import InvalidArgument
 from swarm.builds.patterns import Ignored
-from swarm.errors import InvalidArgument
 
 from orchestrator.client.builds.directories import Directory, list_files, read_files, stamp
 

@@ -11,7 +11,7 @@ from typing import Any
 from unittest.mock import AsyncMock
 
 import pytest
-from swarm.errors import DeadlineExceeded
+from swarm.basics.errors import DeadlineExceeded
 from swarm.v1 import containers_pb2 as containers
 
 from orchestrator.docker_api.node.attach import routes

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncGenerator
 
 import pytest
-from swarm.errors import Unavailable
+from swarm.basics.errors import Unavailable
 
 from orchestrator.docker_api.node.events import merged
 from tests.support.waiting import idle

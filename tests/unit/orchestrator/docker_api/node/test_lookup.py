@@ -7,8 +7,8 @@ from typing import Any
 from unittest.mock import AsyncMock
 
 import pytest
-from swarm.errors import NotFound
-from swarm.ids import container_id
+from swarm.basics.errors import NotFound
+from swarm.basics.ids import container_id
 from swarm.v1 import containers_pb2 as containers
 
 from orchestrator.docker_api.apis import api_of_node

@@ -12,18 +12,18 @@ from urllib.parse import parse_qsl, urlencode
 
 import pytest
 from google.protobuf.message import Message
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 from swarm.v1 import overview_pb2 as overview
 from swarm.v1 import types_pb2 as types
 
+from orchestrator.core.store import Update, copy_of, kinds
 from orchestrator.docker.loose import parse
 from orchestrator.docker.parts import WITHOUT_EFFECT
 from orchestrator.docker.service_spec import read_spec, shown_spec, updated_spec
 from orchestrator.docker_api.router import DockerApi
 from orchestrator.docker_api.swarm import changes, events, networks
-from orchestrator.store import Update, copy_of, kinds
 from tests.unit.orchestrator.api.support import ServedApi
 from tests.unit.orchestrator.docker_api.support import SwarmClient, document
 

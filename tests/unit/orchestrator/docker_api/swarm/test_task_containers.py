@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 from swarm.v1 import types_pb2 as types
 
+from orchestrator.core.store import Create, Update
 from orchestrator.docker_api.router import DockerApi
-from orchestrator.store import Create, Update
 from tests.unit.orchestrator.api.support import ServedApi, web
 from tests.unit.orchestrator.docker_api.support import SwarmClient, ask
 

@@ -6,9 +6,9 @@ import asyncio
 from dataclasses import dataclass, field
 
 import pytest
-from swarm.errors import Unavailable
+from swarm.basics.errors import Unavailable
 
-from orchestrator.consensus import ConsensusStatus, Member, MemberStatus
+from orchestrator.core.consensus import ConsensusStatus, Member, MemberStatus
 from orchestrator.manager.clocks.agreement import ClockAgreement
 from tests.support.clock import ManualClock
 

@@ -6,21 +6,21 @@ from collections.abc import Iterator
 
 import pytest
 from google.protobuf.descriptor import Descriptor
-from swarm.clock import seconds_of, timestamp
+from swarm.basics.clock import seconds_of, timestamp
 from swarm.v1 import types_pb2 as types
 from swarm.v1.site_certificates_pb2 import SiteCertificate
 from swarm.v1.stacks_pb2 import Stack
 
-from orchestrator.controllers.planned_times import MAX_PERIODS, next_planned, note_run
-from orchestrator.controllers.volumes.backup_dates import backed_up_at, next_date
-from orchestrator.controllers.volumes.backup_sets import last_complete
-from orchestrator.controllers.volumes.backups import due_at
-from orchestrator.findings.cluster.clocks import future_findings
+from orchestrator.core.controllers.planned_times import MAX_PERIODS, next_planned, note_run
+from orchestrator.core.controllers.volumes.backup_dates import backed_up_at, next_date
+from orchestrator.core.controllers.volumes.backup_sets import last_complete
+from orchestrator.core.controllers.volumes.backups import due_at
+from orchestrator.core.store import Create, Snapshot, Update, copy_of, features, kinds
+from orchestrator.core.store.objects import StoreObject
+from orchestrator.core.store.snapshot import Stamp, apply_changes
+from orchestrator.core.store.states import running_since
+from orchestrator.features.findings.cluster.clocks import future_findings
 from orchestrator.manager.clocks.stored_times import EVENTS, PROOFS, RETRIES, corrections
-from orchestrator.store import Create, Snapshot, Update, copy_of, features, kinds
-from orchestrator.store.objects import StoreObject
-from orchestrator.store.snapshot import Stamp, apply_changes
-from orchestrator.store.states import running_since
 
 MINUTE, DAY = 60.0, 86400.0
 NOW = 20_000 * DAY

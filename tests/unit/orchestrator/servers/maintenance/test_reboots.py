@@ -4,7 +4,7 @@ from contextlib import suppress
 from unittest.mock import Mock
 
 import pytest
-from swarm.errors import DeadlineExceeded, FailedPrecondition, Unavailable
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, Unavailable
 from swarm.v1.overview_pb2 import Forecast, Maintenance, Shortage
 
 from orchestrator.servers.maintenance import boots, reboots

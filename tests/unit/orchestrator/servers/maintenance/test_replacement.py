@@ -1,7 +1,7 @@
 from __future__ import annotations
 
 import pytest
-from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Maintenance
 

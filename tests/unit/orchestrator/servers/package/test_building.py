@@ -8,7 +8,7 @@ import subprocess
 from pathlib import Path, PurePosixPath
 
 import pytest
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 
 from orchestrator.servers.package import Package, PackageTarget, build, contents, deb, describe
 

@@ -6,7 +6,7 @@ import os
 from pathlib import Path
 
 import pytest
-from swarm.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition
 
 from orchestrator.servers.package import PackageTarget, contents, wheels
 from orchestrator.servers.package.choice import Packages

@@ -7,7 +7,7 @@ from ipaddress import ip_interface
 from typing import Any
 
 import pytest
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.servers.hosts import Address, Facts

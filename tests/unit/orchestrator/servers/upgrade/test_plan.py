@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 import pytest
-from swarm.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition
 
 from orchestrator.servers.upgrade.plan import Host, Plan, Swarm, check_may_finish, plan_rollback, plan_upgrade
 from tests.unit.orchestrator.servers.upgrade.swarms import NEW, OLD, state

@@ -10,8 +10,8 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from swarm.errors import InvalidArgument
-from swarm.names import STACK_LABEL
+from swarm.basics.errors import InvalidArgument
+from swarm.basics.names import STACK_LABEL
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.stacks.compose.converting import converted

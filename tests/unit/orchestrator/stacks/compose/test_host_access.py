@@ -5,21 +5,21 @@ from __future__ import annotations
 import json
 
 import pytest
-from swarm.errors import InvalidArgument, PermissionDenied
-from swarm.feature_levels import needed_level
+from swarm.basics.errors import InvalidArgument, PermissionDenied
+from swarm.rules.feature_levels import needed_level
 from swarm.specs.containers.cdi import show_shared
 from swarm.specs.scheduling.avoidance import show_avoidance
 from swarm.specs.services import check_service_spec
 from swarm.specs.syntax.fields import PROPAGATIONS
 from swarm.v1.teams_pb2 import Team, TeamSpec
 
+from orchestrator.core.store import Create, Snapshot, kinds
+from orchestrator.core.teams.admission import check_spec
+from orchestrator.core.teams.settings import check_settings
 from orchestrator.stacks.compose.docker_swarm import DockerSwarm, stacks_of
 from orchestrator.stacks.compose.nodes import Problems
 from orchestrator.stacks.model import CurrentObjects
 from orchestrator.stacks.older_managers import adapt
-from orchestrator.store import Create, Snapshot, kinds
-from orchestrator.teams.admission import check_spec
-from orchestrator.teams.settings import check_settings
 from tests.unit.orchestrator.stacks.compose.test_converting import service, stack
 from tests.unit.orchestrator.stacks.compose.test_kubernetes import pod
 

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 import yaml
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.specs.containers.settings import show_mount
 from swarm.specs.https.routes import show_route
 from swarm.specs.templates import SAMPLE, expand_container, expanded_command

@@ -5,9 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from swarm.errors import InvalidArgument
-from swarm.feature_levels import needed_level
-from swarm.names import HOOK_LABEL, HOOK_WEIGHT_LABEL
+from swarm.basics.errors import InvalidArgument
+from swarm.basics.names import HOOK_LABEL, HOOK_WEIGHT_LABEL
+from swarm.rules.feature_levels import needed_level
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.stacks.compose.converting import converted

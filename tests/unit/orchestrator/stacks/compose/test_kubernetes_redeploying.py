@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 
 from orchestrator.stacks.compose.converting import converted
 from orchestrator.stacks.compose.installed import Installed

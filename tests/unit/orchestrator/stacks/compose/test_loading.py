@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 import yaml
-from swarm.errors import InvalidArgument, ResourceExhausted
+from swarm.basics.errors import InvalidArgument, ResourceExhausted
 
 from orchestrator.stacks.compose.loading import Workspace, load
 from orchestrator.stacks.compose.nodes import Problems, plain

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator
 
 import pytest
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 
 from orchestrator.stacks.compose.keys import MODEL
 from orchestrator.stacks.compose.nodes import Problems

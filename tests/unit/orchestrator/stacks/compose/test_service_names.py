@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 
 from tests.unit.orchestrator.stacks.compose.test_converting import stack
 

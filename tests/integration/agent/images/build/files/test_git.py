@@ -8,7 +8,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError
 
 from agent.images.build.files import remote
 from agent.images.build.files.digests import Digests

@@ -10,7 +10,7 @@ import tarfile
 from pathlib import Path
 
 import pytest
-from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, SwarmError
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, SwarmError
 
 from agent.images.build.files import remote
 from agent.images.build.graph import Download

@@ -11,9 +11,9 @@ from itertools import count
 from pathlib import Path
 from unittest.mock import Mock
 
-from swarm.cancellation import cancel_and_wait
-from swarm.clock import SystemClock
-from swarm.names import is_superseded_volume
+from swarm.basics.clock import SystemClock
+from swarm.basics.names import is_superseded_volume
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.rpc.channels import open_channel
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import dispatcher_pb2 as dispatcher
@@ -27,7 +27,7 @@ from agent.volumes.replication.service import NodeCopiesService
 from agent.volumes.store import SwarmHooks, VolumeStore
 from tests.integration.agent.volumes.replication.test_copies import AUTHORITY
 from tests.support.waiting import until
-from tests.unit.orchestrator.identity.certificates import WORKER
+from tests.unit.orchestrator.core.identity.certificates import WORKER
 
 MAX_ROUNDS = 12
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import grpc
 import pytest
-from swarm.errors import InvalidArgument, PermissionDenied, Unavailable, from_rpc
+from swarm.basics.errors import InvalidArgument, PermissionDenied, Unavailable, from_rpc
 from swarm.rpc.channels import open_channel
 from swarm.v1.copies_pb2 import ChecksumRequest, UpdateComparisonRequest
 from swarm.v1.copies_pb2_grpc import NodeCopiesStub
@@ -22,7 +22,7 @@ from agent.volumes.replication.comparison.pieces import PIECE_BYTES
 from tests.integration.agent.volumes.replication.comparison.pair import Pair, files_of, rot, write_counter
 from tests.integration.agent.volumes.replication.test_copies import AUTHORITY
 from tests.support.waiting import until
-from tests.unit.orchestrator.identity.certificates import WORKER
+from tests.unit.orchestrator.core.identity.certificates import WORKER
 
 pytestmark = pytest.mark.slow
 KEPT = "is kept, because the volume data has another 'note'"

@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from typing import Any, TypeVar
 
 import pytest
+from swarm.basics.errors import InvalidArgument
 from swarm.builds.dockerfile.parsing import parse
-from swarm.errors import InvalidArgument
 
 from agent.images.build.dockerfile.planning import MissingImages, PlanOptions, plan
 from agent.images.build.graph import BaseImage, Plan, Step

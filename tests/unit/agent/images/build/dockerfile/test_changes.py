@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 
 from agent.images.build.dockerfile.changes import apply_changes
 

@@ -6,9 +6,9 @@ import random
 import subprocess
 
 import pytest
+from swarm.basics.errors import InvalidArgument
 from swarm.builds.dockerfile.expansion import Expander
 from swarm.builds.dockerfile.limits import Budget
-from swarm.errors import InvalidArgument
 
 VARIABLES = {"V": "v1.2.3", "EMPTY": "", "P": "a/b/é", "QUOTED": "'$V'"}
 

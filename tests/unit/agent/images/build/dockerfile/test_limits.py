@@ -6,7 +6,7 @@ import random
 import tracemalloc
 
 import pytest
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 
 from tests.unit.agent.images.build.dockerfile.plans import planned, refusal
 

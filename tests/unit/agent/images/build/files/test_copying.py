@@ -19,8 +19,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound, ResourceExhausted, SwarmError
 from swarm.builds.patterns import select
-from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, ResourceExhausted, SwarmError
 
 from agent.images.build.files.attributes import mode_change
 from agent.images.build.files.copying import copy, make_directory, write_text

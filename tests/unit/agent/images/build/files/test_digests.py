@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.errors import NotFound
+from swarm.basics.errors import NotFound
 
 from agent.images.build.files.digests import Digests
 from agent.images.build.graph import Context, Copy, Selection

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from swarm.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.v1.builds_pb2 import BuildOptions
 
 from agent.images.build.files.dockerfiles import take_dockerfile

@@ -8,7 +8,7 @@ from typing import Any
 from unittest.mock import AsyncMock, Mock
 
 import pytest
-from swarm.names import RAW_SOCKETS
+from swarm.basics.names import RAW_SOCKETS
 from swarm.v1.builds_pb2 import BuildOptions
 
 from agent.images.build.run import runner

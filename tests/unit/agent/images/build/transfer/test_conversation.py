@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from contextlib import aclosing
 
 import pytest
-from swarm.errors import DeadlineExceeded, InvalidArgument, SwarmError, Unavailable
+from swarm.basics.errors import DeadlineExceeded, InvalidArgument, SwarmError, Unavailable
 from swarm.rpc.frames import compressed
 from swarm.v1.builds_pb2 import BuildInput, BuildOutput
 

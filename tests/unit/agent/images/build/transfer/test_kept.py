@@ -8,8 +8,8 @@ import stat
 from pathlib import Path
 
 import pytest
+from swarm.basics.errors import InvalidArgument, ResourceExhausted
 from swarm.builds.fingerprints import fingerprint, serialized
-from swarm.errors import InvalidArgument, ResourceExhausted
 from swarm.v1.builds_pb2 import FileContents, FileEntry, FileList
 
 from agent.images.build.transfer.kept import STALL_TIMEOUT, KeptContexts

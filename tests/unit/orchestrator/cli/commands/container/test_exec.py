@@ -21,7 +21,7 @@ from typing import Any
 
 import pytest
 from swarm.audit.accounts import own_account
-from swarm.errors import InvalidArgument, NotFound, PermissionDenied, Unavailable
+from swarm.basics.errors import InvalidArgument, NotFound, PermissionDenied, Unavailable
 from swarm.identity.authorization import authorize
 from swarm.identity.peers import Peer, Role
 from swarm.rpc.channels import open_local
@@ -42,7 +42,7 @@ from orchestrator.cli.formatting.templates import Template
 from orchestrator.cli.interactive.terminal import raw
 from orchestrator.client.detach_keys import DetachKeys, keys
 from orchestrator.client.target import Target
-from orchestrator.store import Create
+from orchestrator.core.store import Create
 from tests.unit.agent.fakes import FakeHost, FakeRuntime
 from tests.unit.orchestrator.api.support import Api, web
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from unittest.mock import Mock
 
 import pytest
-from swarm.clock import timestamp
-from swarm.errors import NoSuchContainer
+from swarm.basics.clock import timestamp
+from swarm.basics.errors import NoSuchContainer
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1.control_pb2 import GetClusterResponse
 from swarm.v1.node_pb2 import LocalState

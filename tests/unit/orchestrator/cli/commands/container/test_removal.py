@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 import typer
-from swarm.errors import NoSuchContainer, NotFound
+from swarm.basics.errors import NoSuchContainer, NotFound
 
 from orchestrator.cli.commands.container import lifecycle
 

@@ -1,7 +1,7 @@
 """The exit codes of `swarmctl run`."""
 
 import pytest
-from swarm.errors import CommandNotExecutable, CommandNotFound, FailedPrecondition, InvalidArgument
+from swarm.basics.errors import CommandNotExecutable, CommandNotFound, FailedPrecondition, InvalidArgument
 
 from orchestrator.cli.commands.container.run import exit_code
 

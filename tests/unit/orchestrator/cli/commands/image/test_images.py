@@ -10,7 +10,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from swarm.errors import InvalidArgument, NotFound
+from swarm.basics.errors import InvalidArgument, NotFound
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import image_catalog_pb2 as catalog
 from swarm.v1 import node_pb2 as node

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.errors import PermissionDenied
+from swarm.basics.errors import PermissionDenied
 from swarm.v1.types_pb2 import LoginSpec
 
 from orchestrator.api.credentials import login_for

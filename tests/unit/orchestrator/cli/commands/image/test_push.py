@@ -7,7 +7,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from swarm.errors import NotFound
+from swarm.basics.errors import NotFound
 from swarm.rpc.frames import decompressed
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import image_catalog_pb2 as catalog

@@ -17,7 +17,7 @@ from agent.services.logs import NodeAgentService
 from orchestrator.cli import main
 from orchestrator.cli.progress import last_lines
 from orchestrator.console.pages.logs import log_lines
-from orchestrator.store import Create, Remove, SetTaskStatus, Update, copy_of, features, kinds
+from orchestrator.core.store import Create, Remove, SetTaskStatus, Update, copy_of, features, kinds
 from tests.support.waiting import until
 from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of
 from tests.unit.orchestrator.api.support import ServedApi, web

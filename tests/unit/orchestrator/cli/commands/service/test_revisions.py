@@ -10,8 +10,8 @@ import pytest
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli import main
-from orchestrator.controllers.core import ControlCore
-from orchestrator.store import Create, Update, copy_of
+from orchestrator.core.controllers.core import ControlCore
+from orchestrator.core.store import Create, Update, copy_of
 from tests.unit.orchestrator.api.support import ServedApi
 
 Run = Callable[..., str]

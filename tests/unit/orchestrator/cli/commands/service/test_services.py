@@ -9,9 +9,9 @@ from collections.abc import Callable, Iterator
 from typing import Any, cast
 
 import pytest
-from swarm.clock import duration, timestamp
-from swarm.errors import AlreadyExists, Conflict, NotFound, Unavailable
-from swarm.names import STACK_LABEL
+from swarm.basics.clock import duration, timestamp
+from swarm.basics.errors import AlreadyExists, Conflict, NotFound, Unavailable
+from swarm.basics.names import STACK_LABEL
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 

@@ -10,7 +10,7 @@ from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 
 import pytest
-from swarm.mesh import asks_for_encryption
+from swarm.network.mesh import asks_for_encryption
 from swarm.specs.scheduling.modes import replicas_of
 from swarm.v1 import types_pb2 as types
 

@@ -13,10 +13,10 @@ from unittest.mock import Mock
 
 import grpc
 import pytest
-from swarm.cancellation import cancel_and_wait
-from swarm.errors import Conflict, InvalidArgument, NotFound, ResourceExhausted
-from swarm.feature_levels import known_to_nodes
-from swarm.names import STACK_LABEL
+from swarm.basics.errors import Conflict, InvalidArgument, NotFound, ResourceExhausted
+from swarm.basics.names import STACK_LABEL
+from swarm.concurrency.cancellation import cancel_and_wait
+from swarm.rules.feature_levels import known_to_nodes
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.builds_pb2 import BuildResult
@@ -28,9 +28,9 @@ from orchestrator.cli.commands.stack.following import Follower
 from orchestrator.cli.progress.flags import WaitFlags
 from orchestrator.cli.progress.tracker import Tracker
 from orchestrator.client.caller import Caller
-from orchestrator.controllers import ControlCore
-from orchestrator.store import Create, SetTaskStatus, Update, copy_of, features, kinds
-from orchestrator.store.states import is_ended, is_serving, is_wanted
+from orchestrator.core.controllers import ControlCore
+from orchestrator.core.store import Create, SetTaskStatus, Update, copy_of, features, kinds
+from orchestrator.core.store.states import is_ended, is_serving, is_wanted
 from tests.unit.orchestrator.api.support import DIGEST, ServedApi, upgraded, web
 
 COMPOSE = """\

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 import grpc
 import pytest
-from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.v1 import control_pb2 as control
 from swarm.v1.control_pb2 import DeployStackRequest
 from swarm.v1.control_pb2_grpc import ControlStub
@@ -15,8 +15,8 @@ from swarm.v1.types_pb2 import ServiceSpec
 
 from orchestrator.cli.commands.stack import images
 from orchestrator.cli.formatting import output
-from orchestrator.queries.clones import stack_named
-from orchestrator.store import Update, copy_of
+from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.store import Update, copy_of
 from orchestrator.wording.spec_diff import HIDDEN, difference_lines, differences
 from tests.support.waiting import eventually
 from tests.unit.orchestrator.cli.commands.stack import test_releases

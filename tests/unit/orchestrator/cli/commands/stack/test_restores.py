@@ -7,10 +7,10 @@ import random
 from typing import Any
 
 import pytest
-from swarm.cancellation import cancel_and_wait
-from swarm.clock import timestamp
-from swarm.errors import AlreadyExists, NotFound, PermissionDenied, SwarmError
-from swarm.names import STACK_LABEL
+from swarm.basics.clock import timestamp
+from swarm.basics.errors import AlreadyExists, NotFound, PermissionDenied, SwarmError
+from swarm.basics.names import STACK_LABEL
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.specs.storage.backup_sets import as_tags
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import Backup, RestoreStackRequest, VolumeTransfer
@@ -18,8 +18,8 @@ from swarm.v1.stacks_pb2 import StackRestore
 from swarm.v1.system_pb2 import PortConflictsResponse
 
 from orchestrator.backups import restores
-from orchestrator.queries.clones import stack_named
-from orchestrator.store import Create, Update, copy_of, kinds
+from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.store import Create, Update, copy_of, kinds
 from tests.support.supervision import StrictSupervisor
 from tests.support.waiting import eventually
 from tests.unit.orchestrator.cli.commands.stack.test_releases import COMPOSE, SilentAgent, Swarm, swarm

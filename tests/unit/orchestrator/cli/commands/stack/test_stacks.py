@@ -8,18 +8,18 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.errors import AlreadyExists, Conflict, InUse, InvalidArgument, NotFound
-from swarm.mesh import asks_for_encryption
-from swarm.names import STACK_LABEL
-from swarm.packing import packed
+from swarm.basics.errors import AlreadyExists, Conflict, InUse, InvalidArgument, NotFound
+from swarm.basics.names import STACK_LABEL
+from swarm.basics.packing import packed
+from swarm.network.mesh import asks_for_encryption
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.builds.older_nodes import INLINE
 from orchestrator.cli.commands.stack.mounted import find_files
+from orchestrator.core.store import features
 from orchestrator.stacks.plan import BUILT
-from orchestrator.store import features
 from tests.unit.orchestrator.cli.conftest import Result, Script
 
 Run = Callable[..., Result]

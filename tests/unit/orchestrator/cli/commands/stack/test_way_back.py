@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from swarm.v1 import types_pb2 as types
 
+from orchestrator.core.store import SetTaskStatus
 from orchestrator.stacks.states import is_finished
-from orchestrator.store import SetTaskStatus
 from tests.support.waiting import eventually
 from tests.unit.orchestrator.cli.commands.stack import test_releases
 from tests.unit.orchestrator.cli.commands.stack.test_releases import Swarm

@@ -3,10 +3,10 @@ from __future__ import annotations
 from unittest.mock import Mock
 
 import pytest
-from swarm.feature_levels import has_defaults
+from swarm.rules.feature_levels import has_defaults
 
 from orchestrator.cli.commands.swarm import recommended
-from orchestrator.store import features
+from orchestrator.core.store import features
 from tests.unit.orchestrator.cli.commands.stack.test_releases import Swarm, swarm
 
 __all__ = ["swarm"]

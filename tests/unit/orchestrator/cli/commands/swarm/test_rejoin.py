@@ -7,7 +7,7 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
-from swarm.errors import FailedPrecondition, InvalidArgument, ManagerLocked, PermissionDenied, Unavailable
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, ManagerLocked, PermissionDenied, Unavailable
 from swarm.v1.control_pb2 import GetJoinTokensResponse, ListNodesResponse
 from swarm.v1.node_pb2 import LocalRejoinRequest, LocalState
 from swarm.v1.types_pb2 import NODE_ROLE_MANAGER as MANAGER

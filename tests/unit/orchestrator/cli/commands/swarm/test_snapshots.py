@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.errors import InvalidArgument, Unavailable
+from swarm.basics.errors import InvalidArgument, Unavailable
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 

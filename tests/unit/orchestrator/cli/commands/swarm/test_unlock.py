@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from swarm.errors import ManagerLocked
+from swarm.basics.errors import ManagerLocked
 from swarm.v1 import control_pb2 as control
 
 from tests.unit.orchestrator.cli.conftest import Result, Script

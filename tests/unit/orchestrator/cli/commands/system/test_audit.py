@@ -11,11 +11,11 @@ from swarm.audit.accounts import Account, account_in, own_account
 from swarm.audit.calls import AuditedCall
 from swarm.audit.methods import describe
 from swarm.audit.queue import LONG_PAUSE, MAX_REFUSALS, AuditQueue
-from swarm.cancellation import cancel_and_wait
-from swarm.errors import FailedPrecondition, InvalidArgument, Unavailable
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, Unavailable
+from swarm.basics.packing import packed
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.identity.authorization import ALLOWED
 from swarm.identity.peers import Role
-from swarm.packing import packed
 from swarm.v1.audit_pb2 import Actor, AuditRecord
 from swarm.v1.console_pb2 import CreateSiteCodeRequest
 from swarm.v1.control_pb2 import CheckImagesRequest, CreateObjectRequest
@@ -23,8 +23,8 @@ from swarm.v1.monitoring_pb2 import SetMonitoringRequest
 from swarm.v1.overview_pb2 import ListAuditRequest
 from swarm.v1.stacks_pb2 import ReleaseFile
 
-from orchestrator.store import Create, Store, Update, copy_of, features
-from orchestrator.store.audit import OTHER_BYTES, AuditLog
+from orchestrator.core.store import Create, Store, Update, copy_of, features
+from orchestrator.core.store.audit import OTHER_BYTES, AuditLog
 from tests.support.clock import ManualClock
 from tests.unit.orchestrator.api.support import CONTEXT, Api
 from tests.unit.orchestrator.cli.commands.stack.test_releases import COMPOSE, SECOND, Swarm, swarm

@@ -1,9 +1,0 @@
-"""The allocator chooses addresses, virtual IPs, published ports, subnets and VNIs.
-
-These are pure functions of a snapshot. Begin with `step`. It imports only `store`, `queries` and `swarm`.
-"""
-
-from orchestrator.allocator.rotation import Rotation
-from orchestrator.allocator.step import STEP, step, waits
-
-__all__ = ["STEP", "Rotation", "step", "waits"]

@@ -1,0 +1,9 @@
+"""The allocator chooses addresses, virtual IPs, published ports, subnets and VNIs.
+
+These are pure functions of a snapshot. Begin with `step`. It imports only `store`, `queries` and `swarm`.
+"""
+
+from orchestrator.core.allocator.rotation import Rotation
+from orchestrator.core.allocator.step import STEP, step, waits
+
+__all__ = ["STEP", "Rotation", "step", "waits"]

@@ -1,0 +1,95 @@
+"""Allocates addresses for standalone containers on attachable overlay networks.
+
+A node lists its requests in its description, and the results are in `Node.attachments`. An address stays with its container as
+long as the node repeats the request unchanged. A request for an encrypted network has no result until the node has its key.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from functools import cache, partial
+
+from swarm.basics.errors import FailedPrecondition, NotFound, SwarmError
+from swarm.v1.types_pb2 import NODE_STATE_DOWN, AttachmentRequest, ContainerAttachment, Network, Node
+
+from orchestrator.core.allocator.networks import AddressPool
+from orchestrator.core.queries.mesh_keys import is_too_old, key_for_network
+from orchestrator.core.store import Change, Snapshot, Update, copy_of, features
+
+
+def attach_containers(snapshot: Snapshot, pool_of: Callable[[str], AddressPool | None]) -> Iterable[Change]:
+    """Allocates for new requests and releases the addresses of withdrawn ones. `pool_of` returns a network's addresses."""
+    if features.level_of(snapshot.cluster) < features.ATTACHMENTS:
+        return
+    nodes = sorted(snapshot.nodes.with_attachments(), key=lambda node: node.id)
+    owners = cache(partial(_owners, nodes))  # most rounds have no new request
+    for node in nodes:
+        wanted = list(node.description.attachments)
+        if wanted == [result.request for result in node.attachments]:
+            continue
+        kept = [result for result in node.attachments if result.request in wanted]
+        for result in node.attachments:
+            pool = pool_of(result.attachment.network_id) if result not in kept else None
+            if pool is not None:
+                pool.release(result.attachment.address.partition("/")[0])
+        changed = copy_of(node)
+        del changed.attachments[:]
+        for request in wanted:
+            known = next((result for result in kept if result.request == request), None)
+            if (answer := known or _allocate(snapshot, node, request, pool_of, owners())) is not None:
+                changed.attachments.append(answer)
+        if changed != node:
+            yield Update(changed)
+
+
+def _owners(nodes: Iterable[Node]) -> dict[str, str]:
+    """The id of the node of each container that has an address. A node that is down may have joined again as another one."""
+    alive = (node for node in nodes if node.status.state != NODE_STATE_DOWN)
+    return {
+        each.request.container_id: node.id for node in alive for each in node.attachments if each.attachment.address
+    }
+
+
+def _allocate(
+    snapshot: Snapshot,
+    node: Node,
+    request: AttachmentRequest,
+    pool_of: Callable[[str], AddressPool | None],
+    owners: dict[str, str],
+) -> ContainerAttachment | None:
+    """Adds the container to `owners`. Endpoints are known by its id, so a second node would replace those of the first."""
+    result = ContainerAttachment(request=request)
+    network = snapshot.networks.get(request.network) or snapshot.networks.by_name(request.network)
+    pool = pool_of(network.id) if network is not None else None
+    kind: type[SwarmError] = FailedPrecondition
+    if network is None or pool is None:
+        kind, result.error = NotFound, f"network {request.network} not found"  # older agents read this sentence
+    elif not network.spec.attachable:
+        result.error = f"Could not attach to network {network.spec.name}: it is not manually attachable"
+    elif owners.setdefault(request.container_id, node.id) != node.id:
+        result.error = f"node {owners[request.container_id]} has a container with this id; create the container again"
+    elif _lacks_key(snapshot, node, request, network):
+        why = "its version is too old" if is_too_old(node) else node.description.mesh.error
+        if not why:
+            return None
+        result.error = f'network "{network.spec.name}" is encrypted, and this node cannot encrypt: {why}'
+    elif request.address and not pool.take_requested(request.address):
+        result.error = f"Address already in use, or not in network {network.spec.name}: {request.address}"
+    else:
+        address = request.address or pool.take()
+        if address is None:
+            result.error = f'network "{network.spec.name}" has no free address'
+        else:
+            result.attachment.CopyFrom(pool.attachment(address, request.names))
+    if result.error and features.level_of(snapshot.cluster) >= features.ATTACHMENT_ERRORS:
+        result.error_kind = kind.__name__
+    return result
+
+
+def _lacks_key(snapshot: Snapshot, node: Node, request: AttachmentRequest, network: Network) -> bool:
+    """Whether the node lacks the key that it needs to attach the container to the network.
+
+    A container that is attached already needs none: a restarted agent may repeat its request before it reports its key."""
+    key = key_for_network(snapshot, network)
+    attached = {(result.request.container_id, result.attachment.network_id) for result in node.attachments}
+    return key is not None and not key.is_met_by(node) and (request.container_id, network.id) not in attached

@@ -1,0 +1,92 @@
+"""Chooses the numbers of published ports if the user did not.
+
+Every node listens on the ports that are published through the routing mesh. So each of these ports belongs to one service
+only, and no task can use it in host mode. Chosen numbers are from 30000 to 32767. A service keeps a number as long as its
+spec publishes the same target port. The swarm's own ports are never chosen.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+
+from swarm.specs.networking.ports import SWARM_PORTS, PortKey, port_key
+from swarm.v1.types_pb2 import PUBLISH_MODE_HOST, PUBLISH_MODE_INGRESS, PortConfig, Service
+
+from orchestrator.core.allocator.rotation import FIRST_PORT, LAST_PORT, Rotation
+from orchestrator.core.queries.task_networks import is_ingress
+from orchestrator.core.store import Snapshot
+
+
+def publish(
+    snapshot: Snapshot,
+    service: Service,
+    reserved: set[PortKey],
+    rotation: Rotation,
+    host_mode: Callable[[], Mapping[PortKey, set[str]]],
+) -> list[PortConfig] | None:
+    """The ports of the spec, all with a number. None if no number is free.
+
+    `reserved` contains the ports that this step gave to other services. This function adds the new ones. `host_mode` returns
+    `host_mode_ports`, and is called only if a number must be chosen."""
+    mine = {port_key(port) for port in service.spec.ports if port.published_port}
+    kept = _chosen_before(service, mine)
+    published: list[PortConfig] = []
+    for port in service.spec.ports:
+        chosen = PortConfig()
+        chosen.CopyFrom(port)
+        chosen.mode = PUBLISH_MODE_HOST if port.mode == PUBLISH_MODE_HOST else PUBLISH_MODE_INGRESS
+        if not chosen.published_port:
+            probe = PortConfig(protocol=port.protocol)
+
+            def taken(candidate: int, probe: PortConfig = probe) -> bool:
+                probe.published_port = candidate
+                key = port_key(probe)
+                owner = snapshot.services.publishing(key)
+                return (
+                    key in SWARM_PORTS
+                    or key in mine
+                    or key in reserved
+                    or not host_mode().get(key, set()) <= {service.id}
+                    or (owner is not None and owner.id != service.id)
+                )
+
+            own = kept.get(_identity(port), [])
+            found = next((number for number in own if not taken(number)), None)
+            found = found or rotation.next("port", *rotation.port_range, taken)
+            if found is None:
+                return None
+            chosen.published_port = found
+            mine.add(port_key(chosen))
+        published.append(chosen)
+    reserved.update(mine)
+    return published
+
+
+def host_mode_ports(snapshot: Snapshot) -> dict[PortKey, set[str]]:
+    """Maps each port that is published in host mode to the ids of its services.
+
+    This looks at all services, so call it only once for each step."""
+    found: dict[PortKey, set[str]] = {}
+    for service in snapshot.services:
+        if service.removing:
+            continue
+        for port in (*service.spec.ports, *service.published_ports):
+            if port.published_port and not is_ingress(port):
+                found.setdefault(port_key(port), set()).add(service.id)
+    return found
+
+
+def _chosen_before(service: Service, requested: set[PortKey]) -> dict[tuple[int, str, bool], list[int]]:
+    """The current numbers of the service's ports, which it can keep. A target port may be published several times.
+
+    Numbers that the allocator chose come before numbers that the user once chose."""
+    found: dict[tuple[int, str, bool], list[int]] = {}
+    for port in sorted(service.published_ports, key=lambda port: not FIRST_PORT <= port.published_port <= LAST_PORT):
+        if port_key(port) not in requested:
+            found.setdefault(_identity(port), []).append(port.published_port)
+    return found
+
+
+def _identity(port: PortConfig) -> tuple[int, str, bool]:
+    """Identifies a port across updates of the spec, so that it can keep its number."""
+    return port.target_port, port_key(port)[0], is_ingress(port)

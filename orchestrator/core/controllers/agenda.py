@@ -1,0 +1,85 @@
+"""Tracks which slots of a service the next round must reconcile, so a round's cost depends on what changed.
+
+A slot is *idle* if no controller has anything to do or to wait for there. Rounds only count the idle slots. A slot wakes
+when one of its tasks or their nodes changes, or when a rolling update reaches it. All other slots with wanted or stopping
+tasks are *open*, and each round of the service reconciles them.
+
+If the service itself changes, it gets a new agenda, whose first round looks at all slots. The simulations check that every
+round decides the same as one with a new agenda.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, insort
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import Any
+
+from orchestrator.core.controllers.pace import HandoverLimiter
+from orchestrator.core.controllers.service_view import ServiceView, Slot
+from orchestrator.core.controllers.slots import is_quiet
+from orchestrator.core.controllers.updates import is_watched
+from orchestrator.core.queries.update_status import is_paused
+from orchestrator.core.services.update_defaults import config_of, parallelism
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import is_healthy
+from orchestrator.core.store.task_table import SlotKey
+
+
+@dataclass
+class Agenda:
+    idle: set[SlotKey] = field(default_factory=set)
+    _open: set[SlotKey] = field(default_factory=set)
+    _outdated: list[Any] = field(default_factory=list)  # the sorted keys of the idle slots that have an old spec
+    _first_awake: int = 1  # all slots with lower numbers are idle
+    _any_wanted: bool | None = None  # in the last round; None before the first
+
+    def wake(self, key: SlotKey) -> None:
+        self._open.add(key)
+        if key in self.idle:
+            self.idle.remove(key)
+            if isinstance(key, int):
+                self._first_awake = min(self._first_awake, key)
+            position = bisect_left(self._outdated, key)
+            if self._outdated[position : position + 1] == [key]:
+                del self._outdated[position]
+
+    def first_awake(self) -> int:
+        """The lowest slot number that is not idle. The search for free numbers begins there."""
+        while self._first_awake in self.idle:
+            self._first_awake += 1
+        return self._first_awake
+
+    def size(self, snapshot: Snapshot, service_id: str) -> int:
+        """About how many slots the next round looks at."""
+        if self._any_wanted != snapshot.tasks.any_wanted(service_id):
+            return snapshot.tasks.count_of_service(service_id)
+        return len(self._open)
+
+    def take(self, snapshot: Snapshot, service_id: str) -> set[SlotKey] | None:
+        """Begins a round. Returns the slots to look at, or None for all."""
+        before, self._any_wanted = self._any_wanted, snapshot.tasks.any_wanted(service_id)
+        if before != self._any_wanted:  # the reaper keeps other tasks of a service that wants none
+            self.idle, self._open, self._outdated, self._first_awake = set(), set(), [], 1
+            return None
+        if self._outdated and not is_paused(service := snapshot.services[service_id]):
+            for key in reversed(self._outdated[: parallelism(config_of(service), len(self._outdated))]):
+                self.wake(key)
+        keys, self._open = self._open, set()
+        return keys
+
+    def reopen(self, slots: Iterable[Slot]) -> None:
+        """Finishes a round that has left these slots to the next one."""
+        self._open.update(slot.key for slot in slots)
+
+    def put_back(self, view: ServiceView, slots: Iterable[Slot], limiter: HandoverLimiter) -> None:
+        """Finishes a round that reconciled `slots`. The service keeps those in `limiter.slots`."""
+        for slot in limiter.slots:
+            if not is_quiet(view, slot) or slot.leaving or limiter.waits_for(slot) or is_watched(view, slot):
+                continue
+            if view.is_dirty(slot.newest):
+                if not is_healthy(slot.newest):
+                    continue  # an update takes these first
+                insort(self._outdated, slot.key)
+            self.idle.add(slot.key)
+        self._open.update(slot.key for slot in slots if (slot.current or slot.leaving) and slot.key not in self.idle)

@@ -1,0 +1,104 @@
+"""Runs the canary of a service: tasks of a new revision in slots of their own, beside the service's replicas.
+
+The controllers treat a canary like a second service whose update never ends (`canary_state`). So its tasks are restarted and
+moved like all others, and fail like the new tasks of an update. After `service promote` they serve until the update ends.
+
+The service keeps its spec, so scaling, Docker's clients and Compose files need not know of canaries.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from dataclasses import replace
+from itertools import count, islice
+from typing import TypeVar
+
+from swarm.specs.scheduling.modes import current_replicas
+from swarm.v1.types_pb2 import (
+    FAILURE_ACTION_ROLLBACK,
+    UPDATE_CAUSE_FAILURE,
+    UPDATE_STATE_PAUSED,
+    UPDATE_STATE_ROLLBACK_COMPLETED,
+    UPDATE_STATE_UPDATING,
+    Service,
+    UpdateStatus,
+)
+
+from orchestrator.core.controllers.modes.replicated import victims_first
+from orchestrator.core.controllers.pace import HandoverLimiter
+from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot, stop
+from orchestrator.core.controllers.slots import reconcile_slot
+from orchestrator.core.controllers.updates import failures
+from orchestrator.core.queries.update_status import set_status
+from orchestrator.core.services.update_defaults import failure_action
+from orchestrator.core.store import Change, Decision, Update, copy_of, earliest
+from orchestrator.core.store.states import is_serving
+from orchestrator.core.store.task_table import SlotKey
+
+StateT = TypeVar("StateT", bound=ServiceState)
+
+
+def canary_state(state: StateT) -> StateT | None:
+    """The service's canary as a service of its own, or None if there is none."""
+    canary = state.service.canary
+    revision = state.snapshot.revisions.get(canary.revision_id)
+    if revision is None:
+        return None
+    service = copy_of(state.service)
+    service.revision_id, service.waiting = revision.id, False
+    service.spec.task.CopyFrom(revision.spec.task)
+    service.spec.ClearField("autoscale")
+    if service.spec.mode.replicated.replicas:  # scaling to 0 stops the canary too
+        service.spec.mode.replicated.replicas = canary.tasks
+    update = UPDATE_STATE_PAUSED if canary.failure else UPDATE_STATE_UPDATING
+    service.update_status.CopyFrom(UpdateStatus(state=update, started_at=canary.started_at))
+    return replace(state, service=service, revision=revision, is_canary=True)
+
+
+def reconcile_canary(own: ServiceView, slots: Sequence[Slot], opened: Collection[SlotKey]) -> Decision:
+    """Creates, replaces and stops the tasks of a service's canary.
+
+    `slots` are all that the round looks at. The round creates new replicas in those with the keys `opened`."""
+    current = [slot for slot in slots if slot.is_canary]
+    view = canary_state(own)
+    if view is None:
+        return Decision(tuple(stop(task) for slot in current if not _lingers(own, slot) for task in slot.current))
+    wanted = view.service.spec.mode.replicated.replicas
+    fitting = victims_first(view, [slot for slot in current if not view.is_dirty(slot.newest)])
+    stay = fitting[max(0, len(fitting) - wanted) :]
+    if not own.service.canary.failure and (what := failures(view, stay, wanted)):
+        return Decision((Update(_failed(own, what)),))
+    kept = {slot.key for slot in stay}
+    changes: list[Change] = [stop(task) for slot in current if slot.key not in kept for task in slot.current]
+    busy = {*opened, *(slot.key for slot in slots if slot.current or slot.leaving)}
+    above = count(current_replicas(own.service) + 1)
+    free = (number for number in above if number not in busy and number not in own.idle)
+    changes += [view.new_task(number, opens_slot=True) for number in islice(free, wanted - len(stay))]
+    limiter = HandoverLimiter(replace(view, idle=()), stay)
+    decisions = [reconcile_slot(view, slot, limiter) for slot in stay]
+    changes += [change for decision in decisions for change in decision.changes]
+    return Decision(tuple(changes), earliest([decision.wake_at for decision in decisions]))
+
+
+def _lingers(view: ServiceView, slot: Slot) -> bool:
+    """Whether the slot of a promoted canary still helps while the replicas are updated."""
+    task = slot.newest
+    is_useful = is_serving(task) and not task.verdict.failure and view.node_condition(task) is NodeCondition.OK
+    is_promoted = view.service.update_status.state == UPDATE_STATE_UPDATING and not view.is_dirty(task)
+    return is_promoted and is_useful and not slot.older and view.service.spec.mode.replicated.replicas > 0
+
+
+def _failed(view: ServiceView, what: str) -> Service:
+    """The service after the failure action: its canary is paused or has ended."""
+    service = copy_of(view.service)
+    if failure_action(view.snapshot, service.spec) != FAILURE_ACTION_ROLLBACK:
+        service.canary.failure = what
+        return service
+    set_status(
+        view.snapshot, service, UPDATE_STATE_ROLLBACK_COMPLETED, view.now, cause=UPDATE_CAUSE_FAILURE, reason=what
+    )
+    service.update_status.started_at.CopyFrom(service.canary.started_at)
+    service.update_status.message = f"canary {service.update_status.message}"
+    service.ClearField("canary")
+    service.previous_revision_id = ""  # as after a failed update: a late `service rollback` must not go back further
+    return service

@@ -1,0 +1,544 @@
+"""Decides each round of the control loop. It does no I/O and reads no clock, so a simulation can drive it too.
+
+A round looks at all services and nodes that changed since the last round. It runs the controllers, then the allocator, then
+the scheduler. Each works on the state that the previous one would lead to (`Snapshot.with_changes`). So a single transaction
+can create a service's first tasks, give them addresses and assign them to nodes.
+
+The core remembers which slots (`agenda`) and nodes (`NodeCache`) changed, and when to look at each service again. So it
+must be notified of every change (`touch`) before it decides on a snapshot that contains it.
+
+An exception sets aside only the service, node or step that raised it (`Faults`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+from swarm.specs.https.routes import route_secrets
+from swarm.specs.scheduling.declarations import quorum_of
+from swarm.specs.scheduling.modes import current_replicas
+from swarm.v1.teams_pb2 import Team, TeamSpec
+from swarm.v1.types_pb2 import (
+    TASK_STATE_ASSIGNED,
+    TASK_STATE_RUNNING,
+    AttachmentRequest,
+    Cluster,
+    ClusterSpec,
+    Network,
+    Node,
+    Service,
+    ServiceRevision,
+    Task,
+    Volume,
+)
+
+from orchestrator.core import allocator, scheduler
+from orchestrator.core.controllers.agenda import Agenda
+from orchestrator.core.controllers.leases import TaskLeases
+from orchestrator.core.controllers.losses import ReplacementBudget
+from orchestrator.core.controllers.mesh import keep_mesh, mesh_traits
+from orchestrator.core.controllers.modes import mode_of
+from orchestrator.core.controllers.moves import SETTLE_DELAY, rebalance, rebalances_automatically
+from orchestrator.core.controllers.nodes import orphan_tasks
+from orchestrator.core.controllers.reaper import reap_service, reap_versions
+from orchestrator.core.controllers.services import reconcile_service
+from orchestrator.core.controllers.team_limits import renew_limits
+from orchestrator.core.controllers.volumes.primaries import VOLUMES_STEP, VolumePrimaries
+from orchestrator.core.images.holders import ImageHolders
+from orchestrator.core.queries.pods import Pod, check_pod, pods_of
+from orchestrator.core.scheduler.volumes.contents import may_conflict
+from orchestrator.core.scheduler.volumes.given import before_forgetting
+from orchestrator.core.store import (
+    Change,
+    Create,
+    Decision,
+    ObjectChange,
+    Snapshot,
+    Update,
+    earliest,
+    kinds,
+    merge_changes,
+)
+from orchestrator.core.store.changes import key_of_change
+from orchestrator.core.store.faults import STRICT, Faults, Guard
+from orchestrator.core.store.snapshot import apply_changes
+from orchestrator.core.store.states import is_serving
+from orchestrator.core.store.task_table import SlotKey, slot_key
+
+MAX_ADDED = 200  # replicas of all services in one round; all other writes wait while its entry is applied
+RETRY_DELAY = 1.0  # seconds between two rounds without events, while something is set aside
+SPEC_BYTES_PER_SLOT = 64  # so many bytes of a service's spec cost a round about as much as one slot
+STEP = "the controller"
+
+_Parts = dict[Guard, Sequence[Change]]  # changes, by the guard under which they were decided
+
+
+@dataclass
+class ControlCore:
+    """The leader's memory between rounds. A new leader starts with a new core and calls `touch_all`."""
+
+    new_id: Callable[[], str]
+    rotation: allocator.Rotation = field(default_factory=allocator.Rotation)
+    budget: ReplacementBudget = field(default_factory=ReplacementBudget)
+    volume_primaries: VolumePrimaries = field(default_factory=VolumePrimaries)
+    task_leases: TaskLeases = field(default_factory=TaskLeases)
+    image_holders: ImageHolders = field(default_factory=ImageHolders)
+    node_cache: scheduler.NodeCache = field(default_factory=scheduler.NodeCache)
+    faults: Faults = STRICT
+    _retry_at: float | None = None  # replaces the other times, because what is set aside is always due
+    _agendas: dict[str, Agenda] = field(default_factory=dict)  # by service
+    _services: set[str] = field(default_factory=set)  # the next round looks at these
+    _nodes: set[str] = field(default_factory=set)
+    _networks: bool = True
+    _attachments: bool = True  # standalone containers may lack an address
+    _versions: bool = True  # there may be unused old versions of secrets and configs
+    _team_limits: bool = True  # tasks may have outdated limits
+    _volumes_at: float | None = 0.0  # when to look at the primary nodes of volumes
+    _mesh_at: float | None = 0.0  # when to look at the mesh
+    _waiting: set[str] = field(default_factory=set)  # services that lack a port or a virtual IP
+    _dependent: set[str] = field(default_factory=set)  # services that wait for other services
+    _pods: Mapping[str, Pod] = field(default_factory=dict)  # as in the last round
+    _rebalance_at: float | None = None  # when to check whether tasks should move
+    _service_wakes: dict[str, float] = field(default_factory=dict)
+    _node_wakes: dict[str, float] = field(default_factory=dict)
+    _undecided: tuple[set[str], set[str], bool, bool] = field(default_factory=lambda: (set(), set(), False, False))
+
+    def forget(self) -> None:
+        """Drops all caches. The next round decides the same without them."""
+        self.node_cache, self._agendas = scheduler.NodeCache(self.node_cache.small), {}
+
+    def touch_all(self, snapshot: Snapshot) -> None:
+        """Makes the next round look at everything. Needed for a new leader and after a resync of the watch."""
+        self.forget()
+        self._services.update(snapshot.services.ids())
+        self._services.update(snapshot.tasks.service_ids())
+        self._nodes.update(snapshot.nodes.ids())
+        self._nodes.update(snapshot.tasks.node_ids())
+        self.task_leases.touch(self._nodes)
+        self._networks = self._versions = self._attachments = self._team_limits = True
+        self._volumes_at = self._mesh_at = 0.0
+        self.image_holders.touch_all()
+
+    def touch(self, snapshot: Snapshot, changes: Iterable[ObjectChange]) -> None:
+        """Records which services and nodes the next round has to look at."""
+        with self.faults.guard(STEP):
+            self._touch(snapshot, changes)
+            return
+        self.touch_all(snapshot)  # the round will find the cause
+
+    def _touch(self, snapshot: Snapshot, changes: Iterable[ObjectChange]) -> None:
+        nodes: set[str] = set()
+        for change in changes:
+            obj = change.old if change.new is None else change.new
+            if isinstance(obj, Task):
+                self._touch_task(snapshot, change, obj)
+                continue
+            self.image_holders.touch(snapshot, change)
+            if _concerns_mesh(change):
+                self._mesh_at = 0.0
+                self._attachments |= bool(_attachments(change.new))  # they may wait for the node's key
+            if isinstance(obj, ServiceRevision):
+                self._services.add(obj.service_id)
+            self._versions |= bool(change.kind.versioned) or (change.kind is kinds.REVISION and change.new is None)
+            if change.kind is kinds.SERVICE:
+                self._touch_services([change.id, *_in_quorum_with(snapshot, change.old)])
+                self._versions |= isinstance(change.old, Service) and any(route_secrets(change.old.spec.routes))
+            elif isinstance(obj, Network):
+                self._networks = True
+                if obj.spec.ingress:
+                    self._touch_services(snapshot.services.ids())
+            elif isinstance(obj, Volume):
+                self._volumes_at = 0.0
+                self._touch_services(_users(snapshot, obj.spec.name))
+            elif change.kind is kinds.NODE:
+                self.node_cache.touch(change.id)
+                self._attachments |= _attachments(change.old) != _attachments(change.new)
+                self._touch_contents(snapshot, change)
+                if _matters(change):
+                    nodes.add(change.id)
+            elif change.kind in (kinds.CLUSTER, kinds.TEAM) and _settings(change.old) != _settings(change.new):
+                self.touch_all(snapshot)
+        if nodes:
+            self._touch_nodes(snapshot, nodes)
+
+    def _touch_task(self, snapshot: Snapshot, change: ObjectChange, task: Task) -> None:
+        if task.lease:
+            self.task_leases.touch([task.node_id])
+        if _has_only_started(snapshot, change):
+            self._services.add(task.service_id)
+        else:
+            self._touch_slot(task.service_id, slot_key(task))
+            self.node_cache.touch(task.node_id)
+
+    def _touch_contents(self, snapshot: Snapshot, change: ObjectChange) -> None:
+        """Touches the volumes of a changed node, and the services whose contents may now conflict."""
+        old, new = _volume_reports(change.old), _volume_reports(change.new)
+        if _matters(change) or old != new:
+            self._volumes_at = 0.0
+        for name in {name for name, *_ in old ^ new}:
+            if may_conflict(snapshot, name):
+                self._touch_services(_users(snapshot, name))
+
+    def _touch_nodes(self, snapshot: Snapshot, node_ids: set[str]) -> None:
+        """Touches nodes and the services that they affect. Takes all nodes at once, because a thousand may fail together."""
+        self._nodes |= node_ids
+        self.task_leases.touch(node_ids)
+        following = [service.id for service in snapshot.services if mode_of(service).follows_nodes]
+        for node_id in node_ids:
+            for task in snapshot.tasks.on_node(node_id):
+                self._touch_slot(task.service_id, slot_key(task))
+            for service_id in following:
+                self._touch_slot(service_id, node_id)
+
+    def _touch_slot(self, service_id: str, key: SlotKey) -> None:
+        self._services.add(service_id)
+        if service_id in self._agendas:
+            self._agendas[service_id].wake(key)
+
+    def _touch_services(self, service_ids: Iterable[str]) -> None:
+        """Touches all slots of these services."""
+        for service_id in service_ids:
+            self._services.add(service_id)
+            self._agendas.pop(service_id, None)
+
+    def effort(self, snapshot: Snapshot, now: float) -> int:
+        """Roughly how many objects the next round will look at."""
+        if not self.faults.found:
+            with self.faults.guard(STEP):
+                return self._effort(snapshot, now)
+        return snapshot.size()
+
+    def _effort(self, snapshot: Snapshot, now: float) -> int:
+        services = self._services | _due(self._service_wakes, now)
+        specs = (
+            sum(each.ByteSize() for each in filter(None, map(snapshot.services.get, services))) // SPEC_BYTES_PER_SLOT
+        )
+        unusual = earliest([self._rebalance_at, self._volumes_at])
+        if self._dependent or self._networks or (unusual is not None and unusual <= now):
+            return specs + snapshot.size()
+        slots = sum(1 + (self._agendas.get(id_) or Agenda()).size(snapshot, id_) for id_ in services)
+        fresh = filter(None, map(snapshot.services.get, services - self._agendas.keys()))
+        slots += len(snapshot.nodes) * sum(mode_of(service).follows_nodes for service in fresh)
+        return specs + slots + len(self._nodes) + snapshot.tasks.unplaced_count()
+
+    def decide(self, snapshot: Snapshot, now: float, steady: float) -> Decision:
+        """Decides one round. `now` is the wall-clock time, `steady` the monotonic time.
+
+        Commit the changes in one transaction, or in several in the same order if one would be too large. Call `again` if the
+        commit fails."""
+        if renewed := self._renew_limits(snapshot):  # alone, because the other steps change the same tasks
+            return Decision(renewed, now)
+        services = self._with_related(snapshot, self._services | self._dependent | _due(self._service_wakes, now))
+        nodes = self._nodes | _due(self._node_wakes, now)
+        networks, versions = self._networks, self._versions
+        self._undecided = (services | self._waiting, nodes, networks, versions)
+        self._services, self._nodes, self._networks = set(), set(), False
+
+        moved = [*self._move_volumes(snapshot, now, steady), *self._time_leases(snapshot, now, steady)]
+        if moved:
+            snapshot, effects = apply_changes(snapshot, moved, None)
+            self.touch(snapshot, effects)
+            services |= self._with_related(snapshot, self._services)
+        parts = {**self._keep_mesh(snapshot, now), **self._control(snapshot, services, nodes, now)}
+        provisional, controlled = _applied(snapshot, parts | self._reap_versions(snapshot))
+        provisional, moves = _applied(provisional, self._rebalance(provisional, now, nodes_changed=bool(nodes)))
+        changes = [*controlled, *moves]
+        pending: list[Task] = []
+        if services or networks or self._attachments or self._waiting or provisional.tasks.unplaced_count():
+            looked_at = set(provisional.services.ids()) if networks else services | self._waiting
+            provisional, allocated, pending = self._allocate(provisional, looked_at, now)
+            changes += allocated
+        if provisional.tasks.unplaced_count():
+            for kind, id_ in map(key_of_change, [each for each in changes if not isinstance(each, Create | Update)]):
+                if kind is kinds.TASK and id_ in snapshot.tasks:  # a task that this round stops counts less on its node
+                    self.node_cache.touch(snapshot.tasks[id_].node_id)
+            changes += scheduler.step(provisional, now, self.node_cache, pending, self.faults).changes
+        with self.faults.guard("the keeper of images"):
+            changes += self.image_holders.step(snapshot, now)
+        with self.faults.guard(VOLUMES_STEP):
+            changes += before_forgetting(snapshot, provisional, controlled)
+        self._retry_faults(now)
+        merged = sorted(merge_changes([*moved, *changes]), key=_commit_order)
+        return Decision(tuple(merged), self.wake_at())
+
+    def _retry_faults(self, now: float) -> None:
+        """Makes the next round try again what was set aside. A whole step that fails stays due by itself."""
+        self.faults.end_round()
+        self._retry_at = now + RETRY_DELAY if self.faults.found else None
+        for fault in self.faults.found:
+            self._attachments = True
+            if fault.kind is kinds.SERVICE:
+                self._service_wakes[fault.id] = now
+            elif fault.kind is kinds.NODE:
+                self._node_wakes[fault.id] = now
+                self.node_cache.touch(fault.id)
+            else:
+                self._volumes_at = now
+                self.image_holders.touch_all()
+
+    def _renew_limits(self, snapshot: Snapshot) -> tuple[Change, ...]:
+        if self._team_limits:
+            with self.faults.guard("the controller of teams' limits"):
+                if renewed := tuple(renew_limits(snapshot)):
+                    return renewed
+                self._team_limits = False
+        return ()
+
+    def _move_volumes(self, snapshot: Snapshot, now: float, steady: float) -> Sequence[Change]:
+        if self._volumes_at is not None and self._volumes_at <= now:
+            with self.faults.guard(VOLUMES_STEP):
+                primaries = self.volume_primaries.step(snapshot, now, steady, self.faults)
+                self._volumes_at = primaries.wake_at
+                return primaries.changes
+        return ()
+
+    def _time_leases(self, snapshot: Snapshot, now: float, steady: float) -> Sequence[Change]:
+        with self.faults.guard("the controller of singletons"):
+            return self.task_leases.step(snapshot, now, steady)
+        return ()
+
+    def _reap_versions(self, snapshot: Snapshot) -> _Parts:
+        parts: _Parts = {}
+        if self._versions:
+            with (guard := self.faults.guard("the reaper of secrets and configs")):
+                parts[guard], self._versions = reap_versions(snapshot), False
+        return parts
+
+    def _rebalance(self, snapshot: Snapshot, now: float, *, nodes_changed: bool) -> _Parts:
+        parts: _Parts = {}
+        with (guard := self.faults.guard("rebalancing")):
+            if nodes_changed and any(map(rebalances_automatically, snapshot.services)):
+                self._rebalance_at = now + SETTLE_DELAY
+            elif self._rebalance_at is not None and self._rebalance_at <= now:
+                moves = rebalance(snapshot, now, self.new_id)
+                parts[guard], self._rebalance_at = moves.changes, moves.wake_at
+        return parts
+
+    def _allocate(
+        self, snapshot: Snapshot, services: set[str], now: float
+    ) -> tuple[Snapshot, Sequence[Change], list[Task]]:
+        """Returns the next state, the changes, and the tasks that are PENDING now. That state still has them as NEW."""
+        self._attachments = False
+        changes = allocator.step(snapshot, services, now, self.rotation, self.faults).changes
+        # The scheduler takes the tasks as they are. Indexing them once more would cost a fifth of the round.
+        updates = [each for each in changes if isinstance(each, Update)]
+        if others := [each for each in updates if not isinstance(each.object, Task)]:
+            snapshot = snapshot.with_changes(others)
+        self._waiting = set()
+        for service_id in services:
+            with self.faults.guard(allocator.STEP, kinds.SERVICE, service_id):
+                if allocator.waits(snapshot, service_id):
+                    self._waiting.add(service_id)
+        return snapshot, changes, [each.object for each in updates if isinstance(each.object, Task)]
+
+    def _with_related(self, snapshot: Snapshot, services: set[str]) -> set[str]:
+        """Adds the services of their pods and quorums."""
+        services = self._with_pods(snapshot, services)
+        peers = {peer for id_ in services for peer in _in_quorum_with(snapshot, snapshot.services.get(id_))}
+        return services if peers <= services else self._with_pods(snapshot, services | peers)
+
+    def _with_pods(self, snapshot: Snapshot, services: set[str]) -> set[str]:
+        """Adds the other services of their pods, and those that have joined or left a pod."""
+        before, self._pods = self._pods, pods_of(snapshot)
+        if before is not self._pods:
+            self._touch_services(changed := before.keys() ^ self._pods.keys())
+            services = services | changed
+        pods = (pod for known in (before, self._pods) for pod in map(known.get, services) if pod is not None)
+        return services | {service.id for pod in pods for service in pod.services}
+
+    def again(self) -> None:
+        """Makes the next round repeat the last one, whose changes were not committed."""
+        services, nodes, networks, versions = self._undecided
+        self._touch_services(services)
+        self.node_cache = scheduler.NodeCache(self.node_cache.small)
+        self._nodes |= nodes
+        self._networks |= networks
+        self._versions |= versions
+        self._attachments = True
+        self._volumes_at = self._mesh_at = 0.0
+        self.image_holders.touch_all()
+
+    def wake_at(self) -> float | None:
+        """The wall-clock time at which the next round is due even if nothing changes."""
+        others = (
+            self._rebalance_at,
+            self._volumes_at,
+            self._mesh_at,
+            self.image_holders.wake_at(),
+            self.task_leases.wake_at(),
+        )
+        at = earliest([*self._service_wakes.values(), *self._node_wakes.values(), *others])
+        return at if self._retry_at is None else self._retry_at
+
+    def _keep_mesh(self, snapshot: Snapshot, now: float) -> _Parts:
+        parts: _Parts = {}
+        if self._mesh_at is not None and self._mesh_at <= now:
+            with (guard := self.faults.guard("the controller of encryption keys")):
+                decision = keep_mesh(snapshot, now)
+                parts[guard], self._mesh_at = decision.changes, decision.wake_at
+        return parts
+
+    def _control(self, snapshot: Snapshot, services: set[str], nodes: set[str], now: float) -> _Parts:
+        self.budget.observe(snapshot, now)
+        parts: _Parts = {}
+        for node_id in sorted(nodes):
+            with (guard := self.faults.guard(STEP, kinds.NODE, node_id)):
+                decision = orphan_tasks(snapshot, node_id, now)
+                parts[guard] = decision.changes
+                _remember(self._node_wakes, node_id, decision.wake_at)
+        room, of_members = MAX_ADDED, snapshot  # a member must see what this round has decided for the others
+        for service_id in sorted(services, key=lambda id_: (self._is_large(snapshot, id_), id_)):
+            if not room:
+                self._services.add(service_id)  # it may lack replicas, and no event would trigger another round
+            with (guard := self.faults.guard(STEP, kinds.SERVICE, service_id)):
+                has_peers = len(_in_quorum_with(snapshot, snapshot.services.get(service_id))) > 1
+                parts[guard] = self._control_service(of_members if has_peers else snapshot, service_id, now, room)
+                if has_peers and parts[guard]:
+                    of_members = of_members.with_changes(parts[guard])
+                room = max(0, room - sum(isinstance(change, Create) for change in parts[guard]))
+        return parts
+
+    def _control_service(self, snapshot: Snapshot, service_id: str, now: float, room: int) -> Sequence[Change]:
+        agenda, service = self._agendas.pop(service_id, None) or Agenda(), snapshot.services.get(service_id)
+        if service is None or service.removing:  # this reads no spec, so a service that is set aside can be removed
+            decision = reap_service(snapshot, service_id, agenda.take(snapshot, service_id))
+        else:
+            check_pod(snapshot, service_id)
+            decision = reconcile_service(
+                snapshot, service_id, now, agenda, new_id=self.new_id, budget=self.budget, room=room
+            )
+        _remember(self._service_wakes, service_id, decision.wake_at)
+        if service is not None and (service.removing or self._skips_idle_slots(service)):
+            self._agendas[service_id] = agenda
+        (self._dependent.add if service is not None and service.waiting else self._dependent.discard)(service_id)
+        return decision.changes
+
+    def _is_large(self, snapshot: Snapshot, service_id: str) -> bool:
+        """Whether the service has more than MAX_ADDED replicas.
+
+        Large services come last in a round, so that small ones do not wait for them."""
+        with self.faults.guard(STEP, kinds.SERVICE, service_id):
+            service = snapshot.services.get(service_id)
+            return service is not None and current_replicas(service) > MAX_ADDED
+        return False
+
+    def _skips_idle_slots(self, service: Service) -> bool:
+        """Whether a round may skip the service's idle slots.
+
+        The slots of pods, quorums and ordered services depend on other slots."""
+        is_alone = service.id not in self._pods and not service.spec.ordered and not quorum_of(service.spec)
+        return mode_of(service).skips_idle_slots and is_alone
+
+
+def _in_quorum_with(snapshot: Snapshot, service: object) -> list[str]:
+    """The ids of the services of its quorum."""
+    quorum = quorum_of(service.spec) if isinstance(service, Service) else None
+    return [each.id for each in snapshot.services.in_quorum(quorum)] if quorum else []
+
+
+def _has_only_started(snapshot: Snapshot, change: ObjectChange) -> bool:
+    """Whether a task that is alone in its slot has started to serve, while its service has no update.
+
+    Its slot was idle before or is still open, and its node's tally is the same. In a large deployment this is every
+    second change."""
+    old, new = change.old, change.new
+    if not isinstance(old, Task) or not isinstance(new, Task):
+        return False
+    service = snapshot.services.get(new.service_id)
+    return (
+        TASK_STATE_ASSIGNED <= old.status.state < TASK_STATE_RUNNING
+        and is_serving(new)
+        and old.desired_state == new.desired_state
+        and service is not None
+        and not service.update_status.state
+        and len(snapshot.tasks.in_slot(service.id, slot_key(new))) == 1
+    )
+
+
+def _applied(snapshot: Snapshot, parts: _Parts) -> tuple[Snapshot, list[Change]]:
+    """The state after the changes, and the changes. A part that the store would refuse is a fault, and is left out."""
+    changes = [change for part in parts.values() for change in part]
+    with suppress(Exception):  # the slow way finds its cause
+        return snapshot.with_changes(changes) if changes else snapshot, changes
+    changes = []
+    for guard, part in parts.items():
+        with guard:
+            snapshot = snapshot.with_changes(part)
+            changes += part
+    return snapshot, changes
+
+
+def _commit_order(change: Change) -> int:
+    """The sort key of a change within a round.
+
+    Removals go first, because a later step may have given a freed name or address away. Tasks go last, because a large round
+    takes several entries, and they rely on the other objects."""
+    return 1 + isinstance(change.object, Task) if isinstance(change, Create | Update) else 0
+
+
+def _due(wakes: dict[str, float], now: float) -> set[str]:
+    return {key for key, at in wakes.items() if at <= now}
+
+
+def _remember(wakes: dict[str, float], key: str, at: float | None) -> None:
+    if at is None:
+        wakes.pop(key, None)
+    else:
+        wakes[key] = at
+
+
+def _matters(change: ObjectChange) -> bool:
+    """Whether a change of a node can affect decisions: its state, availability, role, labels, platform or drivers differ."""
+    return _traits(change.old) != _traits(change.new)
+
+
+def _concerns_mesh(change: ObjectChange) -> bool:
+    return change.kind in (kinds.CLUSTER, kinds.NETWORK) or mesh_traits(change.old) != mesh_traits(change.new)
+
+
+def _attachments(obj: object) -> Sequence[AttachmentRequest]:
+    return obj.description.attachments if isinstance(obj, Node) else ()
+
+
+def _volume_reports(obj: object) -> set[tuple[str, bytes, bool]]:
+    """All of a node's reports about volumes, each with the name of its volume, and with whether the node was given it."""
+    if not isinstance(obj, Node):
+        return set()
+    description, given = obj.description, set(obj.given.names)
+    reports = description.volumes, description.used_volumes, description.contents
+    return {(each.name, each.SerializeToString(), each.name in given) for kind in reports for each in kind}
+
+
+def _users(snapshot: Snapshot, volume: str) -> Iterable[str]:
+    """The services that may mount the volume of this name."""
+    for service in snapshot.services:
+        if any(mount.source == volume or "{{" in mount.source for mount in service.spec.task.container.mounts):
+            yield service.id
+
+
+def _settings(obj: object) -> ClusterSpec | TeamSpec | None:
+    """Settings that concern many services, for example the task history limit or the constraints of a team."""
+    return obj.spec if isinstance(obj, Cluster | Team) else None
+
+
+def _traits(obj: object) -> Sequence[object] | None:
+    if not isinstance(obj, Node):
+        return None
+    description = obj.description
+    return (
+        obj.status.state,
+        obj.status.HasField("unfit"),
+        obj.status.cause,
+        obj.status.epoch,
+        obj.spec.availability,
+        description.shutting_down,
+        obj.role,
+        dict(obj.spec.labels),
+        dict(description.engine_labels),
+        description.os,
+        description.architecture,
+        description.hostname,
+        list(description.volume_drivers),
+    )

@@ -1,0 +1,107 @@
+"""Decides whether the dependencies of a service allow its deployment.
+
+Only tasks of a dependency's current revision count. So if several services are updated together, they start in order. After
+a condition was met once, the service no longer waits, even if the dependency fails later.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+
+from swarm.basics.clock import seconds_of
+from swarm.specs.manifests import phases_of
+from swarm.specs.networking.networks import partner_of
+from swarm.specs.scheduling.modes import is_job
+from swarm.v1.types_pb2 import (
+    DEPENDENCY_CONDITION_COMPLETED,
+    DEPENDENCY_CONDITION_HEALTHY,
+    DEPENDENCY_CONDITION_STARTED,
+    TASK_STATE_COMPLETE,
+    TASK_STATE_RUNNING,
+    TASK_STATE_STARTING,
+    DependencyCondition,
+    Service,
+    ServiceDependency,
+    Task,
+)
+
+from orchestrator.core.controllers.modes import mode_of
+from orchestrator.core.controllers.service_view import ServiceState
+from orchestrator.core.queries.pods import main_of
+from orchestrator.core.queries.update_status import is_automatic_rollback, is_paused
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import is_healthy, running_since
+
+HOOK_TIMEOUT = 30.0  # seconds in which no task of a workload becomes ready
+HOOK_POLL = 2.0  # seconds
+
+_MET: Mapping[DependencyCondition.ValueType, Callable[[Task], bool]] = {
+    DEPENDENCY_CONDITION_STARTED: lambda task: task.status.state in (TASK_STATE_RUNNING, TASK_STATE_COMPLETE),
+    DEPENDENCY_CONDITION_HEALTHY: is_healthy,
+    DEPENDENCY_CONDITION_COMPLETED: lambda task: task.status.state == TASK_STATE_COMPLETE,
+}
+_WORDS = {
+    DEPENDENCY_CONDITION_STARTED: "has started",
+    DEPENDENCY_CONDITION_HEALTHY: "is healthy",
+    DEPENDENCY_CONDITION_COMPLETED: "has completed",
+}
+
+
+def unmet_dependency(snapshot: Snapshot, service: Service, now: float) -> ServiceDependency | None:
+    """The first dependency that the service still waits for. Ignores removed services. `now` is the wall-clock time."""
+    for dependency in service.spec.depends_on:
+        other = snapshot.services.by_name(dependency.service)
+        if other is main_of(snapshot, service.id):
+            continue  # in a pod, the agent lets each sidecar wait for its own partner
+        met = _MET[dependency.condition or DEPENDENCY_CONDITION_STARTED]
+        if met is _MET[DEPENDENCY_CONDITION_STARTED] and dependency.service == partner_of(service.spec.task):
+            met = _has_process  # the partner's checks may need its sidecar
+        if other is None:
+            continue
+        if follows_workloads(service) and not is_job(other.spec):
+            if not _lets_hook_run(snapshot, other, now):
+                return dependency
+        elif not _is_met(snapshot, other, met, now):
+            return dependency
+    return None
+
+
+def follows_workloads(service: Service) -> bool:
+    """Whether it is a hook of Helm that runs after them. Its wait can end without an event."""
+    return any(phase.startswith("post-") for phase in phases_of(service.spec))
+
+
+def _lets_hook_run(snapshot: Snapshot, workload: Service, now: float) -> bool:
+    """Whether a hook may stop waiting for the workload, because that is healthy or makes no progress.
+
+    The workload may need the hook to become ready, and Helm would not wait."""
+    if workload.waiting or is_paused(workload) or is_automatic_rollback(workload):
+        return False
+    starts = map(running_since, snapshot.tasks.of_service(workload.id))
+    progress = max([seconds_of(workload.meta.updated_at), *starts])
+    timeout = HOOK_TIMEOUT + seconds_of(workload.spec.task.container.readiness.delay)
+    return now >= progress + timeout or _is_met(snapshot, workload, is_healthy, now)
+
+
+def describe(dependency: ServiceDependency) -> str:
+    """Describes the condition, for example `db is healthy`."""
+    return f"{dependency.service} {_WORDS[dependency.condition or DEPENDENCY_CONDITION_STARTED]}"
+
+
+def _has_process(task: Task) -> bool:
+    return TASK_STATE_STARTING <= task.status.state <= TASK_STATE_COMPLETE
+
+
+def _is_met(snapshot: Snapshot, other: Service, met: Callable[[Task], bool], now: float) -> bool:
+    revision = snapshot.revisions.get(other.revision_id)
+    if revision is None or other.waiting or other.stopped:
+        return False
+    state = ServiceState(snapshot, other, revision, now)
+    slots, mode = state.slots(), mode_of(other)
+    awaited = mode.awaited(state, slots)
+    arrived = [
+        slot
+        for slot in (slots if awaited is None else awaited)
+        if any(met(task) and not state.is_dirty(task) for task in slot.tasks)
+    ]
+    return len(arrived) >= mode.desired(snapshot, other)

@@ -1,0 +1,306 @@
+"""The rule for stopping a serving task on purpose, in an update, a drain, a rebalancing move or a reboot.
+
+Each slot that does not serve counts against the update's parallelism, whatever the reason. So nothing completes an outage
+that a lost host has begun. A task that does not serve may always stop, so that a fix still goes out.
+
+A rollback needs only that another slot keeps serving. No change waits for vacant slots, so it ends while a host is down.
+
+The slots of one drained node do not hold each other, or a node with two replicas could never be emptied. But with the
+defaults of level 10, slots with volumes of their own leave it in turn. A host that shuts down waits only briefly, and only for
+tasks that are starting. So `node reboot` asks before it begins.
+
+For the members of a quorum, the rule of `majority` applies instead, whatever the update's settings and the swarm's defaults.
+
+Swarms without the defaults of level 8 have only the limits of `pace`, except in `node reboot`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import dataclass, field
+from functools import cached_property
+from typing import NamedTuple
+
+from swarm.basics.names import QUORUM_LABEL
+from swarm.rules.feature_levels import DRAINS_IN_TURN, RELEASE_RULES, STOP_RULE, has_defaults
+from swarm.specs.scheduling.modes import is_job
+from swarm.text.advice import swarmctl
+from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, TASK_STATE_COMPLETE, TASK_STATE_READY, Service, Task
+
+from orchestrator.core.controllers.majority import Standing, is_short, needed_members, standings_of
+from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, Slot
+from orchestrator.core.queries.lookup import name_of_task
+from orchestrator.core.queries.pods import main_of
+from orchestrator.core.queries.quorums import is_member, member_id, peers_of
+from orchestrator.core.queries.update_status import IN_PROGRESS
+from orchestrator.core.scheduler.volumes.placement import volumes_with_primary
+from orchestrator.core.scheduler.volumes.primaries import local_volumes
+from orchestrator.core.services.update_defaults import config_of, follows_rollback_settings, to_set_parallelism
+from orchestrator.core.services.verdicts import failed_task
+from orchestrator.core.store import Snapshot, earliest
+from orchestrator.core.store.states import (
+    has_run,
+    is_healthy,
+    is_serving,
+    is_stuck,
+    is_unplaceable,
+    is_wanted,
+    needs_old_address,
+)
+from orchestrator.core.store.task_table import SlotKey, slot_key
+
+
+def serves(state: ServiceState, task: Task) -> bool:
+    return is_healthy(task) and state.node_condition(task) not in (NodeCondition.LOST, NodeCondition.GONE)
+
+
+def is_vacant(state: ServiceState, slot: Slot, *, in_rollback: bool) -> bool:
+    """Whether a change ends without this slot, which does not serve and fits no node. In an update, its host must be lost."""
+    if (
+        not is_unplaceable(slot.newest)
+        or state.is_dirty(slot.newest)
+        or any(serves(state, task) for task in slot.current)
+    ):
+        return False
+    last = next(filter(has_run, reversed(slot.tasks)), None)
+    is_lost = last is not None and state.node_condition(last) in (NodeCondition.LOST, NodeCondition.GONE)
+    return in_rollback or (is_lost and has_defaults(state.snapshot.cluster, RELEASE_RULES))
+
+
+def _stays_down(state: ServiceState, task: Task) -> bool:
+    return is_stuck(task) or (not task.slot and state.node_condition(task) is NodeCondition.LOST)
+
+
+def _keeps_serving(state: ServiceState, task: Task) -> bool:
+    return serves(state, task) and not state.must_stop(task)
+
+
+def _is_drained(snapshot: Snapshot, task: Task) -> bool:
+    node = snapshot.nodes.get(task.node_id)
+    return node is not None and node.spec.availability == AVAILABILITY_DRAIN
+
+
+class Gap(NamedTuple):
+    """A slot that does not serve, or is about to stop."""
+
+    task: Task  # its newest
+    node_id: str  # where it ran last
+    is_starting: bool = True
+
+
+class Holder(NamedTuple):
+    """A slot that keeps a task from stopping."""
+
+    name: str
+    is_lasting: bool  # it will not end that by itself
+    is_serving: bool = False
+
+
+@dataclass
+class Disruptions:
+    """Decides which serving tasks of one service may stop in one round. `keys` and `idle` are those of `ServiceView`."""
+
+    state: ServiceState
+    keys: Collection[SlotKey] | None = None
+    idle: Collection[SlotKey] = ()
+    empties_node: bool = False  # the caller will stop all tasks of the node, and has chosen to follow the rule
+    reboots_node: bool = False  # and it cannot stop them in turn
+    _standings: list[Standing] | None = field(default=None, init=False)
+
+    def take(self, task: Task) -> bool:
+        """Whether the task may stop now. If so, its slot counts from now on."""
+        if self.holding(task):
+            return False
+        if self._has_peers and serves(self.state, task):
+            self.state.stopping.add(slot_key(task))
+            self._standings = None
+        if self._protects(task):
+            self._gaps.append(Gap(task, task.node_id))
+        return True
+
+    def holding(self, task: Task) -> list[Holder]:
+        """The slots that keep `task` from stopping. Empty if it may stop."""
+        if self._is_member:
+            return self._holding_members(task)
+        found = [Holder(name_of_task(each), _stays_down(self.state, each)) for each in self._holding_replicas(task)]
+        return found or self._holding_peers(task)
+
+    def next_at(self) -> float | None:
+        """When a member or a peer stops holding the others, even if nothing changes."""
+        standings = self.standings() if self._has_peers else ()
+        return earliest(each.settles_at for each in standings if each.settles_at > self.state.now)
+
+    def standings(self) -> list[Standing]:
+        if self._standings is None:
+            self._standings = standings_of(self.state)
+        return self._standings
+
+    @cached_property
+    def _is_member(self) -> bool:
+        return is_member(self.state.snapshot, self.state.service)
+
+    @cached_property
+    def _has_peers(self) -> bool:
+        """Whether slots take turns: as members, or while a node is drained that has slots with volumes of their own."""
+        snapshot, service = self.state.snapshot, self.state.service
+        if self._is_member or not peers_of(snapshot, service) or not has_defaults(snapshot.cluster, DRAINS_IN_TURN):
+            return self._is_member
+        return not config_of(service).all_at_once and any(
+            node.spec.availability == AVAILABILITY_DRAIN for node in snapshot.nodes
+        )
+
+    def _holding_members(self, task: Task) -> list[Holder]:
+        state, standings = self.state, self.standings()
+        if not serves(state, task) or task.canary:
+            return []
+        if state.is_shutting_down(task):
+            others = (each for each in standings if each.member.node_id != task.node_id)
+            return [Holder(each.member.name, False) for each in others if each.is_changing and not each.is_healthy]
+        stopping = {member_id(task)}
+        if self.reboots_node:
+            stopping.update(each.member.id for each in standings if each.member.node_id == task.node_id)
+        is_lasting = is_short(standings, stopping)
+        return [
+            Holder(each.member.name, is_lasting and not each.is_changing, each.is_healthy)
+            for each in needed_members(standings, stopping)
+        ]
+
+    def _holding_peers(self, task: Task) -> list[Holder]:
+        state = self.state
+        if not (self._has_peers and self._protects(task)) or state.is_shutting_down(task):
+            return []
+        others = [each for each in self.standings() if each.is_changing and each.member.id != member_id(task)]
+        if len(others) < (config_of(state.service).parallelism or 1) or not _is_drained(state.snapshot, task):
+            return []
+        return [Holder(each.member.name, False, each.is_healthy) for each in others]
+
+    def _holding_replicas(self, task: Task) -> list[Task]:
+        """The newest tasks of the slots that the update's parallelism counts."""
+        if not self._protects(task):
+            return []
+        gaps, shuts_down = self._gaps, self.state.is_shutting_down(task)
+        if shuts_down or self.empties_node or _is_drained(self.state.snapshot, task):
+            gaps = [gap for gap in gaps if gap.node_id != task.node_id]
+        found = [gap.task for gap in gaps if gap.is_starting or not shuts_down]
+        if len(found) < (config_of(self.state.service).parallelism or 1):
+            return []
+        is_rolled_back = self.state.is_rolling_back and self.state.is_dirty(task)
+        return [] if is_rolled_back and self._has_spare(task) else found
+
+    def _has_spare(self, task: Task) -> bool:
+        """Whether a task of another slot keeps serving."""
+        stopping = {slot_key(each) for each in (task, *(gap.task for gap in self._gaps))}
+        others = (each for each in self.state.snapshot.tasks.of_service(task.service_id) if is_wanted(each))
+        return any(
+            slot_key(each) not in stopping and not each.canary and _keeps_serving(self.state, each) for each in others
+        )
+
+    def _protects(self, task: Task) -> bool:
+        state, service = self.state, self.state.service
+        is_on = self.empties_node or has_defaults(state.snapshot.cluster, STOP_RULE)
+        if not is_on or is_job(service.spec) or config_of(service).all_at_once:
+            return False
+        is_moving = state.node_condition(task) is NodeCondition.DATA_MOVING
+        return serves(state, task) and not (task.canary or task.verdict.failure or is_moving)
+
+    @cached_property
+    def _gaps(self) -> list[Gap]:
+        slots = self.state.slots(self.keys)
+        # An idle slot has one task, on a node that is up. So the store's count shows whether all of them serve.
+        healthy = sum(is_healthy(task) for slot in slots for task in slot.current)
+        if self.state.snapshot.tasks.running(self.state.service.id)[1] < healthy + len(self.idle):
+            slots += self.state.slots(self.idle)
+        return [Gap(slot.newest, _last_node(slot), self._is_starting(slot)) for slot in slots if self._is_missed(slot)]
+
+    def _is_starting(self, slot: Slot) -> bool:
+        return not _stays_down(self.state, slot.newest) and not any(serves(self.state, task) for task in slot.current)
+
+    def _is_missed(self, slot: Slot) -> bool:
+        state, service = self.state, self.state.service
+        keeps_serving = any(_keeps_serving(state, task) for task in slot.current)
+        if not slot.current or slot.is_canary or keeps_serving:
+            return False
+        if service.update_status.state in IN_PROGRESS and failed_task(service, slot.tasks, state.now) is not None:
+            return False  # the update's settings tolerate this failure, or it would have ended
+        is_kept_off = is_unplaceable(slot.newest) and not _last_node(slot)
+        if not slot.newest.slot and (is_kept_off or state.node_condition(slot.newest) is not NodeCondition.OK):
+            # A global service misses a node only if that node is lost with data, which a quorum may need.
+            is_lost = state.node_condition(slot.newest) is NodeCondition.LOST and bool(_last_node(slot))
+            if not is_lost or not any(local_volumes(state.snapshot, state.whole_spec, with_fresh=False)):
+                return False
+        return slot.newest.status.state != TASK_STATE_COMPLETE
+
+
+def _last_node(slot: Slot) -> str:
+    return next((task.node_id for task in reversed(slot.tasks) if has_run(task)), "")
+
+
+def holding_on(snapshot: Snapshot, task: Task, now: float, *, in_reboot: bool = False) -> list[Holder]:
+    """What keeps a task from leaving its node, like the others there. `now` is the wall-clock time."""
+    service = snapshot.services.get(task.service_id)
+    revision = None if service is None else snapshot.revisions.get(service.revision_id)
+    if service is None or revision is None or not is_serving(task) or main_of(snapshot, service.id) is not None:
+        return []
+    state = ServiceState(snapshot, service, revision, now)
+    return Disruptions(state, empties_node=True, reboots_node=in_reboot).holding(task)
+
+
+class Hold(NamedTuple):
+    reason: str
+    advice: str
+
+
+def lasting_hold(snapshot: Snapshot, service: Service, now: float) -> Hold | None:
+    """Why an update, a rollback, a drain or a move waits, unless only for tasks that are starting.
+
+    `now` is the wall-clock time."""
+    revision, has_quorum = snapshot.revisions.get(service.revision_id), is_member(snapshot, service)
+    is_on = has_quorum or has_defaults(snapshot.cluster, STOP_RULE)
+    if revision is None or not is_on or main_of(snapshot, service.id) is not None:
+        return None
+    state = ServiceState(snapshot, service, revision, now)
+    disruptions = Disruptions(state)
+    keys = [key for key, tasks in snapshot.tasks.slots(service.id) if len(tasks) > 1 or _is_drained(snapshot, tasks[0])]
+    for slot in state.slots(None if has_quorum else keys):
+        if not slot.current or not (what := _due_change(state, slot, has_quorum=has_quorum)):
+            continue
+        old = (slot.older or slot.current)[-1]
+        holding = disruptions.holding(old)
+        if stuck := next((each.name for each in holding if each.is_lasting), ""):
+            reason = f"{what} does not stop {name_of_task(old)} while {stuck} does not serve"
+            if has_quorum:
+                return Hold(f"{reason}, because its quorum would have no healthy majority", to_repair(state, stuck))
+            command = to_set_parallelism(snapshot, service, len(holding) + 1)
+            return Hold(reason, f"repair {stuck} first. To accept that fewer replicas serve, perhaps none: {command}")
+    return None
+
+
+def _due_change(state: ServiceState, slot: Slot, *, has_quorum: bool) -> str:
+    """What would stop the slot's task now, in words. Empty if nothing would."""
+    old, new = (slot.older or slot.current)[-1], slot.newest  # global tasks and moving volumes have no successor
+    if _is_drained(state.snapshot, old):
+        return f"the drain of {state.snapshot.nodes.name_of(old.node_id)}"
+    if new.status.state == new.desired_state == TASK_STATE_READY or needs_old_address(new):
+        if has_quorum and not state.is_dirty(old):
+            return "the move"
+        return "the rollback" if state.is_rolling_back else "the update"
+    volumes = volumes_with_primary(state.snapshot, state.whole_spec, old.service_name, old.slot)
+    return "the move" if has_quorum and any(volume.home.next_node_id for volume in volumes) else ""
+
+
+def to_repair(state: ServiceState, missing: str) -> str:
+    """The advice if the quorum needs the member `missing`. Without the label, the service's parallelism would hold next."""
+    service = state.service
+    own = [each for each in standings_of(state) if each.member.service.id == service.id]
+    count = 1 + sum(not each.is_healthy for each in own)
+    parallelism = count if count > (config_of(service).parallelism or 1) else None
+    in_rollback = follows_rollback_settings(service)
+    command = swarmctl(
+        "service update --detach --no-resolve-image? --label-add {} --update-parallelism {} --rollback-parallelism {} {}",
+        not service.spec.task.container.image_digest,  # a digest would begin another update
+        f"{QUORUM_LABEL}=false",
+        None if in_rollback else parallelism,
+        parallelism if in_rollback else None,
+        service.spec.name,
+    )
+    return f"repair {missing} first. To accept an outage of the quorum, turn its label off, and on again afterwards: {command}"

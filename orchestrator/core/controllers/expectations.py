@@ -1,0 +1,170 @@
+"""What a new task has to show before it replaces another. Pure. `agent.tasks.readiness` acts on it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from functools import cached_property
+from itertools import islice
+
+from swarm.basics.names import STACK_LABEL
+from swarm.rules.routing import routed_service, task_port
+from swarm.rules.task_causes import is_silent
+from swarm.specs.scheduling.modes import is_job
+from swarm.v1.proxy_pb2 import RoutedService
+from swarm.v1.routes_pb2 import ROUTE_PROTOCOL_H2C, Route
+from swarm.v1.types_pb2 import NODE_STATE_DOWN, UPDATE_ORDER_START_FIRST, Expectation, Node, RouteCheck, Service, Task
+
+from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.queries.pods import sidecars_of
+from orchestrator.core.services.update_defaults import (
+    DATABASE_PORTS,
+    clients_of,
+    has_loose_sidecar,
+    has_safe_updates,
+    is_safe_swarm,
+    serving_task,
+)
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import is_serving
+from orchestrator.core.store.task_table import slot_key
+
+MAX_ROUTE_CHECKS = 8  # each task stores them
+
+
+def route_check(route: Route, port: int) -> RouteCheck:
+    return RouteCheck(
+        host=route.domain.replace("*", "swarm-check"),
+        path=route.path,
+        strip_path=route.strip_path,
+        h2c=route.protocol == ROUTE_PROTOCOL_H2C,
+        port=port,
+    )
+
+
+@dataclass
+class Expectations:
+    """Decides what the new tasks of one service must show before they replace others, in one snapshot."""
+
+    snapshot: Snapshot
+    service: Service
+
+    def applied_to(self, new: Task) -> Task:
+        """Sets `new.expected`."""
+        if self._is_awaited and (expected := self._of(new)).ByteSize() and not self._lacks_sidecar(new):
+            new.expected.CopyFrom(expected)
+        if self._awaits_routes:
+            new.expected.awaits_routes = True
+        elif not new.expected.ports and (suspect := self._suspect_before(new)) and not self._lacks_sidecar(new):
+            new.expected.ports.extend(suspect.status.open_ports)
+        return new
+
+    def _suspect_before(self, new: Task) -> Task | None:
+        """The slot's task on a silent node. It may still work, so it is not given up for a program that is only starting."""
+        if new.opens_slot or not has_safe_updates(self.snapshot, self.service.spec):
+            return None
+        tasks, nodes = self.snapshot.tasks.in_slot(new.service_id, slot_key(new)), self.snapshot.nodes
+        return next((task for task in tasks if is_serving(task) and is_silent(nodes.get(task.node_id) or Node())), None)
+
+    def _of(self, new: Task) -> Expectation:
+        slot = () if new.opens_slot else self.snapshot.tasks.in_slot(new.service_id, slot_key(new))
+        ran = [task for task in reversed(slot) if task.status.HasField("running_since")]
+        same = next((task for task in ran if task.revision_id == new.revision_id), None)
+        is_update = bool(slot) and same is None and slot[-1].revision_id != new.revision_id
+        # A slow task is given up only for one that works, or once to fail its update.
+        expected = Expectation(has_deadline=new.canary or is_update or any(map(self._serves, slot)))
+        model = same or next(iter(ran), None) or self._sibling
+        if self._inherits_ports and model is not None:
+            expected.ports.extend(model.status.open_ports)
+            if is_update and DATABASE_PORTS.isdisjoint(expected.ports):
+                expected.front_id = self._front_id
+        if model is None and not is_update:
+            expected.ports.extend(self._ports_of_original)
+        expected.is_first = self._is_public_in_stack and same is None and self._sibling is None
+        if self._checks_routes:
+            others = (*reversed(slot), self._sibling) if new.canary or is_update else reversed(slot)
+            old = next(
+                (task for task in others if task and task.revision_id != new.revision_id and self._serves(task)), None
+            )
+            if old is not None:
+                expected.route_checks.extend(islice(self._route_checks(new, old), MAX_ROUTE_CHECKS))
+        return expected
+
+    def _route_checks(self, new: Task, old: Task) -> Iterator[RouteCheck]:
+        for route in self.service.spec.routes:
+            port, old_port = (task_port(self._routed, route, task.revision_id) for task in (new, old))
+            if port and old_port and not route.redirect:
+                check = route_check(route, port)
+                check.old_revision_id, check.old_port = old.revision_id, old_port
+                yield check
+
+    def _serves(self, task: Task) -> bool:
+        node = self.snapshot.nodes.get(task.node_id)
+        return is_serving(task) and node is not None and node.status.state != NODE_STATE_DOWN
+
+    @cached_property
+    def _is_awaited(self) -> bool:
+        has_reason = self._inherits_ports or self._awaits_routes or self._has_check or self._ports_of_original
+        return not is_job(self.service.spec) and bool(has_reason)
+
+    @cached_property
+    def _ports_of_original(self) -> list[int]:
+        """The open ports of production's task, which a first task in a rehearsal must open too.
+
+        So no migration meets a database that still recovers. Empty outside a rehearsal, and if the service has a check."""
+        name, stack = self.service.spec.name, self.service.spec.labels.get(STACK_LABEL, "")
+        clone = stack_named(self.snapshot, stack).copy
+        if not clone.rehearsal_id or self._has_check:
+            return []
+        original = self.snapshot.services.by_name(clone.source + name.removeprefix(stack)) or Service()
+        return list((serving_task(self.snapshot, original) or Task()).status.open_ports)
+
+    @cached_property
+    def _has_check(self) -> bool:
+        return bool(self.service.spec.task.container.readiness.ByteSize())
+
+    @cached_property
+    def _awaits_routes(self) -> bool:
+        """Whether a new task must open the ports of its routes.
+
+        Docker has no routes, so it has no default to keep for its clients."""
+        spec = self.service.spec
+        asks = self._has_check or spec.task.container.HasField("start_timeout")
+        return bool(spec.routes) and (asks or is_safe_swarm(self.snapshot))
+
+    @cached_property
+    def _inherits_ports(self) -> bool:
+        spec = self.service.spec
+        avoids_downtime = STACK_LABEL in spec.labels or spec.update.order == UPDATE_ORDER_START_FIRST
+        return avoids_downtime and not spec.routes and has_safe_updates(self.snapshot, spec)
+
+    @cached_property
+    def _checks_routes(self) -> bool:
+        spec = self.service.spec
+        return bool(spec.routes) and not spec.no_route_check and has_safe_updates(self.snapshot, spec)
+
+    @cached_property
+    def _routed(self) -> RoutedService:
+        return routed_service(self.service, self.snapshot.revisions.of_service(self.service.id))
+
+    @cached_property
+    def _is_public_in_stack(self) -> bool:
+        spec = self.service.spec
+        return bool(spec.ports or spec.routes) and STACK_LABEL in spec.labels and has_safe_updates(self.snapshot, spec)
+
+    @cached_property
+    def _has_loose_sidecar(self) -> bool:
+        return has_loose_sidecar(self.snapshot, self.service)
+
+    def _lacks_sidecar(self, new: Task) -> bool:
+        """Whether a sidecar may come late, and with it some of the ports."""
+        return self._has_loose_sidecar or len(new.sidecars) < len(sidecars_of(self.snapshot, self.service.id))
+
+    @cached_property
+    def _sibling(self) -> Task | None:
+        _, healthy = self.snapshot.tasks.running(self.service.id)
+        return serving_task(self.snapshot, self.service) if healthy else None
+
+    @cached_property
+    def _front_id(self) -> str:
+        return min((each.id for each in clients_of(self.snapshot, self.service) if each.spec.routes), default="")

@@ -1,0 +1,294 @@
+"""Judges the new tasks of a routed service's update or canary by their 5xx responses. Pure.
+
+New tasks fail if their rate is *clearly higher* than that of the old revisions, and if chance cannot explain the difference.
+Both are measured over the same seconds, so an outage or a client that hits both changes nothing. If no old task is left,
+the old figures are those of the last minutes. `manager.judge` gets the figures and stores the verdicts.
+
+A quiet site gets too few requests in the monitor period to rule out chance. If many of them fail, the new tasks are
+*suspects*, and their verdict waits for more requests.
+
+Proxies do not see the tasks of an application behind a routed service such as nginx, its *front*. These are judged by the
+front's responses before and after they began to serve.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from math import exp, lgamma
+from typing import Generic, NamedTuple, TypeVar
+
+from swarm.basics.clock import seconds_of
+from swarm.basics.names import STACK_LABEL
+from swarm.rules.traffic import MAX_WINDOW, count, errors
+from swarm.specs.scheduling.modes import canary_percent
+from swarm.v1.traffic_pb2 import Responses, ServiceTraffic
+from swarm.v1.types_pb2 import NODE_STATE_DOWN, UPDATE_STATE_UPDATING, Node, Service, Task
+
+from orchestrator.core.controllers.canaries import canary_state
+from orchestrator.core.controllers.pace import VERDICT_TIMEOUT, awaits_verdict, gets_verdict
+from orchestrator.core.controllers.service_view import ServiceState
+from orchestrator.core.queries.stacks import services_of
+from orchestrator.core.services.update_defaults import monitor_period
+from orchestrator.core.store import Change, Snapshot, Update, copy_of
+from orchestrator.core.store.states import is_serving
+
+INTERVAL = 5.0  # seconds until the first look at a task, and between looks
+RECENT = 2.0  # seconds that count as "now"
+BEFORE = 10.0  # seconds before the new tasks started, in which the old ones may have begun to fail
+MIN_ERRORS = 5
+MIN_INCREASE = 0.05  # of the rate of errors
+ENOUGH = 20  # requests that show that a task works
+SIGNIFICANCE = 1e-5  # small, because a canary is looked at again and again
+SUSPICIOUS = 0.25  # share of errors; one error in a handful of requests delays no update
+EXTENSION = VERDICT_TIMEOUT - 2.0  # seconds that suspects are watched longer; the rest is for storing the verdict
+
+T = TypeVar("T")
+
+
+class Rate(NamedTuple):
+    errors: int
+    requests: int
+
+    @classmethod
+    def of(cls, *parts: Responses | None) -> Rate:
+        found = [part for part in parts if part is not None]
+        return cls(sum(map(errors, found)), sum(map(count, found)))
+
+    @property
+    def share(self) -> float:
+        return self.errors / max(1, self.requests)
+
+    def without(self, part: Rate) -> Rate:
+        return Rate(max(0, self.errors - part.errors), max(0, self.requests - part.requests))
+
+    def exceeds(self, old: Rate) -> bool:
+        """Whether it is clearly higher: by 5 points, and with twice the errors or half the successes."""
+        return self.share >= max(old.share + MIN_INCREASE, min(2 * old.share, (1 + old.share) / 2))
+
+    def __str__(self) -> str:
+        return f"{self.errors} of {self.requests} ({round(100 * self.share, 1):g} %)"
+
+
+def chance(new: Rate, old: Rate) -> float:
+    """The probability that the new tasks get at least this many of all errors by chance: Fisher's exact test, one-sided."""
+
+    def ways(total: int, chosen: int) -> float:
+        return lgamma(total + 1) - lgamma(chosen + 1) - lgamma(total - chosen + 1)
+
+    failed = new.errors + old.errors
+    everything, found = ways(new.requests + old.requests, failed), 0.0
+    for number in range(new.errors, min(failed, new.requests) + 1):
+        term = exp(ways(new.requests, number) + ways(old.requests, failed - number) - everything)
+        found += term
+        if term <= found * 1e-6 and new.share > old.share:  # the terms only shrink from here
+            break
+    return found
+
+
+@dataclass(frozen=True)
+class Windows(Generic[T]):
+    """Periods that all end now: their lengths in seconds, or the responses in them."""
+
+    recent: T
+    during: T  # since the new tasks began to serve
+    lately: T  # BEFORE longer
+    remembered: T  # all that the proxies know
+
+
+@dataclass(frozen=True)
+class Trial:
+    """The new tasks of one service that are due for a look."""
+
+    service_id: str
+    revision_id: str
+    tasks: Sequence[Task]
+    finished: frozenset[str]  # ids of those whose monitor period is over, and which have no verdict yet
+    seconds: float  # since the first of them began to serve
+    old_serve: bool  # whether tasks of other revisions get requests now
+    is_sticky: bool
+    has_share: bool  # false if the tasks get only requests that ask for them, which are unlike those of the old tasks
+    front_id: str = ""
+    rejected: frozenset[str] = frozenset()  # ids of revisions that failed this way and are gone; they set no standard
+    extendable: frozenset[str] = frozenset()  # ids of the tasks whose verdict may still wait
+    new_pods: frozenset[str] = (
+        frozenset()
+    )  # if only sidecars changed: ids of the revision's tasks that have the new ones
+    is_disturbed: bool = False  # one of its `neighbours` does not respond, which may be the cause of the errors
+
+    @property
+    def windows(self) -> Windows[float]:
+        during = min(max(1.0, self.seconds), MAX_WINDOW - BEFORE)
+        return Windows(min(RECENT, during), during, during + BEFORE, MAX_WINDOW)
+
+
+def is_judged(service: Service) -> bool:
+    """Whether the service may get verdicts, and an update or a canary is under way. A rollback is never judged."""
+    if not (service.spec.routes or STACK_LABEL in service.spec.labels) or service.removing or service.stopped:
+        return False
+    return not service.canary.failure if service.HasField("canary") else _is_updating(service)
+
+
+def _is_updating(service: Service) -> bool:
+    return service.update_status.state == UPDATE_STATE_UPDATING
+
+
+def trial_of(snapshot: Snapshot, service: Service, now: float) -> Trial | None:
+    """The trial of the service's new tasks, or None if no task is due.
+
+    The tasks of an update are judged in their monitor period, those of a canary until it ends."""
+    own = ServiceState(snapshot, service, snapshot.revisions[service.revision_id], now)
+    state = canary_state(own) or own
+    serving = [task for task in snapshot.heard_tasks(service.id) if is_serving(task)]
+    monitor = monitor_period(service.spec.update)
+    ages = {task.id: now - seconds_of(task.status.recorded_at) for task in serving}
+    alike = [task for task in snapshot.tasks.of_service(service.id) if task.revision_id == state.revision.id]
+    new = frozenset(task.id for task in alike if not state.old_sidecars(task))
+    tasks = [
+        task
+        for task in serving
+        if task.id in new
+        and gets_verdict(service, task)
+        and (awaits_verdict(state.service, task) or (state.is_canary and not task.verdict.failure))
+        and ages[task.id] >= min(monitor, INTERVAL)
+    ]
+    if not tasks:
+        return None
+    has_old = any(task.id not in new for task in serving)
+    failed = {task.revision_id for task in snapshot.tasks.of_service(service.id) if task.verdict.failure}
+    return Trial(
+        service.id,
+        state.revision.id,
+        tasks,
+        finished=frozenset(task.id for task in tasks if ages[task.id] >= monitor and not task.HasField("verdict")),
+        seconds=max(ages[task.id] for task in tasks),
+        old_serve=has_old and canary_percent(service) < 100,
+        is_sticky=any(route.sticky for route in service.spec.routes),
+        has_share=not state.is_canary or canary_percent(service) > 0,
+        front_id=tasks[0].expected.front_id,
+        rejected=frozenset(failed - {service.previous_revision_id, *(task.revision_id for task in serving)}),
+        extendable=frozenset(task.id for task in tasks if ages[task.id] < monitor + EXTENSION and not state.is_canary),
+        new_pods=new if len(new) < len(alike) else frozenset(),
+    )
+
+
+def neighbours(snapshot: Snapshot, trial: Trial, now: float) -> list[Node]:
+    """The nodes whose death would look like a bad release: those with the stack's other services, such as its database.
+
+    There are none if old tasks serve beside the new ones, because then an outage hits both."""
+    stack = (snapshot.services.get(trial.service_id) or Service()).spec.labels.get(STACK_LABEL)
+    if not stack or (trial.old_serve and not trial.front_id):
+        return []
+    others = (each for each in services_of(snapshot, stack) if each.id != trial.service_id)
+    tasks = (task for each in others for task in snapshot.tasks.of_service(each.id))
+    found = {}
+    for task in tasks:
+        node = snapshot.nodes.get(task.node_id) or Node()
+        if node.status.state == NODE_STATE_DOWN:
+            counts = seconds_of(node.status.since) > now - trial.windows.lately
+        else:
+            counts = bool(node.id) and is_serving(task)
+        if counts:
+            found[node.id] = node
+    return list(found.values())
+
+
+def failures(trial: Trial, traffic: Windows[ServiceTraffic]) -> dict[str, str]:
+    """Why tasks fail, by id. A task fails by its own responses, or if it has its part in those of the whole revision."""
+    if trial.is_disturbed:
+        return {}
+    if trial.front_id:
+        return _failures_behind_front(trial, traffic)
+    usual = _usual(trial, traffic)
+    others = [usual, *_excuses(trial, traffic)]
+
+    def is_worse(rate: Rate, recent: Rate) -> bool:
+        is_clear = rate.errors >= MIN_ERRORS and all(map(rate.exceeds, others)) and not _has_warmed_up(recent, usual)
+        return trial.has_share and is_clear and chance(rate, usual) < SIGNIFICANCE
+
+    whole, recent = _of_new(trial, traffic.during), _of_new(trial, traffic.recent)
+    found, all_worse = {}, is_worse(whole, recent)
+    for task in trial.tasks:
+        own, recent = (Rate.of(window.tasks.get(task.id)) for window in (traffic.during, traffic.recent))
+        if (all_worse and own.exceeds(usual)) or is_worse(own, recent):
+            rate, when = whole if all_worse else own, "" if trial.old_serve else " before"
+            found[task.id] = f"5xx responses: {rate} from the new revision, {usual} from the old one{when}"
+    return found
+
+
+def _failures_behind_front(trial: Trial, traffic: Windows[ServiceTraffic]) -> dict[str, str]:
+    """Why the new tasks fail, by id, judged by the responses of the service in front of them.
+
+    The errors must last until now, because a stop-first update causes some before its new task serves."""
+    recent, during, lately = (_of_new(trial, window) for window in (traffic.recent, traffic.during, traffic.lately))
+    usual = _usual(trial, traffic)
+    is_new = not trial.old_serve or during.exceeds(lately.without(during))
+    lasts = recent.exceeds(usual) or (trial.old_serve and recent.requests < ENOUGH)
+    is_clear = during.errors >= MIN_ERRORS and during.exceeds(usual) and lasts and is_new
+    if not is_clear or chance(during, usual) >= SIGNIFICANCE:
+        return {}
+    return {
+        task.id: f"5xx responses of the site: {during} with the new revision, {usual} before" for task in trial.tasks
+    }
+
+
+def _suspects(trial: Trial, traffic: Windows[ServiceTraffic]) -> frozenset[str]:
+    """The ids of the tasks that do not pass yet. Errors of tasks that have their verdict do not count."""
+
+    def own(window: ServiceTraffic) -> Rate:
+        if trial.front_id:
+            return _of_new(trial, window)
+        return Rate.of(*(window.tasks.get(task.id) for task in trial.tasks))
+
+    during, recent, usual = own(traffic.during), own(traffic.recent), _usual(trial, traffic)
+    looks_bad = during.share >= SUSPICIOUS and during.exceeds(usual) and not _has_warmed_up(recent, usual)
+    return trial.extendable if looks_bad else frozenset()
+
+
+def _has_warmed_up(recent: Rate, usual: Rate) -> bool:
+    return recent.requests >= ENOUGH and not recent.exceeds(usual)
+
+
+def _usual(trial: Trial, traffic: Windows[ServiceTraffic]) -> Rate:
+    """The rate that the new tasks are compared with."""
+    if trial.front_id:
+        return Rate.of(*traffic.remembered.revisions.values()).without(_of_new(trial, traffic.during))
+    return _of_old(trial, traffic.during if trial.old_serve else traffic.remembered)
+
+
+def _of_new(trial: Trial, window: ServiceTraffic) -> Rate:
+    """The error rate of the new tasks in one window. Behind a front, all responses count."""
+    if trial.new_pods and not trial.front_id:
+        return Rate.of(*map(window.tasks.get, trial.new_pods))
+    return Rate.of(*(part for id_, part in window.revisions.items() if trial.front_id or id_ == trial.revision_id))
+
+
+def _of_old(trial: Trial, window: ServiceTraffic) -> Rate:
+    if trial.new_pods:
+        return Rate.of(window.revisions.get(trial.revision_id)).without(_of_new(trial, window))
+    return Rate.of(*(part for id_, part in window.revisions.items() if id_ not in (trial.revision_id, *trial.rejected)))
+
+
+def _excuses(trial: Trial, traffic: Windows[ServiceTraffic]) -> Iterator[Rate]:
+    """Other rates that the new tasks must exceed, because the old revision's average hides them."""
+    yield _of_old(trial, traffic.recent)  # an outage that has just begun
+    yield _of_old(trial, traffic.lately)
+    judged = {task.id for task in trial.tasks}
+    for id_, during in ((id_, Rate.of(traffic.during.tasks.get(id_))) for id_ in traffic.lately.tasks):
+        before = Rate.of(traffic.lately.tasks[id_]).without(during)
+        if trial.is_sticky and id_ not in judged and before.errors >= MIN_ERRORS:
+            yield before  # a client may have moved from this task, and taken its errors along
+        before = Rate.of(traffic.remembered.tasks.get(id_)).without(during)
+        if not trial.old_serve and id_ not in judged and before.requests - before.errors >= ENOUGH:
+            yield Rate.of(traffic.recent.tasks.get(id_))  # an outage also hits the new tasks that have worked so far
+
+
+def verdicts(snapshot: Snapshot, trial: Trial, traffic: Windows[ServiceTraffic]) -> list[Change]:
+    """Writes the verdicts to the tasks. `snapshot` may be newer than the trial."""
+    failed, changes = failures(trial, traffic), list[Change]()
+    for task_id in sorted({*failed, *(trial.finished - _suspects(trial, traffic))}):
+        if (task := snapshot.tasks.get(task_id)) is not None:
+            judged = copy_of(task)
+            judged.verdict.failure = failed.get(task_id, "")
+            changes.append(Update(judged))
+    return changes

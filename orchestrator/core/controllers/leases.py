@@ -1,0 +1,108 @@
+"""Revokes the leases of singletons' tasks on lost nodes, and records when they have expired (`Task.lease`).
+
+A lease is revoked as soon as its node is down or removed. From then on no manager renews it, and `TAKEOVER_DELAY` seconds later
+it has certainly expired. If the node returns first, the lease is renewed again, and the task continues. A task on an unfit node
+keeps its lease until it is told to stop, because no other node may be able to run it.
+
+The leader times a lease with its monotonic clock, from the moment when it first sees the revocation in the store. A new
+leader starts counting again. Clocks of different hosts are never compared.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterable, Iterator
+from dataclasses import dataclass, field
+
+from swarm.rules.task_causes import is_out_of_service
+from swarm.specs.scheduling.leases import TAKEOVER_DELAY
+from swarm.v1.types_pb2 import (
+    NODE_STATE_DOWN,
+    TASK_LEASE_EXPIRED,
+    TASK_LEASE_RENEWED,
+    TASK_LEASE_REVOKED,
+    TASK_STATE_RUNNING,
+    Task,
+    TaskLease,
+)
+
+from orchestrator.core.queries.singletons import rivals
+from orchestrator.core.store import Change, Snapshot, Update, copy_of, earliest
+from orchestrator.core.store.states import is_confirmed_stopped, is_live, is_wanted
+
+RIVAL_CHECK_INTERVAL = 2.0  # seconds; tasks of other nodes do not trigger a look at a lease
+
+
+@dataclass
+class Stopwatch:
+    """Measures for how long this leader has seen objects in the same state."""
+
+    _seen: dict[str, tuple[Hashable, float]] = field(default_factory=dict)  # by id: the state, and since when
+
+    def elapsed(self, id_: str, state: Hashable, steady: float) -> float:
+        """The seconds for which the object has been in this state.
+
+        `steady` is the monotonic time. The state None is not timed."""
+        if state is None:
+            self._seen.pop(id_, None)
+            return 0.0
+        if id_ not in self._seen or self._seen[id_][0] != state:
+            self._seen[id_] = state, steady
+        return steady - self._seen[id_][1]
+
+
+@dataclass
+class TaskLeases:
+    """The leader's timers for revoked leases. A new leader starts with an empty one."""
+
+    _revoked: dict[str, Stopwatch] = field(default_factory=dict)  # by node
+    _due: dict[str, float] = field(default_factory=dict)  # when to look at each node, as wall-clock time
+
+    def touch(self, node_ids: Iterable[str]) -> None:
+        """Marks nodes for the next step. Call this when the nodes, or their tasks with leases, have changed."""
+        self._due.update(dict.fromkeys(filter(None, node_ids), 0.0))
+
+    def wake_at(self) -> float | None:
+        return earliest(self._due.values())
+
+    def step(self, snapshot: Snapshot, now: float, steady: float) -> list[Change]:
+        """Decides on a committed snapshot. `now` is the wall-clock time, `steady` the monotonic time."""
+        due = sorted(node_id for node_id, at in self._due.items() if at <= now)
+        return [change for node_id in due for change in self._on_node(snapshot, node_id, now, steady)]
+
+    def _on_node(self, snapshot: Snapshot, node_id: str, now: float, steady: float) -> Iterator[Change]:
+        watch, wakes = self._revoked.get(node_id) or Stopwatch(), []
+        leased = (task for task in snapshot.tasks.on_node(node_id) if task.lease and not is_confirmed_stopped(task))
+        for task in sorted(leased, key=lambda task: task.id):
+            waited = watch.elapsed(task.id, task.lease if task.lease == TASK_LEASE_REVOKED else None, steady)
+            lease, wake_at = _decide(snapshot, task, now, waited)
+            if lease != task.lease:
+                changed = copy_of(task)
+                changed.lease, wake_at = lease, now  # the commit may fail
+                yield Update(changed)
+            wakes.append(wake_at)
+        if (at := earliest(wakes)) is None:
+            del self._due[node_id]
+            self._revoked.pop(node_id, None)
+        else:
+            self._due[node_id], self._revoked[node_id] = at, watch
+
+
+def _decide(snapshot: Snapshot, task: Task, now: float, waited: float) -> tuple[TaskLease.ValueType, float | None]:
+    """The next state of a task's lease, and when to decide again. `waited`: the seconds since it was revoked."""
+    node = snapshot.nodes.get(task.node_id)
+    is_lost = node is None or (
+        node.status.state == NODE_STATE_DOWN and not (is_out_of_service(node) and is_wanted(task))
+    )
+    if task.lease == TASK_LEASE_EXPIRED:
+        if is_lost or not is_live(task) or task.status.state == TASK_STATE_RUNNING:
+            return TASK_LEASE_EXPIRED, None
+        # Its node is back, and it has yet to start. But another task may have taken its turn.
+        return (
+            (TASK_LEASE_EXPIRED, now + RIVAL_CHECK_INTERVAL)
+            if any(rivals(snapshot, task))
+            else (TASK_LEASE_RENEWED, None)
+        )
+    if not is_lost:
+        return TASK_LEASE_RENEWED, None
+    due = now + TAKEOVER_DELAY - waited
+    return (TASK_LEASE_REVOKED, due) if due > now else (TASK_LEASE_EXPIRED, None)

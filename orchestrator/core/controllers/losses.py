@@ -1,0 +1,95 @@
+"""Limits how fast the tasks of lost nodes are replaced.
+
+If a few nodes are lost, their tasks are replaced immediately. If many nodes are lost at once, the network has probably
+failed, and the nodes may soon return. Then tasks are replaced slowly, so that the remaining nodes are not overloaded.
+A leader that hears almost nobody may be cut off itself. It replaces nothing for a while.
+It also remembers which nodes keep falling silent. A new leader begins without that knowledge.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from dataclasses import dataclass, field
+
+from swarm.basics.clock import seconds_of
+from swarm.rules.task_causes import is_silent
+from swarm.v1.types_pb2 import NODE_STATE_DOWN, NODE_STATE_READY, Cluster, Node
+
+from orchestrator.core.store import Snapshot
+
+MASS_LOSS_SHARE = 1 / 3  # replacements are limited if this share of all nodes, and more than one node, is down
+PACED_RATE = 20.0  # replacements per second; one per second for each ready node if that is more
+MAX_DOUBT = 60.0  # seconds
+TOGETHER = 5.0  # seconds within which nodes count as falling silent together
+LAST_RETURNS = 10.0  # seconds that the other nodes get when most are back
+FLAPS = 3  # losses within FLAP_WINDOW from which a node counts as unstable
+FLAP_WINDOW = 3600.0  # seconds
+
+
+def is_almost_everybody(silent: int, nodes: int) -> bool:
+    """Whether so many of all nodes are silent that the leader may be the one that is cut off."""
+    return silent >= 2 and silent > (nodes - 1) / 2
+
+
+def _silent(snapshot: Snapshot) -> list[Node]:
+    return list(filter(is_silent, (snapshot.nodes[id_] for id_ in snapshot.nodes.ids_in(NODE_STATE_DOWN))))
+
+
+def doubt_ends(snapshot: Snapshot, now: float) -> float:
+    """If almost all nodes fell silent together, the wall-clock time until which nothing is replaced. Otherwise 0.
+
+    Nodes that were never heard since a restore of the swarm do not count."""
+    epoch = (snapshot.cluster or Cluster()).restored_epoch
+    since = (seconds_of(node.status.since) for node in _silent(snapshot) if node.status.epoch == epoch)
+    recent = sorted(at for at in since if abs(now - at) < MAX_DOUBT)
+    nodes = len(recent) + len(snapshot.nodes.ids_in(NODE_STATE_READY))
+    for index, at in enumerate(recent):
+        if is_almost_everybody(bisect_right(recent, at + TOGETHER) - index, nodes):
+            return min(at, now) + MAX_DOUBT
+    return 0.0
+
+
+@dataclass
+class ReplacementBudget:
+    """A token bucket that limits replacements while many nodes are lost. A new leader begins with a full bucket."""
+
+    tokens: float = PACED_RATE
+    filled_at: float = 0.0
+    rate: float = PACED_RATE
+    paced: bool = False
+    held_until: float = 0.0  # wall-clock time; until then no task is replaced
+    _losses: dict[tuple[str, str], set[float]] = field(default_factory=dict)  # node and run of its agent → recent times
+
+    def observe(self, snapshot: Snapshot, now: float) -> None:
+        """Counts the lost nodes. Called before each round. `now` is the wall-clock time."""
+        down, ready = len(snapshot.nodes.ids_in(NODE_STATE_DOWN)), len(snapshot.nodes.ids_in(NODE_STATE_READY))
+        self.paced = down > 1 and down >= MASS_LOSS_SHARE * len(snapshot.nodes)
+        self.rate = max(PACED_RATE, float(ready))
+        self.tokens = min(self.rate, self.tokens + max(0.0, now - self.filled_at) * self.rate)
+        self.filled_at = now
+        self.held_until = doubt_ends(snapshot, now) or min(self.held_until, now + LAST_RETURNS)
+        for node in _silent(snapshot):
+            self._losses.setdefault((node.id, node.status.boot_id), set()).add(seconds_of(node.status.since))
+        recent = ((key, {at for at in times if abs(now - at) < FLAP_WINDOW}) for key, times in self._losses.items())
+        self._losses = {key: times for key, times in recent if times}
+
+    def is_flapping(self, node: Node) -> bool:
+        """Whether the node keeps falling silent, although its agent has been running all the time."""
+        return len(self._losses.get((node.id, node.status.boot_id), ())) >= FLAPS
+
+    def take(self) -> bool:
+        """Whether one more task may be replaced now."""
+        if self.filled_at < self.held_until:
+            return False
+        if not self.paced:
+            return True
+        if self.tokens < 1:
+            return False
+        self.tokens -= 1
+        return True
+
+    def next_at(self) -> float:
+        """The wall-clock time at which `take` may succeed again."""
+        if self.filled_at < self.held_until:
+            return min(self.held_until, self.filled_at + LAST_RETURNS)  # most nodes may return meanwhile
+        return self.filled_at + max(0.05, (1 - self.tokens) / self.rate)

@@ -1,0 +1,147 @@
+"""The rule for stopping a member of a quorum on purpose. `disruption` applies it instead of the update's parallelism.
+
+Planned work stops one member at a time, and a healthy one only if a healthy majority remains. A member is *changing* from
+the moment when it has to stop until its successor has served for a while. Meanwhile it holds all others. A member that is
+neither healthy nor changing is *broken*: it holds the others only if the majority needs it. A member that is not healthy may
+always stop.
+
+The rule reads only the store, so a new leader continues the work of the old one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from typing import NamedTuple
+
+from swarm.basics.clock import seconds_of
+from swarm.specs.scheduling.modes import current_replicas, mode_name
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.core.controllers.service_view import NodeCondition, ServiceState
+from orchestrator.core.queries.quorums import Member, MemberId, keeps_majority, members_in, peers_of
+from orchestrator.core.queries.update_status import IN_PROGRESS, cause_of, is_paused, is_rollback, reason_of
+from orchestrator.core.scheduler.volumes.placement import volumes_with_primary
+from orchestrator.core.services.update_defaults import config_of, monitor_period
+from orchestrator.core.services.verdicts import failed_task, update_failure
+from orchestrator.core.store.states import has_run, is_serving, is_stuck, is_wanted
+
+SETTLE_TIME = 5.0  # seconds after a member has stopped, moved or started, in which it still counts as changing
+_UP = (NodeCondition.OK, NodeCondition.DRAINING, NodeCondition.DATA_MOVING)
+
+
+class Standing(NamedTuple):
+    """How a member counts."""
+
+    member: Member
+    is_healthy: bool  # and not about to stop
+    is_changing: bool
+    settles_at: float = 0.0  # wall-clock time; until then it is changing in any case
+
+
+def needed_members(standings: Sequence[Standing], stopping: Collection[MemberId]) -> list[Standing]:
+    """The members that keep those in `stopping` from stopping now. Empty if they may.
+
+    If they are too many even for a healthy quorum, they hold each other."""
+    going = [each for each in standings if each.member.id in stopping and each.is_healthy]
+    others = [each for each in standings if each.member.id not in stopping]
+    if not going:
+        return []
+    if not keeps_majority(len(standings), sum(each.is_healthy for each in others)):
+        return [each for each in others if not each.is_healthy] or going
+    return [each for each in others if each.is_changing]
+
+
+def is_short(standings: Sequence[Standing], stopping: Collection[MemberId]) -> bool:
+    """Whether they could not stop even if all changes ended well."""
+    hoped = [Standing(each.member, each.is_healthy or each.is_changing, False) for each in standings]
+    return bool(needed_members(hoped, stopping))
+
+
+def standings_of(state: ServiceState) -> list[Standing]:
+    """The standings of the service's slots and of their peers. Empty unless its tasks are or may be members."""
+    found: list[Standing] = []
+    for service in peers_of(state.snapshot, state.service):
+        revision = state.snapshot.revisions[service.revision_id]
+        own = state if service.id == state.service.id else ServiceState(state.snapshot, service, revision, state.now)
+        members = list(members_in(state.snapshot, service))
+        found += (_standing(own, member, len(members)) for member in members)
+    return found
+
+
+def _standing(state: ServiceState, member: Member, slots: int) -> Standing:
+    service, settles_at = state.service, _settles_at(state, member)
+    serving = [task for task in member.tasks if is_serving(task) and state.node_condition(task) in _UP]
+    serving = [task for task in serving if not task.verdict.failure]
+    is_healthy = not service.stopped and not all(state.must_stop(task) for task in serving)
+    shrinks = mode_name(service.spec) == "replicated" and not service.waiting and slots > current_replicas(service)
+    is_replaced = not is_healthy and (bool(serving) or _is_on_its_way(state, member))
+    is_changing = is_replaced or shrinks or settles_at > state.now or _fails_update(state, member, slots)
+    return Standing(member, is_healthy, is_changing, settles_at)
+
+
+def _is_on_its_way(state: ServiceState, member: Member) -> bool:
+    """Whether its old task is stopping, its volumes are moving, or its new task is starting without trouble."""
+    wanted = [task for task in member.tasks if is_wanted(task)]
+    if any(not is_wanted(task) and not state.is_released(task) for task in member.tasks):
+        return True
+    if any(home.next_node_id and home.HasField("leaving_since") for home in _homes(state, member)):
+        return True
+    return any(
+        task.status.state < types.TASK_STATE_RUNNING
+        and not (is_stuck(task) or task.status.error)
+        and state.node_condition(task) in _UP
+        for task in wanted[-1:]
+    )
+
+
+def _homes(state: ServiceState, member: Member) -> list[types.VolumeHome]:
+    volumes = volumes_with_primary(state.snapshot, state.whole_spec, state.service.spec.name, member.slot)
+    return [volume.home for volume in volumes]
+
+
+def _settles_at(state: ServiceState, member: Member) -> float:
+    """The wall-clock time at which the member has settled after its last change.
+
+    A new version must also outlive its monitor period, so that a bad one stops at the first member."""
+    service, config, task = state.service, config_of(state.service), member.serving
+    stopped = (each for each in member.tasks if each.status.state == types.TASK_STATE_SHUTDOWN and has_run(each))
+    steps = [*(each.status.recorded_at for each in stopped), *(home.since for home in _homes(state, member))]
+    ends = [seconds_of(step) + SETTLE_TIME for step in steps]
+    if task is not None:
+        waits = [SETTLE_TIME]
+        if not state.is_dirty(task) and any(each.revision_id != task.revision_id for each in member.tasks[-2:]):
+            is_updating = service.update_status.state in IN_PROGRESS
+            waits += [seconds_of(config.delay), monitor_period(config) if is_updating else 0.0]
+            ends.append(state.watched_until or 0.0)
+        ends.append(seconds_of(task.status.recorded_at) + max(waits))
+    return max(ends, default=0.0)
+
+
+def _fails_update(state: ServiceState, member: Member, slots: int) -> bool:
+    """Whether the failure action is about to apply. The others must learn of that first (`failure_of_peer`)."""
+    if (
+        state.service.update_status.state != types.UPDATE_STATE_UPDATING
+        or state.service.waiting
+        or state.service.stopped
+    ):
+        return False
+    failed = failed_task(state.service, member.tasks, state.now)
+    return failed is not None and bool(update_failure(state.service, [failed], slots))
+
+
+def failure_of_peer(state: ServiceState, service: types.Service) -> str:
+    """Why the update of another service of the quorum has failed since this one began. Empty if none has.
+
+    `service` has the status of the update."""
+    status = service.update_status
+    if (
+        status.state != types.UPDATE_STATE_UPDATING
+        or service.spec.update.failure_action == types.FAILURE_ACTION_CONTINUE
+    ):
+        return ""
+    for peer in peers_of(state.snapshot, service):
+        has_failed = (is_paused(peer) or is_rollback(peer)) and cause_of(peer) == types.UPDATE_CAUSE_FAILURE
+        at = peer.update_status.started_at if is_rollback(peer) else peer.update_status.completed_at
+        if has_failed and peer.id != service.id and seconds_of(at) > seconds_of(status.started_at):
+            return reason_of(peer).partition("; ")[0]
+    return ""

@@ -1,0 +1,179 @@
+"""Global services have one slot on every suitable node.
+
+A node is suitable if it meets the constraints, can run the image and is not drained. A paused node keeps its task but gets
+no new one. If a node is down, its slot stays, and the task continues when the node returns.
+
+With the defaults of level 10, an update that excludes a task's node keeps that task until the new spec has found a node.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Hashable, Iterable, Sequence
+from weakref import WeakKeyDictionary
+
+from swarm.basics.names import UNFINISHED_DEPLOY
+from swarm.rules.feature_levels import EXPECTED_TASKS, has_defaults
+from swarm.rules.task_causes import cause_of
+from swarm.specs.images.platforms import runs_on
+from swarm.specs.scheduling.constraints import parse_constraint
+from swarm.specs.scheduling.modes import mode_name
+from swarm.v1.types_pb2 import (
+    AVAILABILITY_DRAIN,
+    AVAILABILITY_PAUSE,
+    NODE_STATE_READY,
+    TASK_CAUSE_NO_SUITABLE_NODE,
+    TASK_STATE_ASSIGNED,
+    UPDATE_STATE_UNSPECIFIED,
+    Node,
+    Service,
+    ServiceSpec,
+    Task,
+)
+
+from orchestrator.core.controllers.disruption import Disruptions
+from orchestrator.core.controllers.modes.mode import Arrangement, Mode
+from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot, stop
+from orchestrator.core.queries.quorums import is_member
+from orchestrator.core.queries.team_rules import constraints_of
+from orchestrator.core.queries.update_status import IN_PROGRESS
+from orchestrator.core.store import Change, Snapshot
+from orchestrator.core.store.states import is_live, is_unplaceable, is_wanted
+from orchestrator.core.store.tables import NodeTable
+from orchestrator.core.store.task_table import SlotKey
+
+_SUITABLE: WeakKeyDictionary[NodeTable, dict[Hashable, tuple[int, list[str]]]] = WeakKeyDictionary()
+
+
+class Global(Mode):
+    name = "global"
+    follows_nodes = True
+
+    def desired(self, snapshot: Snapshot, service: Service) -> int:
+        active, paused = _suitable(snapshot, service)
+        suitable = active + sum(any(map(is_wanted, tasks)) for _, tasks in snapshot.tasks.slots(service.id, paused))
+        return suitable or sum(
+            snapshot.nodes[id_].status.state == NODE_STATE_READY for id_ in kept_nodes(snapshot, service)
+        )
+
+    def arrange(self, view: ServiceView, slots: Sequence[Slot]) -> Arrangement:
+        nodes = view.snapshot.nodes
+        changed = nodes if view.keys is None else [nodes[str(key)] for key in view.keys if key in nodes]
+        allowed = _allowed(view.snapshot, changed, view.service.spec)
+        used = {slot.key for slot in slots if slot.current}
+        leaving = {slot.key for slot in slots if slot.leaving}
+        excluded = [slot for slot in slots if slot.current and slot.key not in allowed]
+        kept = kept_nodes(view.snapshot, view.service) if excluded else ()
+        changes = _stop(view, [slot for slot in excluded if slot.key not in kept])
+        running = {node_id for node_id, node in sorted(allowed.items()) if _should_run(node, used)}
+        changes += [view.new_task(node_id, opens_slot=True) for node_id in sorted(running - used - leaving)]
+        return Arrangement(changes, [slot for slot in slots if slot.current and slot.key in running])
+
+    def hold(self, view: ServiceView, slots: Sequence[Slot]) -> Arrangement:
+        """Keeps the slots on ready nodes, and stops the tasks on removed or drained ones.
+
+        A task on a node that is gone, drained or down gets no successor, which would be on the same node."""
+        go, stay = [], []
+        for slot in slots:
+            node = view.snapshot.nodes.get(str(slot.key))
+            if node is None or node.spec.availability == AVAILABILITY_DRAIN:
+                go.append(slot)
+            elif node.status.state == NODE_STATE_READY:
+                stay.append(slot)
+        return Arrangement(_stop(view, go), stay)
+
+
+def _stop(view: ServiceView, slots: Sequence[Slot]) -> list[Change]:
+    """Stops the tasks of these slots. A drain waits while the tasks of other nodes do not serve."""
+    disruptions = Disruptions(view, view.keys, view.idle)
+    has_quorum = is_member(view.snapshot, view.service)
+    return [
+        stop(task)
+        for slot in slots
+        for task in slot.current
+        if view.node_condition(task) is not NodeCondition.DRAINING
+        or (disruptions.take(task) if has_quorum else not disruptions.holding(task))
+    ]
+
+
+def kept_nodes(snapshot: Snapshot, service: Service) -> set[str]:
+    """The ids of the nodes that the service's update excludes, and that keep their tasks because it fits no node."""
+    revision = snapshot.revisions.get(service.revision_id)
+    is_updating = service.update_status.state in (UPDATE_STATE_UNSPECIFIED, *IN_PROGRESS)
+    if revision is None or not is_updating or not keeps_old_tasks(snapshot, service):
+        return set()
+    state = ServiceState(snapshot, service, revision, now=0.0)
+    kept = set()
+    for task in filter(is_live, snapshot.tasks.of_service(service.id)):
+        if not state.has_old_spec(task):
+            if state.node_condition(task) is NodeCondition.OK and _has_found_node(task):
+                return set()
+        elif _is_excluded(state, task):
+            kept.add(task.node_id)
+    return kept
+
+
+def keeps_old_tasks(snapshot: Snapshot, service: Service) -> bool:
+    """Whether `kept_nodes` applies. A deployment may exclude all nodes on purpose, to stop the tasks."""
+    is_global = mode_name(service.spec) == Global.name and not service.stopped
+    is_on_purpose = UNFINISHED_DEPLOY in service.spec.task.placement.constraints
+    return is_global and not is_on_purpose and has_defaults(snapshot.cluster, EXPECTED_TASKS)
+
+
+def _has_found_node(task: Task) -> bool:
+    """Whether the task has found a node.
+
+    That includes a task that waits for data or an address, because an old task may hold that."""
+    is_refused = cause_of(task.status) == TASK_CAUSE_NO_SUITABLE_NODE
+    return task.status.state >= TASK_STATE_ASSIGNED or (is_unplaceable(task) and not is_refused)
+
+
+def _is_excluded(state: ServiceState, task: Task) -> bool:
+    """Whether only the new spec keeps a placed task from its node."""
+    snapshot, condition = state.snapshot, state.node_condition(task)
+    own = snapshot.revisions.get(task.revision_id)
+    if (
+        own is None
+        or task.status.state < TASK_STATE_ASSIGNED
+        or condition not in (NodeCondition.OK, NodeCondition.LOST)
+    ):
+        return False
+    node = [snapshot.nodes[task.node_id]]
+    return bool(_allowed(snapshot, node, own.spec)) and not _allowed(snapshot, node, state.service.spec)
+
+
+def nodes_to_run_on(snapshot: Snapshot, service: Service, used: Collection[SlotKey]) -> list[str]:
+    """The ids of the nodes that should have a task now. `used` contains the nodes that have one."""
+    allowed = _allowed(snapshot, snapshot.nodes, service.spec)
+    return sorted(node_id for node_id, node in allowed.items() if _should_run(node, used))
+
+
+def _suitable(snapshot: Snapshot, service: Service) -> tuple[int, list[str]]:
+    """The number of active nodes and the ids of the paused ones, among the suitable nodes that are up.
+
+    Every service listing needs this, and nodes seldom change. So the result is cached for the life of the table."""
+    known = _SUITABLE.setdefault(snapshot.nodes, {})
+    key = service.spec.task.placement.SerializeToString(), *constraints_of(snapshot, service.spec)
+    if key not in known:
+        allowed = _allowed(snapshot, snapshot.nodes, service.spec)
+        up = [node for node in allowed.values() if node.status.state == NODE_STATE_READY]
+        paused = [node.id for node in up if node.spec.availability == AVAILABILITY_PAUSE]
+        known[key] = len(up) - len(paused), paused
+    return known[key]
+
+
+def _allowed(snapshot: Snapshot, nodes: Iterable[Node], spec: ServiceSpec) -> dict[str, Node]:
+    """The nodes that may keep a task with this spec, by id."""
+    placement = spec.task.placement
+    constraints = [parse_constraint(text) for text in constraints_of(snapshot, spec)]
+    return {
+        node.id: node
+        for node in nodes
+        if node.spec.availability != AVAILABILITY_DRAIN
+        and all(constraint.allows(node) for constraint in constraints)
+        and runs_on(placement.platforms, node.description)
+    }
+
+
+def _should_run(node: Node, used: Collection[SlotKey]) -> bool:
+    """Whether a suitable node should have a task now. `used` contains the nodes that have one."""
+    return node.status.state == NODE_STATE_READY and (node.spec.availability != AVAILABILITY_PAUSE or node.id in used)

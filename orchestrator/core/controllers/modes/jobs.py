@@ -1,0 +1,204 @@
+"""Jobs have tasks that run to completion.
+
+`controllers.runs` starts the runs of a job. Each run has its own slots. A slot is done when one of its tasks is
+COMPLETE. Until then, failed tasks are restarted according to the restart policy. A run ends when every slot is done or is no
+longer restarted. A change of the job's spec starts a new run instead of a rolling update. If the job has a schedule, the
+current run continues. Its running tasks stay, and tasks that start later have the new spec. So a change can repair a run.
+"""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator, Sequence
+
+from swarm.specs.scheduling.modes import replicas_of
+from swarm.v1.types_pb2 import TASK_STATE_ASSIGNED, TASK_STATE_COMPLETE, UPDATE_ORDER_STOP_FIRST, JobRun, Service, Task
+
+from orchestrator.core.controllers.modes.global_mode import nodes_to_run_on
+from orchestrator.core.controllers.modes.mode import Arrangement, Mode
+from orchestrator.core.controllers.outages import is_lost_for_good
+from orchestrator.core.controllers.reaper import history_limit
+from orchestrator.core.controllers.runs import (
+    bring_up_to_date,
+    is_run_requested,
+    is_scheduled,
+    is_skipped,
+    last_run,
+    open_runs,
+)
+from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot, stop
+from orchestrator.core.controllers.slots import begin_update
+from orchestrator.core.services.restarts import exited_by_itself, restart_at
+from orchestrator.core.store import Change, Snapshot, Update
+from orchestrator.core.store.states import is_confirmed_stopped, is_ended
+
+MAX_ACTIVE = 2000  # tasks of a run at the same time, unless the job sets a limit
+
+Place = int | str  # a slot's number, or its node
+
+
+class Job(Mode):
+    """The common part of both job modes."""
+
+    updates_slots = False
+    skips_idle_slots = False
+
+    @abstractmethod
+    def places(self, snapshot: Snapshot, service: Service, used: Collection[Place]) -> list[Place]:
+        """The slots that an open run should have. `used` contains the slots that have tasks."""
+
+    def max_concurrent(self, service: Service) -> int:
+        """How many tasks of a run may be active at the same time."""
+        return MAX_ACTIVE
+
+    def has_arrived(self, task: Task) -> bool:
+        return task.status.state == TASK_STATE_COMPLETE
+
+    def completed(self, snapshot: Snapshot, service: Service) -> int:
+        return sum(any(map(self.has_arrived, tasks)) for tasks in last_slots(snapshot, service).values())
+
+    def awaited(self, state: ServiceState, slots: Sequence[Slot]) -> Sequence[Slot] | None:
+        last = last_run(state.service)
+        if is_scheduled(state.service) and not is_run_requested(state):
+            is_manual = last is not None and not last.HasField("planned_at")
+            if last is None or not is_manual or last.revision_id != state.service.revision_id:
+                return None
+        ours = [slot for slot in slots if _counts(state.service, slot.tasks[0])]
+        done = [
+            Slot(slot.key, slot.tasks, current=[next(filter(self.has_arrived, slot.tasks))])
+            for slot in ours
+            if self._is_done(slot)
+        ]
+        undone = [slot for slot in ours if slot.current and not self._is_done(slot)]
+        lost = [slot for slot in undone if is_lost_for_good(state, slot)]
+        others = [slot for slot in undone if not is_lost_for_good(state, slot)]
+        return [*done, *lost, *(super().awaited(state, others) or ())]
+
+    def arrange(self, view: ServiceView, slots: Sequence[Slot]) -> Arrangement:
+        by_run: dict[int, dict[Place, Slot]] = defaultdict(dict)
+        for slot in slots:
+            by_run[slot.tasks[0].run][place_of(slot.tasks[0])] = slot
+        ended = {
+            run.number: not run.timed_out and self._is_complete(view, by_run[run.number])
+            for run in open_runs(view.service)
+            if self._has_ended(view, run, by_run[run.number])
+        }
+        service, wake_at = bring_up_to_date(view, ended, history_limit(view.snapshot))
+        changes: list[Change] = [Update(service)] if service != view.service else []
+        stay: list[Slot] = []
+        for run in open_runs(service):
+            changes += self._advance(view, run, by_run[run.number], stay)
+        kept = {run.number for run in service.runs if not run.replaced}
+        listed = {run.number for run in service.runs}
+        for number, found in by_run.items():
+            if number not in kept:  # also release the finished tasks of unlisted runs, so that the reaper removes them
+                changes += _stopped(found.values(), also_ended=number not in listed)
+        return Arrangement(changes, stay, wake_at)
+
+    def _advance(self, view: ServiceView, run: JobRun, slots: dict[Place, Slot], stay: list[Slot]) -> Iterator[Change]:
+        """Stops surplus tasks, creates missing ones, and adds the active slots to `stay`."""
+        if run.timed_out:
+            yield from _stopped(slots.values())
+            return
+        places = self.places(view.snapshot, view.service, slots)
+        under_way = 0
+        missing: list[Place] = []
+        for place in places:
+            slot = slots.get(place)
+            if slot is None:
+                missing.append(place)
+            elif self._is_done(slot):
+                yield from _stopped([slot])  # stop a successor that is no longer needed
+            elif not slot.current:
+                missing += [] if slot.leaving else [place]
+            elif slot.newest.status.state < TASK_STATE_ASSIGNED and view.spec_is_old(slot.newest.revision_id):
+                under_way += 1
+                yield from begin_update(view, slot, UPDATE_ORDER_STOP_FIRST)  # the change may let it start
+            elif not _is_abandoned(view, slot):
+                under_way += 1
+                stay.append(slot)
+        surplus = [slots[place] for place in slots.keys() - set(places)]
+        # Do not stop tasks on lost nodes. They may complete there, but the job does not wait for them.
+        yield from _stopped(slot for slot in surplus if view.node_condition(slot.tasks[-1]) is not NodeCondition.LOST)
+        for place in missing[: max(0, min(self.max_concurrent(view.service) - under_way, MAX_ACTIVE))]:
+            yield view.new_task((run.number, place), opens_slot=True)
+
+    def _has_ended(self, view: ServiceView, run: JobRun, slots: dict[Place, Slot]) -> bool:
+        if run.timed_out:
+            tasks = (task for slot in slots.values() for task in slot.tasks)
+            return all(is_confirmed_stopped(task) or view.node_condition(task) is NodeCondition.LOST for task in tasks)
+        places = self.places(view.snapshot, view.service, slots)
+        if not places:
+            return not self.follows_nodes  # a global job waits for the first suitable node
+        return all(
+            place in slots and (self._is_done(slots[place]) or _is_abandoned(view, slots[place])) for place in places
+        )
+
+    def _is_complete(self, view: ServiceView, slots: dict[Place, Slot]) -> bool:
+        places = self.places(view.snapshot, view.service, slots)
+        return all(place in slots and self._is_done(slots[place]) for place in places)
+
+    def _is_done(self, slot: Slot) -> bool:
+        return any(map(self.has_arrived, slot.tasks))
+
+
+class ReplicatedJob(Job):
+    name = "replicated-job"
+
+    def desired(self, snapshot: Snapshot, service: Service) -> int:
+        return 0 if is_skipped(snapshot, service) else service.spec.mode.replicated_job.total_completions
+
+    def places(self, snapshot: Snapshot, service: Service, used: Collection[Place]) -> list[Place]:
+        return list(range(1, self.desired(snapshot, service) + 1))
+
+    def max_concurrent(self, service: Service) -> int:
+        return service.spec.mode.replicated_job.max_concurrent or MAX_ACTIVE
+
+
+class GlobalJob(Job):
+    """Runs one task on every suitable node, including nodes that join during the run."""
+
+    name = "global-job"
+    follows_nodes = True
+
+    def desired(self, snapshot: Snapshot, service: Service) -> int:
+        if is_skipped(snapshot, service):
+            return 0
+        slots = last_slots(snapshot, service)
+        done = {place for place, tasks in slots.items() if any(map(self.has_arrived, tasks))}
+        wanted = set(self.places(snapshot, service, slots))
+        last = last_run(service)
+        has_ended = last is not None and last.HasField("ended_at") and not last.skipped
+        return len(done | (wanted & slots.keys() if has_ended else wanted))
+
+    def places(self, snapshot: Snapshot, service: Service, used: Collection[Place]) -> list[Place]:
+        return list(nodes_to_run_on(snapshot, service, used))
+
+
+def place_of(task: Task) -> Place:
+    return task.slot or task.node_id
+
+
+def last_slots(snapshot: Snapshot, service: Service) -> dict[Place, tuple[Task, ...]]:
+    """The slots of the last run, with their tasks."""
+    return {place_of(tasks[0]): tasks for _, tasks in snapshot.tasks.slots(service.id) if _counts(service, tasks[0])}
+
+
+def _counts(service: Service, task: Task) -> bool:
+    """Whether the task belongs to the last run and to a slot that still exists after scaling down."""
+    last = last_run(service)
+    return last is not None and task.run == last.number and task.slot <= (replicas_of(service.spec) or 0)
+
+
+def _is_abandoned(state: ServiceState, slot: Slot) -> bool:
+    """Whether the slot's task ended or was lost, and the restart policy allows no restart."""
+    if not slot.current:
+        return False
+    if not exited_by_itself(slot.newest):
+        return is_lost_for_good(state, slot)
+    return restart_at(slot.newest, slot.tasks, state.policy_of(slot.newest)) is None
+
+
+def _stopped(slots: Iterable[Slot], *, also_ended: bool = False) -> list[Change]:
+    return [stop(task) for slot in slots for task in slot.current if also_ended or not is_ended(task)]

@@ -1,0 +1,99 @@
+"""Replicated services have as many slots as their spec says, or as autoscaling has chosen.
+
+New slots get the lowest free numbers. A slot whose task is still stopping is not free. But a service with data waits for it,
+because another slot would not find that data. Scaling down first stops tasks that do not run, then tasks in the zones and on
+the nodes with the most tasks of the service (`scheduler.spread`), then the highest slot numbers. A service with volumes always
+stops the highest slots, because the lowest have its oldest data.
+
+An ordered service adds a slot only when all lower ones are ready, and stops the highest only when the one before has stopped.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import count, filterfalse, islice
+
+from swarm.specs.scheduling.declarations import is_singleton
+from swarm.specs.scheduling.modes import current_replicas, is_autoscaled
+from swarm.specs.storage.volumes import keeps_data
+from swarm.v1.types_pb2 import Service
+
+from orchestrator.core.controllers.modes.mode import Arrangement, Mode
+from orchestrator.core.controllers.service_view import ServiceView, Slot, stop
+from orchestrator.core.queries.pods import main_of
+from orchestrator.core.scheduler.spread import Spread
+from orchestrator.core.scheduler.volumes.primaries import local_volumes
+from orchestrator.core.store import Change, Snapshot
+from orchestrator.core.store.states import is_ended, is_healthy
+
+
+class Replicated(Mode):
+    name = "replicated"
+    may_move = True
+
+    def desired(self, snapshot: Snapshot, service: Service) -> int:
+        return current_replicas(main_of(snapshot, service.id) or service)
+
+    def hold(self, view: ServiceView, slots: Sequence[Slot]) -> Arrangement:
+        """Keeps the slots while the service waits for another one.
+
+        Autoscaling may still drop replicas, because a dependency may wait for their reservations."""
+        if is_autoscaled(view.service.spec) and len(slots) + len(view.idle) > current_replicas(view.service):
+            return self.arrange(view, slots)
+        return super().hold(view, slots)
+
+    def arrange(self, view: ServiceView, slots: Sequence[Slot]) -> Arrangement:
+        claimed = [slot for slot in slots if slot.current and not slot.is_canary]
+        surplus = len(claimed) + len(view.idle) - self.desired(view.snapshot, view.service)
+        is_ordered = view.service.spec.ordered
+        if surplus > 0:
+            victims = victims_first(view, [*claimed, *view.slots(view.idle)])
+            if is_ordered or any(local_volumes(view.snapshot, view.whole_spec, with_fresh=False)):
+                victims.sort(key=lambda slot: -slot.current[0].slot)
+            victims = victims[:surplus]
+            keys = {slot.key for slot in victims}
+            if is_ordered:
+                victims = [] if any(slot.leaving and not slot.current for slot in slots) else victims[:1]
+            changes = [stop(task) for slot in victims for task in slot.current]
+            return Arrangement(changes, [slot for slot in claimed if slot.key not in keys])
+        stopping, busy = {slot.key for slot in slots if slot.leaving}, {slot.key for slot in slots if slot.current}
+        runs_once = any(is_singleton(each.spec) for each in (view.service, *view.sidecars))
+        if not (is_ordered or runs_once or keeps_data(view.whole_spec)):
+            busy |= stopping
+        awake = filterfalse(view.idle.__contains__, count(view.first_awake))
+        free = (number for number in awake if number not in busy)
+        missing = islice(free, -surplus)
+        ready = filterfalse(stopping.__contains__, _next_in_order(missing, claimed) if is_ordered else missing)
+        numbers = islice(ready, view.room)  # the next round creates the rest
+        created: list[Change] = [view.new_task(number, opens_slot=True) for number in numbers]
+        return Arrangement(created, claimed)
+
+
+def _next_in_order(missing: Iterator[int], claimed: Sequence[Slot]) -> Iterator[int]:
+    for number in islice(missing, 1):
+        if all(is_healthy(slot.newest) for slot in claimed if slot.newest.slot < number):
+            yield number
+
+
+def victims_first(view: ServiceView, claimed: Sequence[Slot]) -> list[Slot]:
+    """The slots in the order in which scaling down stops them."""
+
+    def most_crowded_first(slots: Sequence[Slot]) -> list[Slot]:
+        spread = Spread(view.snapshot, view.whole_spec.placement.spread, (slot.current[0].node_id for slot in slots))
+        return [slots[index] for index in spread.most_crowded_first()]
+
+    running: list[Slot] = []
+    others: list[Slot] = []
+    for slot in sorted(claimed, key=lambda slot: slot.key):
+        (running if _runs(slot) else others).append(slot)
+    if others:
+        others = sorted(filterfalse(_runs, most_crowded_first(running + others)), key=_progress)
+    return others + most_crowded_first(running)
+
+
+def _runs(slot: Slot) -> bool:
+    return any(is_healthy(task) for task in slot.current)
+
+
+def _progress(slot: Slot) -> int:
+    return max(0 if is_ended(task) else int(task.status.state) for task in slot.current)

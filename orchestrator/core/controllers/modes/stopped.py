@@ -1,0 +1,55 @@
+"""Stopped services have no tasks until a user starts them again. This mode replaces the one in their spec.
+
+"Stopped" is a field of the service, not of its spec. Otherwise an update that sends a whole spec would start the service by
+accident. It is not "0 replicas" either: the number of replicas is kept, and global services can be stopped too.
+
+A restore stops services with a lease, which its client renews. If the client is gone, the leader starts them again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from swarm.basics.clock import seconds_of
+from swarm.v1.types_pb2 import Service
+
+from orchestrator.core.controllers.modes.mode import Arrangement, Mode
+from orchestrator.core.controllers.service_view import ServiceView, Slot, stop
+from orchestrator.core.store import Change, Snapshot, Update, copy_of, features
+
+
+class Stopped(Mode):
+    name = "stopped"
+
+    def desired(self, snapshot: Snapshot, service: Service) -> int:
+        return 0
+
+    def arrange(self, view: ServiceView, slots: Sequence[Slot]) -> Arrangement:
+        return Arrangement([stop(task) for slot in slots for task in slot.current], [], starts_at(view.service))
+
+
+def shorten_grace(view: ServiceView, slots: Sequence[Slot]) -> list[Change]:
+    """Shortens the grace period of the tasks that stop for the restore of a stack.
+
+    The restore discards what they still do, so the site need not stay down for that."""
+    if not view.service.restore_stop.stack or features.level_of(view.snapshot.cluster) < features.SHORT_GRACE:
+        return []
+    tasks = [copy_of(task) for slot in slots for task in slot.leaving if not task.has_short_grace]
+    for task in tasks:
+        task.has_short_grace = True
+    return list(map(Update, tasks))
+
+
+def starts_at(service: Service) -> float | None:
+    """The wall-clock time at which the lease of a restore expires. None if there is no lease."""
+    return seconds_of(service.restore_stop.until) or None
+
+
+def with_stopped(service: Service, stopped: bool) -> Service:
+    """A copy that is stopped or started, without a lease."""
+    changed = copy_of(service)
+    changed.ClearField("restore_stop")
+    if service.stopped != stopped:
+        changed.stopped = stopped
+        changed.waiting = not stopped and bool(service.spec.depends_on)
+    return changed

@@ -1,0 +1,24 @@
+"""Removes the jobs of `service run` that their clients left behind.
+
+The node notices that a client is gone, and stops the task. So a command needs no lease, and continues without a leader.
+"""
+
+from __future__ import annotations
+
+from swarm.basics.clock import seconds_of
+from swarm.v1.types_pb2 import TASK_STATE_ASSIGNED, Service
+
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import is_ended
+
+KEPT_FOR = 30.0  # seconds in which the client can read why its task has exited, or has no node
+
+
+def abandoned_at(snapshot: Snapshot, service: Service) -> float | None:
+    """The wall-clock time at which to remove the job. None while its command may run, and for other services."""
+    if not service.spec.task.HasField("one_off"):
+        return None
+    tasks = list(snapshot.tasks.of_service(service.id))
+    times = [task.status.recorded_at for task in tasks if is_ended(task)]
+    times += [task.meta.created_at for task in tasks if task.status.state < TASK_STATE_ASSIGNED]
+    return min((seconds_of(time) + KEPT_FOR for time in times if time.seconds), default=None)

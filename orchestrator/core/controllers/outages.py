@@ -1,0 +1,149 @@
+"""Decides what becomes of a task while its node is down, and when the node returns. Pure.
+
+Silence is only a suspicion. So what can be undone happens early, and what cannot happens late:
+
+* A stateless task gets a successor at once, but stays wanted until that successor serves.
+* A task that could only run on the same node again gets a prepared successor, whose status says what the slot waits for.
+  It stays wanted until that successor finds another node after all, as after a failover.
+* A job's task gets no successor for JOB_WAIT, because its work would be done twice. Then its restart policy decides.
+* A task that writes to shared storage waits for GAP_WAIT, because two tasks would write to the same files. So do all tasks
+  of a node that keeps falling silent, and those of singletons, whose successors also wait for the lease to expire (`leases`).
+* If the node returns while its task is still wanted, that task serves again, and the successor is dropped.
+
+A task on an unfit node may be the last one that serves. So it stays until its successor can take over, as in a drain.
+"""
+
+from __future__ import annotations
+
+from swarm.basics.clock import seconds_of
+from swarm.rules.feature_levels import SILENT_HOSTS, has_defaults
+from swarm.rules.task_causes import has_left, is_out_of_service, is_silent
+from swarm.specs.scheduling.modes import is_job
+from swarm.v1.types_pb2 import (
+    AVAILABILITY_DRAIN,
+    TASK_STATE_ASSIGNED,
+    TASK_STATE_ORPHANED,
+    TASK_STATE_READY,
+    TASK_STATE_STARTING,
+    Node,
+    Task,
+    VolumeHome,
+)
+
+from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot
+from orchestrator.core.scheduler.volumes.placement import volumes_with_primary
+from orchestrator.core.scheduler.volumes.primaries import local_volumes
+from orchestrator.core.services.restarts import allows_restart
+from orchestrator.core.store.states import is_ended, is_live, is_serving
+
+JOB_WAIT = 60.0  # seconds
+GAP_WAIT = 12.0  # seconds; with the 3 s until a node is down, that is Docker's timeout
+REPORT_DELAY = 2.0  # seconds in which a node that has returned reports the tasks that it has lost
+
+
+def replaced_at(view: ServiceView, task: Task) -> float:
+    """The wall-clock time from which a task whose node is down or removed gets a successor."""
+    node = view.snapshot.nodes.get(task.node_id)
+    if node is None or not is_silent(node) or task.status.state < TASK_STATE_ASSIGNED:
+        return 0.0
+    if is_job(view.service.spec):
+        return _since(view, task) + JOB_WAIT
+    is_writer = view.writes_to_shared_storage and has_defaults(view.snapshot.cluster, SILENT_HOSTS)
+    return _since(view, task) + GAP_WAIT if is_writer or task.lease or view.budget.is_flapping(node) else 0.0
+
+
+def is_lost_for_good(state: ServiceState, slot: Slot) -> bool:
+    """Whether a job has lost the slot's task with its node, and must not repeat it. The task may still run there.
+
+    A global job does without the nodes that are down."""
+    task = slot.newest
+    if not task.slot or not is_job(state.service.spec) or not has_defaults(state.snapshot.cluster, SILENT_HOSTS):
+        return False
+    if task.status.state < TASK_STATE_ASSIGNED or (is_ended(task) and task.status.state != TASK_STATE_ORPHANED):
+        return False
+    node = state.snapshot.nodes.get(task.node_id)
+    is_lost = is_ended(task) or node is None or (is_silent(node) and _since(state, task) + JOB_WAIT <= state.now)
+    return is_lost and not allows_restart(task, slot.tasks, state.policy_of(task), state.now)
+
+
+def is_bound(state: ServiceState, task: Task) -> bool:
+    """Whether the task may stay on its node, and can run on no other."""
+    if not _may_stay(state, task):
+        return False
+    others = (node for node in state.snapshot.nodes if node.id != task.node_id)
+    return _has_data(state) or not any(_is_allowed(state, node) for node in others)
+
+
+def is_only_suspected(state: ServiceState, task: Task) -> bool:
+    """Whether the task's node is silent, and it does no harm if the task and its successor both run for a while."""
+    if state.node_condition(task) is not NodeCondition.LOST or not is_silent(state.snapshot.nodes[task.node_id]):
+        return False
+    is_stateless = not (_has_data(state) or state.writes_to_shared_storage or is_job(state.service.spec) or task.lease)
+    return is_stateless and _may_stay(state, task)
+
+
+def outlasts_outage(state: ServiceState, task: Task, successor: Task) -> bool:
+    """Whether the task's node is down, and the task stays wanted beside this successor."""
+    if state.node_condition(task) is not NodeCondition.LOST:
+        return False
+    if not successor.node_id and is_bound(state, task):
+        return True
+    is_prepared = successor.desired_state == TASK_STATE_READY and bool(successor.node_id)
+    return serves_while_unfit(state, task) or (
+        is_only_suspected(state, task) and not is_prepared and not is_serving(successor)
+    )
+
+
+def serves_while_unfit(state: ServiceState, task: Task) -> bool:
+    """Whether the task's node is unfit, and the task should keep running until its successor can take over."""
+    if state.node_condition(task) is not NodeCondition.LOST or is_job(state.service.spec):
+        return False
+    return is_out_of_service(state.snapshot.nodes[task.node_id]) and is_serving(task) and _keeps_volumes(state, task)
+
+
+def dropped_at(state: ServiceState, successor: Task, old: Task) -> float | None:
+    """When to drop a successor that would only repeat the old task, whose node is back. None if it is needed."""
+    is_same = successor.revision_id == old.revision_id if state.is_dirty(successor) else not state.is_dirty(old)
+    if not is_same or state.node_condition(old) is not NodeCondition.OK or not _may_stay(state, old):
+        return None
+    if not successor.node_id and successor.desired_state == TASK_STATE_READY and is_bound(state, old):
+        return 0.0
+    if seconds_of(successor.meta.created_at) > (back_at := _since(state, old)):
+        return None  # it has another cause, such as rebalancing
+    return None if is_serving(successor) and not is_serving(old) else back_at + REPORT_DELAY
+
+
+def _since(state: ServiceState, task: Task) -> float:
+    """When the task's node went down or returned. 0 if that is in the future, because a clock was wrong."""
+    since = seconds_of(state.snapshot.nodes[task.node_id].status.since)
+    return since if since <= state.now + JOB_WAIT else 0.0
+
+
+def _may_stay(state: ServiceState, task: Task) -> bool:
+    """Whether the task has started, and nothing but an outage speaks against its node."""
+    if not task.slot or not is_live(task) or task.status.state < TASK_STATE_STARTING:
+        return False
+    node = state.snapshot.nodes[task.node_id]
+    has_gone = node.description.shutting_down or has_left(node)
+    return not has_gone and _is_allowed(state, node) and _keeps_volumes(state, task)
+
+
+def _is_allowed(state: ServiceState, node: Node) -> bool:
+    return node.spec.availability != AVAILABILITY_DRAIN and all(each.allows(node) for each in state.constraints)
+
+
+def _has_data(state: ServiceState) -> bool:
+    return any(local_volumes(state.snapshot, state.whole_spec, with_fresh=False))
+
+
+def _keeps_volumes(state: ServiceState, task: Task) -> bool:
+    volumes = volumes_with_primary(state.snapshot, state.whole_spec, task.service_name, task.slot)
+    node = state.snapshot.nodes[task.node_id]
+    return all(each.home.node_id == node.id and not _stops_tasks(each.home, node) for each in volumes)
+
+
+def _stops_tasks(primary: VolumeHome, node: Node) -> bool:
+    """Whether the volume's tasks must be stopped, because it is leaving this node.
+
+    A volume that leaves a silent node only loses its lease. The node stops the tasks itself when that has expired."""
+    return primary.HasField("leaving_since") and not is_silent(node)

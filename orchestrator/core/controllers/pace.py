@@ -1,0 +1,105 @@
+"""Limits how many tasks of a service are replaced at the same time.
+
+While a prepared task takes over, its slot has no serving task. Several may be ready at the same moment, for example when
+a registry is back or a node has room again. `HandoverLimiter` keeps them from taking over all at once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from functools import cached_property
+
+from swarm.basics.clock import seconds_of
+from swarm.v1.types_pb2 import TASK_STATE_READY, UPDATE_STATE_UPDATING, Service, Task
+
+from orchestrator.core.controllers.disruption import Disruptions, serves
+from orchestrator.core.controllers.service_view import NodeCondition, ServiceView, Slot
+from orchestrator.core.queries.update_status import is_paused
+from orchestrator.core.services.crashes import crash_loop
+from orchestrator.core.services.update_defaults import config_of, monitor_period, parallelism
+from orchestrator.core.store import earliest
+from orchestrator.core.store.states import is_ended, is_healthy, needs_old_address
+
+VERDICT_TIMEOUT = 10.0  # seconds after the monitor period for which an update waits for the judge
+
+
+def gets_verdict(service: Service, task: Task) -> bool:
+    """Whether proxies see the task's responses, directly or through another service."""
+    return bool(service.spec.routes or task.expected.front_id)
+
+
+def awaits_verdict(service: Service, task: Task) -> bool:
+    """Whether this is a new task of an update, and its responses have not been judged yet."""
+    status = service.update_status
+    if not gets_verdict(service, task) or status.state != UPDATE_STATE_UPDATING or task.HasField("verdict"):
+        return False
+    return task.revision_id == service.revision_id and seconds_of(task.meta.created_at) >= seconds_of(status.started_at)
+
+
+def outlived_at(service: Service, task: Task) -> float:
+    """The wall-clock time at which a running task has outlived its monitor period."""
+    end = seconds_of(task.status.recorded_at) + monitor_period(config_of(service))
+    return end + VERDICT_TIMEOUT if awaits_verdict(service, task) else end
+
+
+@dataclass
+class HandoverLimiter:
+    """Decides in each round which slots may stop their old task for a prepared one."""
+
+    state: ServiceView
+    slots: Sequence[Slot]
+    next_at: float | None = None  # when a delay expires and lets the next slot proceed
+    _between: int | None = None  # slots whose old task has stopped and whose new one does not serve yet
+    _settling: list[float] = field(default_factory=list)  # when the delay after each earlier replacement ends
+
+    @cached_property
+    def disruptions(self) -> Disruptions:
+        return Disruptions(self.state, self.state.keys, self.state.idle)
+
+    def take(self, old: Task, new: Task) -> bool:
+        """Whether `new` may take over from `old` now.
+
+        With a new spec, as many slots change at the same time as the update allows. With the same spec, for example after a
+        drain, one slot has to keep serving. If a later update has superseded `new`, the old task serves until that
+        update reaches the slot."""
+        is_dirty = self.state.is_dirty
+        is_superseded = is_dirty(new) and (old.revision_id, old.sidecars) != (new.revision_id, new.sidecars)
+        if is_superseded and not is_paused(self.state.service):
+            return False
+        if self._between is None:
+            self._between = sum(map(self._is_between, self.slots))
+            self._settling = [at for slot in self.slots if (at := self._settles_at(slot)) > self.state.now]
+        config, slots = config_of(self.state.service), len(self.slots) + len(self.state.idle)
+        if is_superseded or (is_dirty(old) and not is_dirty(new)):
+            if self.state.watched_until and serves(self.state, old):
+                self.next_at = self.state.watched_until
+                return False
+            busy, most = self._between + len(self._settling), parallelism(config, slots)
+        else:
+            busy, most = self._between, max(1, slots - 1)
+        if serves(self.state, old) and (busy >= most or not self.disruptions.take(old)):
+            self.next_at = earliest(self._settling)
+            return False
+        self._between += 1
+        return True
+
+    def waits_for(self, slot: Slot) -> bool:
+        """Whether the slot may delay the handover of another."""
+        return self._is_between(slot) or (len(slot.tasks) > 1 and self._settles_at(slot) > self.state.now)
+
+    def _is_between(self, slot: Slot) -> bool:
+        newest = slot.newest
+        may_start = newest.status.state >= TASK_STATE_READY or needs_old_address(newest) or newest.stop_first_reason
+        if slot.older or is_ended(newest) or not may_start or is_healthy(newest):
+            return False
+        own = [task for task in slot.tasks if task.revision_id == newest.revision_id]
+        is_looping = crash_loop(self.state.service, own, self.state.now) is not None
+        return not is_looping and self.state.node_condition(newest) is NodeCondition.OK
+
+    def _settles_at(self, slot: Slot) -> float:
+        newest = slot.newest
+        replaced = any(task.revision_id != newest.revision_id for task in slot.tasks)
+        if slot.older or not replaced or not is_healthy(newest):
+            return 0.0
+        return seconds_of(newest.status.recorded_at) + seconds_of(config_of(self.state.service).delay)

@@ -1,0 +1,55 @@
+"""Remembers for which planned times a job has run, so that none runs again after the clock was set back. Pure.
+
+Consecutive times form one period. If there are too many periods, the two nearest become one. That only hides times that
+were missed, and keeps the wide gap that a wrong clock has jumped over.
+"""
+
+from __future__ import annotations
+
+from itertools import pairwise
+
+from swarm.basics.clock import seconds_of, timestamp
+from swarm.specs.scheduling.schedules import next_firing
+from swarm.v1.types_pb2 import Service
+
+MAX_PERIODS = 8
+
+
+def next_planned(service: Service, after: float) -> float | None:
+    """The first planned time after `after` that has had no run."""
+    planned = _firing(service, after)
+    while planned is not None and (until := ran_until(service, planned)):
+        planned = _firing(service, until)
+    return planned
+
+
+def ran_until(service: Service, planned: float) -> float:
+    """The end of the period that has this time. 0 if the job has not run for it."""
+    single = [(at, at) for run in service.runs if (at := seconds_of(run.planned_at))]  # also those before level 10
+    return max((until for since, until in (*_periods(service), *single) if since <= planned <= until), default=0.0)
+
+
+def note_run(service: Service, planned: float) -> None:
+    """Records in `service` that the job has run for the planned time."""
+    periods = sorted([*_periods(service), (planned, planned)])
+
+    def join(place: int) -> None:
+        periods[place : place + 2] = [(periods[place][0], periods[place + 1][1])]
+
+    for place in reversed(range(len(periods) - 1)):
+        if _firing(service, periods[place][1]) == periods[place + 1][0]:
+            join(place)
+    if len(periods) > MAX_PERIODS:
+        gaps = [since - until for (_, until), (since, _) in pairwise(periods)]
+        join(gaps.index(min(gaps)))
+    del service.schedule_status.ran[:]
+    for since, until in periods:
+        service.schedule_status.ran.add(since=timestamp(since), until=timestamp(until))
+
+
+def _periods(service: Service) -> list[tuple[float, float]]:
+    return [(seconds_of(each.since), seconds_of(each.until)) for each in service.schedule_status.ran]
+
+
+def _firing(service: Service, after: float) -> float | None:
+    return next_firing(service.spec.schedule.cron, service.spec.schedule.time_zone, after)

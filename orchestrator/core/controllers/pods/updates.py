@@ -1,0 +1,87 @@
+"""A pod has one update, with the settings of its main service.
+
+A task of the main service is dirty if it lists an old revision of a sidecar, so `controllers.updates` replaces whole pods.
+A changed sidecar also has an update status, for its users and its release. All changed services complete together, roll back
+together, or pause together.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarm.basics.clock import seconds_of
+from swarm.v1 import types_pb2 as types
+from swarm.v1.types_pb2 import Service, Task
+
+from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, Slot
+from orchestrator.core.queries.update_status import IN_PROGRESS, cause_of, complete, is_paused, reason_of, set_status
+from orchestrator.core.services.failure_actions import after_failure, paused
+from orchestrator.core.services.verdicts import failed_task
+from orchestrator.core.store import Change, Update, copy_of
+
+
+def update_statuses(state: ServiceState, slots: list[Slot]) -> Iterator[Change]:
+    """Lets the statuses of the sidecars follow the update, and resumes a paused one if a user has changed a sidecar."""
+    main, sidecars = state.service, [each for each in state.sidecars if not each.waiting]
+    if is_paused(main) and any(_has_changed_since(state, each) for each in sidecars):
+        resumed = copy_of(main)
+        resumed.ClearField("update_status")
+        yield Update(resumed)
+        return
+    older = (task for slot in slots for task in slot.older if state.node_condition(task) is not NodeCondition.LOST)
+    tasks = (*older, *(slot.newest for slot in slots if slot.current))  # no update waits for a node that is down
+    old = {id_ for task in tasks for id_ in state.old_sidecars(task)}
+    for sidecar in sidecars:
+        own, pod, changed = sidecar.update_status.state, main.update_status.state, copy_of(sidecar)
+        if own in IN_PROGRESS:
+            if sidecar.id not in old and pod not in IN_PROGRESS:
+                complete(state.snapshot, changed, state.now)
+        elif own == types.UPDATE_STATE_ROLLBACK_PAUSED and pod in IN_PROGRESS:
+            cause = cause_of(sidecar)
+            set_status(state.snapshot, changed, types.UPDATE_STATE_ROLLBACK_STARTED, state.now, cause=cause)
+        elif sidecar.id in old or (own == types.UPDATE_STATE_PAUSED and pod == types.UPDATE_STATE_UPDATING):
+            set_status(state.snapshot, changed, types.UPDATE_STATE_UPDATING, state.now)
+        if changed != sidecar:
+            yield Update(changed)
+
+
+def _has_changed_since(state: ServiceState, sidecar: Service) -> bool:
+    is_newer = state.snapshot.revisions[sidecar.revision_id].meta.created_index > state.service.meta.version
+    return is_newer or sidecar.update_status.state in IN_PROGRESS
+
+
+def failed_in_pod(state: ServiceState, service: Service, slot: Slot) -> Task | None:
+    """Like `failed_task`, but a sidecar of a new task counts too. `service` has the status of the update."""
+    if not state.sidecars:
+        return failed_task(service, slot.tasks, state.now)
+    tasks = [task for task in slot.tasks if not state.old_sidecars(task)]
+    began = seconds_of(service.update_status.started_at)
+    new = {task.id for task in tasks if not state.is_dirty(task) and seconds_of(task.meta.created_at) >= began}
+    failed = failed_task(service, tasks, state.now)
+    if not new:
+        return failed
+    for sidecar in state.sidecars:
+        judged = copy_of(service)
+        judged.revision_id = sidecar.revision_id
+        judged.spec.task.CopyFrom(sidecar.spec.task)
+        own = [task for task in state.snapshot.tasks.in_slot(sidecar.id, slot.key) if task.partner_id in new]
+        failed = failed or failed_task(judged, own, state.now)
+    return failed
+
+
+def after_pod_failure(state: ServiceState, main: Service, reason: str, *, has_old_spec: bool) -> list[Service]:
+    """Like `after_failure`, for all services that the update changes. If one cannot roll back, none does."""
+    snapshot, now = state.snapshot, state.now
+    sidecars = [each for each in state.sidecars if each.update_status.state in IN_PROGRESS and not each.waiting]
+    if not sidecars:
+        return [after_failure(snapshot, main, reason, now, has_old_spec=has_old_spec)]
+    changed = [after_failure(snapshot, each, reason, now, has_old_spec=True) for each in sidecars]
+    if has_old_spec or main.update_status.state == types.UPDATE_STATE_ROLLBACK_STARTED:
+        changed.append(after_failure(snapshot, main, reason, now, has_old_spec=has_old_spec))
+    else:
+        changed.append(copy_of(main))  # it keeps its spec, and a new update replaces the pods with the failed sidecars
+        set_status(snapshot, changed[-1], types.UPDATE_STATE_UPDATING, now)
+    if (stuck := next(filter(is_paused, changed), None)) is None:
+        return changed
+    pairs = zip((*sidecars, main), changed, strict=True)
+    return [new if is_paused(new) else paused(snapshot, old, reason_of(stuck), now) for old, new in pairs]

@@ -1,0 +1,401 @@
+"""Measures the progress of a service after a change, up to its outcome. `services.verdicts` says what has failed.
+
+A slot has converged if its task has the current spec and is healthy (for a job: completed). So has a slot whose task
+completed and is not restarted, unless that task is still expected (`expected_tasks`). A change has converged when all slots
+have, no update is in progress, and the tasks have run for the monitor period. The monitor period catches processes that fail
+soon after their start. A change does not wait for vacant slots (`disruption`), and its outcome names one.
+
+The managers decide this, so that clients need no copy of the rules for restarts.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from heapq import nsmallest
+from typing import NamedTuple
+
+from swarm.basics.clock import seconds_of
+from swarm.basics.names import task_name
+from swarm.network.listeners import STARTED_ALTHOUGH
+from swarm.rules.feature_levels import EXPECTED_TASKS, has_defaults
+from swarm.rules.task_causes import cause_of
+from swarm.specs.scheduling.modes import is_job
+from swarm.specs.scheduling.schedules import next_firing, show_time
+from swarm.v1.control_pb2 import (
+    OUTCOME_CONVERGED,
+    OUTCOME_FAILED,
+    OUTCOME_PAUSED,
+    OUTCOME_ROLLED_BACK,
+    OUTCOME_UNSPECIFIED,
+    Outcome,
+)
+from swarm.v1.types_pb2 import (
+    NODE_STATE_DOWN,
+    TASK_CAUSE_PORT_CLOSED,
+    TASK_STATE_COMPLETE,
+    TASK_STATE_NEW,
+    TASK_STATE_PENDING,
+    TASK_STATE_RUNNING,
+    UPDATE_STATE_PAUSED,
+    UPDATE_STATE_ROLLBACK_COMPLETED,
+    UPDATE_STATE_ROLLBACK_PAUSED,
+    UPDATE_STATE_ROLLBACK_STARTED,
+    Service,
+    Task,
+    UpdateStatus,
+)
+
+from orchestrator.core.controllers.canaries import canary_state
+from orchestrator.core.controllers.dependencies import describe, unmet_dependency
+from orchestrator.core.controllers.disruption import is_vacant, lasting_hold
+from orchestrator.core.controllers.expected_tasks import expected_tasks
+from orchestrator.core.controllers.modes import Mode, mode_of
+from orchestrator.core.controllers.outages import is_lost_for_good
+from orchestrator.core.controllers.pace import awaits_verdict, outlived_at
+from orchestrator.core.controllers.runs import has_timed_out
+from orchestrator.core.controllers.service_view import ServiceState, Slot
+from orchestrator.core.controllers.stall_reason import is_of_earlier_run, remark_on, stall_reason
+from orchestrator.core.controllers.updates import failures
+from orchestrator.core.queries.pods import main_of, pods_of
+from orchestrator.core.queries.update_status import IN_PROGRESS, is_paused, reason_of, was_rolled_back
+from orchestrator.core.services.restarts import exited_by_itself, restart_at
+from orchestrator.core.services.update_defaults import monitor_period
+from orchestrator.core.services.verdicts import start_failure
+from orchestrator.core.services.watching import WHY_WATCHED
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import is_ended, is_healthy, is_live, is_unplaceable, is_wanted
+from orchestrator.core.store.task_table import slot_key
+
+MAX_EXAMINED = 100  # slots with the newest troubled tasks; one reason is enough
+MAX_PROBLEM = 300  # characters; short because lists show a problem for each service
+_FAILED_UPDATES = {
+    UPDATE_STATE_PAUSED: (OUTCOME_PAUSED, "the update of service {} is paused"),
+    UPDATE_STATE_ROLLBACK_PAUSED: (OUTCOME_PAUSED, "the rollback of service {} is paused"),
+    UPDATE_STATE_ROLLBACK_COMPLETED: (OUTCOME_ROLLED_BACK, "the update of service {} failed and was rolled back"),
+}
+
+
+class Counts(NamedTuple):
+    """Numbers of tasks of a service. `running` and `healthy` leave out tasks on lost nodes."""
+
+    desired: int
+    running: int
+    healthy: int
+    completed: int = 0  # and not restarted; of a job: in its last run
+    expected: int = 0  # see `expected_tasks`
+
+    @property
+    def left(self) -> int:
+        """How many tasks the controllers try to keep running: the desired ones that have not completed."""
+        return max(0, self.desired - self.completed)
+
+    @property
+    def abandoned(self) -> int:
+        """How many of the expected tasks the controllers do not try to start."""
+        return max(0, self.expected - max(self.left, self.running))
+
+
+class TaskCounts:
+    """Counts the tasks of services in one snapshot. This is quick, because the store maintains the numbers."""
+
+    def __init__(self, snapshot: Snapshot) -> None:
+        self._snapshot = snapshot
+        self._lost: Counter[tuple[str, str]] = Counter()  # (service id, running or healthy): on nodes that are down
+        for node_id in snapshot.nodes.ids_in(NODE_STATE_DOWN):
+            for task in filter(is_live, snapshot.tasks.on_node(node_id)):
+                self._lost[task.service_id, "running"] += task.status.state == TASK_STATE_RUNNING
+                self._lost[task.service_id, "healthy"] += is_healthy(task)
+
+    def of(self, service: Service) -> Counts:
+        running, healthy = self._snapshot.tasks.running(service.id)
+        canary = self.canary_tasks(service)
+        running, healthy = running - len(canary), healthy - sum(map(is_healthy, canary))
+        return Counts(
+            desired=0 if service.removing else mode_of(service).desired(self._snapshot, service),
+            running=running - self._lost[service.id, "running"],
+            healthy=healthy - self._lost[service.id, "healthy"],
+            completed=mode_of(service).completed(self._snapshot, service),
+            expected=expected_tasks(self._snapshot, service),
+        )
+
+    def required(self, service: Service) -> int:
+        """How many tasks commands wait for. Without the defaults of level 10, only those that the controllers try to start."""
+        found = self.of(service)
+        return found.expected if has_defaults(self._snapshot.cluster, EXPECTED_TASKS) else found.left
+
+    def canary_tasks(self, service: Service) -> list[Task]:
+        """The running tasks of the service's canary, except on lost nodes. The other counts leave them out."""
+        if not service.HasField("canary"):
+            return []
+        lost = set(self._snapshot.nodes.ids_in(NODE_STATE_DOWN))
+        tasks = (task for task in self._snapshot.tasks.of_service(service.id) if task.canary and is_live(task))
+        return [task for task in tasks if task.status.state == TASK_STATE_RUNNING and task.node_id not in lost]
+
+    def problem(self, service: Service) -> str:
+        """Why a task of the service does not run, from the status of this task or of the one before it. May be empty."""
+        troubled = nsmallest(MAX_EXAMINED, self._snapshot.tasks.troubled(service.id), key=_age)
+        # A later run of a job supersedes the problems of earlier ones.
+        keys = None if troubled and service.runs else set(map(slot_key, troubled))
+        newest: dict[tuple[int, str], Task] = {}
+        for task in sorted(
+            (task for _, tasks in self._snapshot.tasks.slots(service.id, keys) for task in tasks), key=_age
+        ):
+            place = (task.slot, "" if task.slot else task.node_id)
+            current = newest.setdefault(place, task)
+            if not is_wanted(current) or current.status.state == TASK_STATE_RUNNING:
+                continue
+            replaced = task is not current and current.consecutive_failures > 0
+            if text := _problem_of(task) if task is current or replaced else "":
+                return _shortened(text)
+        return ""
+
+
+def _shortened(problem: str) -> str:
+    """Cuts a long problem after a whole clause if it can, because half of an advised command could do harm."""
+    if len(problem) <= MAX_PROBLEM:
+        return problem
+    end = max(problem.rfind(mark, 0, MAX_PROBLEM) for mark in (". ", "; "))
+    return problem[: end if end > 0 else MAX_PROBLEM]
+
+
+def _age(task: Task) -> int:
+    return -task.meta.created_index
+
+
+def _problem_of(task: Task) -> str:
+    """The task's error, or the reason why it waits for an address or a node."""
+    waits = task.status.state in (TASK_STATE_NEW, TASK_STATE_PENDING)
+    return task.status.error or (task.status.message if waits else "")
+
+
+@dataclass
+class RolloutProgress:
+    """The progress of a service and the outcome of its last change. The lists contain the newest task of each slot."""
+
+    outcome: Outcome.ValueType = OUTCOME_UNSPECIFIED
+    message: str = ""  # describes the outcome, or what blocks the service
+    arrived: list[Task] = field(default_factory=list)
+    failed: list[Task] = field(default_factory=list)  # failed and not restarted
+    pending: list[Task] = field(default_factory=list)
+    vacant: list[Task] = field(default_factory=list)  # not awaited; a sidecar has those of its main service
+    stable_in: float | None = None  # seconds until the monitor period ends; None while tasks are pending
+
+
+def measure(snapshot: Snapshot, service: Service, before: UpdateStatus, now: float) -> RolloutProgress:
+    """Measures the progress of a service and the outcome of its last change.
+
+    `before` is the service's update status right after the change. `now` is the wall-clock time.
+
+    A service that waits for the rest of its pod fails with that."""
+    progress = _measure(snapshot, service, before, now)
+    if not progress.outcome and (pod := pods_of(snapshot).get(service.id)) is not None:
+        others = (_measure(snapshot, each, each.update_status, now) for each in pod.services if each.id != service.id)
+        if (failed := next((each for each in others if each.outcome == OUTCOME_FAILED), None)) is not None:
+            progress.outcome, progress.message = OUTCOME_FAILED, failed.message
+    return progress
+
+
+def _measure(snapshot: Snapshot, service: Service, before: UpdateStatus, now: float) -> RolloutProgress:
+    progress = RolloutProgress()
+    revision = snapshot.revisions.get(service.revision_id)
+    if service.removing or revision is None:
+        return progress
+    state, mode = ServiceState(snapshot, service, revision, now), mode_of(service)
+    slots = mode.awaited(state, state.slots())
+    if slots is None:
+        return RolloutProgress(OUTCOME_CONVERGED, f"service {service.spec.name} {_next_run(service, now)}")
+    main = main_of(snapshot, service.id)
+    in_rollback = before.state == UPDATE_STATE_ROLLBACK_STARTED
+    if main is not None or any(is_unplaceable(slot.newest) for slot in slots):
+        progress.vacant = _vacant(snapshot, main or service, now, in_rollback=in_rollback)
+        excused = {task.id for task in progress.vacant}
+        slots = [slot for slot in slots if slot.newest.id not in excused]
+    for slot in slots:
+        _list_for(state, mode, slot, progress).append(slot.newest)
+    is_strict = has_defaults(snapshot.cluster, EXPECTED_TASKS) and not service.stopped
+    desired, expected = mode.desired(snapshot, service), expected_tasks(snapshot, service)
+    if is_strict and expected > max(
+        0, desired - mode.completed(snapshot, service)
+    ):  # the completed tasks are still expected
+        progress.failed += filter(is_ended, progress.arrived)
+        progress.arrived = [task for task in progress.arrived if not is_ended(task)]
+    if service.stopped:
+        progress.pending += [task for slot in state.slots() for task in slot.leaving]
+    done = 0 if main is None else mode.completed(snapshot, main)  # these pods have no sidecars any more
+    lacks_node = is_strict and expected > desired
+    if not progress.pending and len(slots) + done + len(progress.vacant) == desired and not lacks_node:
+        progress.stable_in = max(_stable_in(service, progress.arrived, now), (state.watched_until or now) - now)
+    waits = service.waiting and not service.stopped
+    progress.outcome, progress.message = _outcome_of_waiting(state) if waits else _outcome(state, progress, before)
+    if progress.outcome == OUTCOME_UNSPECIFIED and not progress.message:
+        hold = "; ".join(lasting_hold(snapshot, service, now) or ())
+        watch = f"the new version {WHY_WATCHED}" if state.watched_until else ""
+        progress.message = (
+            hold or watch or stall_reason(snapshot, service, now) or _remark(state, slots) or _no_node(state)
+        )
+    return progress
+
+
+def _vacant(snapshot: Snapshot, service: Service, now: float, *, in_rollback: bool) -> list[Task]:
+    """The newest task of each vacant slot. Empty if all slots are vacant."""
+    state = ServiceState(snapshot, service, snapshot.revisions[service.revision_id], now)
+    slots = mode_of(service).awaited(state, state.slots()) or ()
+    found = [slot.newest for slot in slots if is_vacant(state, slot, in_rollback=in_rollback)]
+    return found if len(found) < len(slots) and not is_job(service.spec) else []
+
+
+def measure_canary(snapshot: Snapshot, service: Service, now: float) -> RolloutProgress:
+    """The progress of a service's canary. It has converged when its tasks have passed the monitor period."""
+    name, progress = service.spec.name, RolloutProgress()
+    state = canary_state(ServiceState(snapshot, service, snapshot.revisions[service.revision_id], now))
+    if state is None and was_rolled_back(service):
+        return RolloutProgress(
+            OUTCOME_ROLLED_BACK, f"the canary of service {name} was rolled back: {reason_of(service)}"
+        )
+    if state is None or service.removing:
+        return RolloutProgress(OUTCOME_FAILED, f"the canary of service {name} was ended by another command")
+    mode = mode_of(service)
+    slots = mode.awaited(state, state.slots()) or ()
+    for slot in slots:
+        _list_for(state, mode, slot, progress).append(slot.newest)
+    if not progress.pending and len(slots) == mode.desired(snapshot, state.service):
+        left = (
+            outlived_at(state.service, task) - now for task in progress.arrived if awaits_verdict(state.service, task)
+        )
+        progress.stable_in = _stable_in(service, progress.arrived, now) or min(1.0, max([0.0, *left]))
+    if failure := service.canary.failure or failures(state, slots, len(slots)):
+        if service.canary.failure:  # otherwise the next round applies the failure action
+            progress.outcome, progress.message = OUTCOME_PAUSED, f"the canary of service {name} is paused: {failure}"
+    elif failure := _failure(state, progress):
+        progress.outcome, progress.message = OUTCOME_FAILED, f"the canary of service {name} does not run: {failure}"
+    elif progress.stable_in == 0:
+        progress.outcome, progress.message = OUTCOME_CONVERGED, f"the canary of service {name} runs"
+    else:
+        progress.message = stall_reason(snapshot, service, now)
+    return progress
+
+
+def _remark(state: ServiceState, slots: Sequence[Slot]) -> str:
+    """Why the first slot that is being replaced has two tasks."""
+    for slot in slots:
+        remark = remark_on(state.snapshot, state.service, slot.tasks, state.now) if len(slot.tasks) > 1 else ""
+        if remark:
+            return f"{task_name(slot.newest.service_name, slot.newest.slot, slot.newest.node_id)} {remark}"
+    return ""
+
+
+def _no_node(state: ServiceState) -> str:
+    mode = mode_of(state.service)
+    is_empty = mode.follows_nodes and not mode.desired(state.snapshot, state.service)
+    return "it has no task, because no node can run it" if is_empty else ""
+
+
+def _next_run(service: Service, now: float) -> str:
+    schedule = service.spec.schedule
+    at = next_firing(schedule.cron, schedule.time_zone, now)
+    return "never runs again" if at is None else f"runs next at {show_time(at, schedule.time_zone)}"
+
+
+def _list_for(state: ServiceState, mode: Mode, slot: Slot, progress: RolloutProgress) -> list[Task]:
+    newest = slot.newest
+    if is_paused(state.service) and any(map(mode.has_arrived, slot.current)):
+        return progress.arrived  # a paused update does not replace the task
+    if slot.older or state.is_dirty(newest):
+        return progress.pending
+    if mode.has_arrived(newest):
+        return progress.arrived
+    if is_lost_for_good(state, slot):
+        return progress.failed
+    if not exited_by_itself(newest) or restart_at(newest, slot.tasks, state.policy_of(newest)) is not None:
+        return progress.pending
+    return progress.arrived if newest.status.state == TASK_STATE_COMPLETE else progress.failed
+
+
+def _stable_in(service: Service, tasks: Sequence[Task], now: float) -> float:
+    """Seconds until the monitor period ends. At most the whole period, even if the managers' clocks differ."""
+    period = monitor_period(service.spec.update)
+    ages = [now - seconds_of(task.status.recorded_at) for task in tasks if not is_ended(task)]
+    return max((min(period, max(0.0, period - age)) for age in ages), default=0.0)
+
+
+def _outcome(state: ServiceState, progress: RolloutProgress, before: UpdateStatus) -> tuple[Outcome.ValueType, str]:
+    service = state.service
+    name, status = service.spec.name, service.update_status
+    requested = before.state == UPDATE_STATE_ROLLBACK_STARTED and status.state == UPDATE_STATE_ROLLBACK_COMPLETED
+    is_new = (status.state, status.started_at) != (before.state, before.started_at)
+    if is_new and not requested and status.state in _FAILED_UPDATES:
+        outcome, sentence = _FAILED_UPDATES[status.state]
+        return outcome, ": ".join(filter(None, (sentence.format(name), reason_of(service) or status.message)))
+    if status.state in IN_PROGRESS:
+        return OUTCOME_UNSPECIFIED, ""
+    failure = _failure(state, progress)
+    if failure:
+        return OUTCOME_FAILED, f"service {name} did not converge: {failure}"
+    if progress.stable_in != 0:
+        return OUTCOME_UNSPECIFIED, ""
+    verb = "rolled back" if requested else "converged"
+    if service.stopped:
+        return OUTCOME_CONVERGED, f"service {name} is stopped"
+    remark = (
+        "its update is still paused"
+        if is_paused(service)
+        else vacancy(progress.vacant) or _ended(progress.arrived) or closed_port(progress.arrived) or _no_node(state)
+    )
+    return OUTCOME_CONVERGED, f"service {name} {verb}" + (f": {remark}" if remark else "")
+
+
+def _outcome_of_waiting(state: ServiceState) -> tuple[Outcome.ValueType, str]:
+    """The outcome for a service that waits for a dependency. It has failed if the dependency failed."""
+    missing = unmet_dependency(state.snapshot, state.service, state.now)
+    other = None if missing is None else state.snapshot.services.by_name(missing.service)
+    if missing is None or other is None:
+        return OUTCOME_UNSPECIFIED, ""
+    was_requested = other.update_status.state == UPDATE_STATE_ROLLBACK_COMPLETED and not was_rolled_back(other)
+    found = _measure(state.snapshot, other, other.update_status if was_requested else UpdateStatus(), state.now)
+    if found.outcome in (OUTCOME_UNSPECIFIED, OUTCOME_CONVERGED):
+        return OUTCOME_UNSPECIFIED, f"waiting until service {describe(missing)}"
+    return OUTCOME_FAILED, f"service {state.service.spec.name} waits because {found.message}"
+
+
+def _ended(tasks: Sequence[Task]) -> str:
+    """Says how many tasks have ended, for example `2 tasks ran to the end, 1 task running`. Empty if none ended."""
+    completed = sum(map(is_ended, tasks))
+    running = len(tasks) - completed
+    if not completed:
+        return ""
+    return f"{_tasks(completed)} ran to the end" + (f", {_tasks(running)} running" if running else "")
+
+
+def vacancy(tasks: Sequence[Task]) -> str:
+    """Names a task that a change did not wait for."""
+    for task in tasks:
+        return f"{task_name(task.service_name, task.slot, task.node_id)} does not run yet: {task.status.message}"
+    return ""
+
+
+def closed_port(tasks: Sequence[Task]) -> str:
+    """Names a task that counts as running although the port of its route was closed."""
+    for task in tasks:
+        if cause_of(task.status) == TASK_CAUSE_PORT_CLOSED:
+            problem = task.status.message.rpartition(STARTED_ALTHOUGH)[2]
+            return f"when {task_name(task.service_name, task.slot, task.node_id)} started: {problem}"
+    return ""
+
+
+def _tasks(count: int) -> str:
+    return f"{count} task" if count == 1 else f"{count} tasks"
+
+
+def _failure(state: ServiceState, progress: RolloutProgress) -> str:
+    """Why the change has failed. Empty if it may still succeed."""
+    if has_timed_out(state) and not state.service.stopped:
+        return "its run exceeded the job's timeout and was stopped"
+    pending = [
+        task
+        for task in progress.pending
+        if not is_of_earlier_run(state.service, task)
+        if not state.is_dirty(task) or (is_paused(state.service) and is_ended(task))  # otherwise the update replaces it
+    ]
+    return start_failure(state.snapshot, state.service, pending, [] if progress.pending else progress.failed)

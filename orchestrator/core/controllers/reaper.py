@@ -1,0 +1,133 @@
+"""Removes unneeded objects from the store: old tasks, removed services, old revisions, and unused versions of secrets.
+
+A task is removed only if it certainly does not run any more: its agent confirmed this, the task never reached an agent, or
+its node was removed from the swarm. If a service is removed while a node is down, the tasks of that node stay in the store.
+Their desired state is REMOVE until the node returns or is removed.
+
+A service that is stopped or has no replicas keeps its last tasks. So their logs can be read, and new tasks return to the nodes
+with their volumes. For the same reason each slot keeps the last task that ran, however many have failed to start since, and
+a service with volumes keeps the last task of the slots that it no longer has. Its slots also keep the last tasks that
+were ready, wrote, and had a snapshot. They show whether it is a database, which version has opened its data, and the way back.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from itertools import chain
+
+from swarm.v1.types_pb2 import NODE_STATE_DOWN, TASK_STATE_ASSIGNED, TASK_STATE_REMOVE, Service, Task
+
+from orchestrator.core.queries.singletons import may_hold_lease
+from orchestrator.core.queries.update_status import IN_PROGRESS
+from orchestrator.core.scheduler.volumes.primaries import local_volumes
+from orchestrator.core.services.databases import may_be_database, may_have_written, was_ready
+from orchestrator.core.services.revisions import KEPT_REVISIONS
+from orchestrator.core.store import Change, Decision, Remove, SetDesiredState, Snapshot, kinds
+from orchestrator.core.store.states import has_run, is_confirmed_stopped, is_wanted
+from orchestrator.core.store.task_table import SlotKey
+
+DEFAULT_HISTORY = 5  # finished tasks kept for each slot
+
+
+def reap_service(snapshot: Snapshot, service_id: str, keys: Iterable[SlotKey] | None = None) -> Decision:
+    """Removes old tasks and revisions of a service, or everything if the service itself is removed.
+
+    With `keys`, looks only at the tasks of these slots."""
+    service = snapshot.services.get(service_id)
+    slots = [tasks for _, tasks in snapshot.tasks.slots(service_id, keys)]
+    if service is None or service.removing:
+        return Decision(tuple(_remove_service(snapshot, service_id, service, chain.from_iterable(slots))))
+    changes: list[Change] = []
+    is_idle = not snapshot.tasks.any_wanted(service_id)
+    history = [tasks for tasks in slots if len(tasks) > 1 or not is_wanted(tasks[0])]
+    for tasks in sorted(history, key=lambda tasks: tasks[0].id):
+        changes += [Remove(kinds.TASK, task.id) for task in _forgettable(snapshot, service, tasks, is_idle=is_idle)]
+    referenced = {service.revision_id, service.previous_revision_id, *(run.revision_id for run in service.runs)}
+    referenced.add(service.canary.revision_id)
+    revisions = sorted(snapshot.revisions.of_service(service_id), key=lambda revision: revision.number)
+    for revision in revisions[:-KEPT_REVISIONS]:
+        if revision.id not in referenced and not snapshot.tasks.any_of_revision(revision.id):
+            changes.append(Remove(kinds.REVISION, revision.id))
+    return Decision(tuple(changes))
+
+
+def reap_versions(snapshot: Snapshot) -> list[Change]:
+    """Removes old versions of secrets and configs that no revision or route refers to."""
+    old = [
+        (kind, obj.id)
+        for kind in kinds.KINDS.values()
+        if kind.versioned
+        for obj in snapshot.table(kind)
+        if snapshot.table(kind).is_outdated(obj)
+    ]
+    if not old:
+        return []
+    named = {key for user in (*snapshot.revisions, *snapshot.services.routed()) for key in kinds.used_by(user.spec)}
+    return [Remove(kind, id_) for kind, id_ in sorted(old, key=lambda key: key[1]) if (kind, id_) not in named]
+
+
+def may_forget(snapshot: Snapshot, task: Task) -> bool:
+    """Whether the task certainly runs on no node of the swarm. A singleton's task must not run on a removed node either."""
+    is_gone = bool(task.node_id and task.node_id not in snapshot.nodes)
+    return is_confirmed_stopped(task) or (is_gone and not may_hold_lease(task))
+
+
+def _forgettable(snapshot: Snapshot, service: Service, tasks: tuple[Task, ...], *, is_idle: bool) -> list[Task]:
+    finished = [task for task in tasks if not is_wanted(task) and may_forget(snapshot, task)]
+    is_listed = any(run.number == tasks[0].run for run in service.runs) or (is_idle and not tasks[0].run)
+    if not any(map(is_wanted, tasks)) and not is_listed:
+        # The service no longer has this slot. It may get it back, and then needs the slot's volume.
+        binds = not tasks[0].run and any(local_volumes(snapshot, service.spec.task, with_fresh=False))
+        primary = next((task for task in reversed(finished) if has_run(task)), None) if binds else None
+        return [task for task in finished if task is not primary or task.node_id not in snapshot.nodes]
+    keep = history_limit(snapshot)
+    revision = snapshot.revisions.get(service.revision_id)
+    if revision is not None:
+        keep = max(keep, revision.spec.task.restart.max_attempts)  # the restart policy counts these tasks
+    # Tasks of removed nodes hold their addresses until they leave the store, so remove all of them.
+    unconfirmed = [task for task in finished if not is_confirmed_stopped(task)]
+    unplaced = [task for task in finished if _is_noise(service, task)]
+    confirmed = [task for task in finished if is_confirmed_stopped(task) and not _is_noise(service, task)]
+    last_run = next((task for task in reversed(confirmed) if has_run(task)), None)
+    surplus = [task for task in confirmed[: max(0, len(confirmed) - keep)] if task is not last_run]
+    if surplus and may_be_database(service.spec):
+        last_ready = next((task for task in reversed(tasks) if was_ready(task, service.spec)), None)
+        last_writer = next((task for task in reversed(confirmed) if may_have_written(task)), None)
+        last_upgrade = next((task for task in reversed(tasks) if task.upgrade.HasField("snapshot_at")), None)
+        surplus = [task for task in surplus if task not in (last_ready, last_writer, last_upgrade)]
+    return unconfirmed + unplaced + surplus
+
+
+def _is_noise(service: Service, task: Task) -> bool:
+    """Whether a replaced task never reached a node, so that it would stay pending. Updates and runs still count it."""
+    return task.status.state < TASK_STATE_ASSIGNED and not task.run and service.update_status.state not in IN_PROGRESS
+
+
+def history_limit(snapshot: Snapshot) -> int:
+    limit = snapshot.cluster.spec.task_history_limit if snapshot.cluster is not None else 0
+    return limit or DEFAULT_HISTORY
+
+
+def _remove_service(
+    snapshot: Snapshot, service_id: str, service: Service | None, tasks: Iterable[Task]
+) -> list[Change]:
+    def stays(task: Task) -> bool:
+        return not may_forget(snapshot, task) and (task.desired_state >= TASK_STATE_REMOVE or bool(task.node_id))
+
+    def holds_up(task: Task) -> bool:
+        node = snapshot.nodes.get(task.node_id)
+        return stays(task) and (node is None or node.status.state != NODE_STATE_DOWN)
+
+    changes: list[Change] = []
+    for task in sorted(tasks, key=lambda task: (task.node_id, task.id)):  # by node, so that each gets one message
+        if not stays(task):
+            changes.append(Remove(kinds.TASK, task.id))
+        elif task.desired_state < TASK_STATE_REMOVE:
+            changes.append(SetDesiredState(task.id, TASK_STATE_REMOVE))
+    if not any(map(stays, snapshot.tasks.of_service(service_id))):
+        changes += [Remove(kinds.REVISION, revision.id) for revision in snapshot.revisions.of_service(service_id)]
+        if service_id in snapshot.table(kinds.SERVICE_LOGINS):
+            changes.append(Remove(kinds.SERVICE_LOGINS, service_id))
+    if service is not None and not any(map(holds_up, snapshot.tasks.of_service(service_id))):
+        changes.append(Remove(kinds.SERVICE, service_id))
+    return changes

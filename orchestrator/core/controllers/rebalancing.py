@@ -1,0 +1,261 @@
+"""Plans moves of tasks from crowded nodes to emptier ones, for example to new nodes.
+
+The load has several levels, as in the scheduler: the service's tasks in each branch of its placement preferences, then the
+service's tasks on the node, then all tasks on the node. A move must make the load more even at the first level that it
+changes. So each move lowers the sum of the squared loads at that level, and tasks can never move in circles.
+
+A move creates another task in the slot, with a fixed node. The slot's controller then replaces the old task. The new task
+starts first, unless the service's update order is explicitly stop-first.
+
+Only healthy tasks of replicated services move. The service must not be updating, and its tasks must not use volumes or host
+directories.
+
+The members of a quorum move only to get apart, one at a time (`separation`).
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from swarm.basics.clock import seconds_of
+from swarm.specs.networking.networks import partner_of
+from swarm.specs.storage.volumes import keeps_data
+from swarm.v1.types_pb2 import (
+    TASK_STATE_FAILED,
+    TASK_STATE_REJECTED,
+    UPDATE_STATE_COMPLETED,
+    UPDATE_STATE_ROLLBACK_COMPLETED,
+    UPDATE_STATE_UNSPECIFIED,
+    Node,
+    Service,
+    Task,
+)
+
+from orchestrator.core.controllers.disruption import serves
+from orchestrator.core.controllers.majority import needed_members, standings_of
+from orchestrator.core.controllers.modes import mode_of
+from orchestrator.core.controllers.separation import separations
+from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, Slot
+from orchestrator.core.queries.lookup import name_of_task
+from orchestrator.core.queries.quorums import is_member, peers_of
+from orchestrator.core.scheduler.filters import Demand, Refusals, whole_demand
+from orchestrator.core.scheduler.members import destination_of
+from orchestrator.core.scheduler.nodes import NodeTally, tally
+from orchestrator.core.scheduler.spread import BranchKey, branches_of
+from orchestrator.core.services.update_defaults import parallelism, to_set_parallelism
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import is_healthy, is_live
+
+FAILURE_WINDOW = 300.0  # seconds; no task moves to a node on which the service failed within this time
+_IDLE = (UPDATE_STATE_UNSPECIFIED, UPDATE_STATE_COMPLETED, UPDATE_STATE_ROLLBACK_COMPLETED)
+
+
+class Move(NamedTuple):
+    task: Task
+    node_id: str  # the new node
+    has_volumes: bool = False  # they move first, and take the task along
+
+
+@dataclass
+class Plan:
+    """Planned moves. The parallelism of each service's updates allows those in `begin` now; those in `later` must wait."""
+
+    begin: list[Move] = field(default_factory=list)
+    later: list[Move] = field(default_factory=list)
+    under_way: bool = False  # earlier replacements have not finished yet
+    holds: list[str] = field(default_factory=list)  # for each service whose moves wait for a task that does not serve
+
+
+def plan_moves(
+    snapshot: Snapshot, services: Iterable[Service], now: float, *, with_volumes: Collection[str] = ()
+) -> Plan:
+    """Plans moves until no further one would help. `now` is the wall-clock time.
+
+    `with_volumes`: the ids of the services whose slots may also move with their volumes, to get away from their peers."""
+    services = list(services)
+    tallies = {node.id: tally(snapshot, node) for node in snapshot.nodes}
+    for service in snapshot.services:
+        for _, tasks in snapshot.tasks.slots(service.id):
+            if len(tasks) <= 1:
+                continue
+            for task in [task for task in tasks if is_live(task)][:-1]:
+                _leave(tallies, task)  # count only its successor
+    plan = Plan()
+    movable = [found for service in services if (found := _Movable.of(snapshot, service, tallies, now)) is not None]
+    plan.under_way = any(found.under_way for found in movable)
+    for own in (True, False):  # first spread each service, which often spreads the total load too
+        moved = True
+        while moved:
+            moved = False
+            for found in movable:
+                move = found.best(own=own)
+                if move is not None:
+                    found.apply(move)
+                    (plan.begin if found.room > 0 else plan.later).append(move)
+                    found.room -= 1
+                    moved = True
+    waiting = {move.task.service_id for move in plan.later} - {move.task.service_id for move in plan.begin}
+    plan.holds = [found.hold(snapshot) for found in movable if found.missing and found.service.id in waiting]
+    groups: dict[str, list[Service]] = {}
+    for service in services:
+        peers = peers_of(snapshot, service)
+        if peers and (is_member(snapshot, service) or service.id in with_volumes) and _is_idle(service):
+            groups.setdefault(peers[0].id, []).append(service)
+    for group in groups.values():
+        _separate(snapshot, group, with_volumes, plan, now)
+    return plan
+
+
+def _is_idle(service: Service) -> bool:
+    return not (service.removing or service.waiting) and service.update_status.state in _IDLE
+
+
+def _separate(
+    snapshot: Snapshot, group: Sequence[Service], with_volumes: Collection[str], plan: Plan, now: float
+) -> None:
+    """Adds the moves of some services that are peers."""
+    state = ServiceState(snapshot, group[0], snapshot.revisions[group[0].revision_id], now)
+    standings = standings_of(state)
+    members = [each.member for each in standings]
+    allowed = {each.id for each in group if each.id in with_volumes or not keeps_data(each.spec.task)}
+    is_moving = any(each.is_healthy and destination_of(snapshot, each) != each.node_id for each in members)
+    plan.under_way |= is_moving
+    movable = [each for each in members if each.service.id in allowed]
+    for number, found in enumerate(separations(snapshot, members, movable, now)):
+        needed = needed_members(standings, [found.member.id])
+        may_begin = not (number or is_moving or needed)
+        (plan.begin if may_begin else plan.later).append(Move(found.task, found.node_id, found.has_volumes))
+        if not number and (missing := [each.member.name for each in needed if not each.is_changing]):
+            plan.holds.append(f"{found.member.name} does not move while {missing[0]} does not serve; repair that first")
+
+
+def _leave(tallies: dict[str, NodeTally], task: Task) -> None:
+    found = tallies.get(task.node_id)
+    if found is not None:
+        found.tasks -= 1
+        found.by_service[task.service_id] = found.by_service.get(task.service_id, 0) - 1
+
+
+@dataclass
+class _Movable:
+    """A service whose tasks may move, and the nodes that may run them."""
+
+    service: Service
+    demand: Demand
+    preferences: Sequence[str]
+    tallies: dict[str, NodeTally]
+    targets: list[NodeTally]
+    tasks: dict[str, list[Task]]  # the movable tasks by node
+    under_way: int
+    room: int  # how many moves may still begin now
+    missing: list[Task]  # the newest task of each slot that does not serve
+
+    @classmethod
+    def of(cls, snapshot: Snapshot, service: Service, tallies: dict[str, NodeTally], now: float) -> _Movable | None:
+        revision = snapshot.revisions.get(service.revision_id)
+        if revision is None or not _is_idle(service) or is_member(snapshot, service) or not mode_of(service).may_move:
+            return None
+        state = ServiceState(snapshot, service, revision, now)
+        spec = state.whole_spec
+        if keeps_data(spec) or partner_of(spec):
+            return None
+        slots = [slot for slot in state.slots() if slot.current]
+        if any(state.is_dirty(slot.newest) for slot in slots):
+            return None
+        demand = whole_demand(snapshot, service.id, spec)
+        failed = _failures(snapshot, service, now)
+        by_node: dict[str, list[Task]] = {}
+        for slot in slots:
+            if _may_move(state, slot):
+                by_node.setdefault(slot.newest.node_id, []).append(slot.newest)
+        unsettled = sum(not _may_move(state, slot) for slot in slots)
+        return cls(
+            service,
+            demand,
+            spec.placement.spread,
+            tallies,
+            [
+                found
+                for node_id, found in sorted(tallies.items())
+                if not failed[node_id] and demand.static_refusal(found.node, Refusals()) is None
+            ],
+            by_node,
+            sum(bool(slot.older) for slot in slots),
+            parallelism(service.spec.update, len(slots)) - unsettled,
+            [slot.newest for slot in slots if not any(serves(state, task) for task in slot.current)],
+        )
+
+    def hold(self, snapshot: Snapshot) -> str:
+        name = self.service.spec.name
+        command = to_set_parallelism(snapshot, self.service, len(self.missing) + 1)
+        return f"no task of {name} moves while {name_of_task(self.missing[0])} does not serve; repair it, or: {command}"
+
+    def best(self, *, own: bool) -> Move | None:
+        """The move that improves the balance most, or None. If `own` is set, only moves that spread this service count."""
+        branches = self._branches()
+        even = (0,) * (len(self.preferences) + 2)
+        found: tuple[tuple[int, ...], str, str] | None = None
+        for source, tasks in self.tasks.items():
+            for target in self.targets:
+                if not tasks or target.node.id == source or self._dislikes(target):
+                    continue
+                change = self._change(branches, self.tallies[source], target)
+                helps = change[:-1] < even[:-1] if own else change < even
+                better = helps and (found is None or (change, source, target.node.id) < found)
+                if better and self.demand.dynamic_refusal(target, tasks[-1], Refusals()) is None:
+                    found = change, source, target.node.id
+        return None if found is None else Move(self.tasks[found[1]][-1], found[2])
+
+    def _dislikes(self, target: NodeTally) -> bool:
+        return bool(target.conflicts(self.service.spec.name, self.demand.avoid, preferred=True))
+
+    def apply(self, move: Move) -> None:
+        self.tasks[move.task.node_id].remove(move.task)
+        _leave(self.tallies, move.task)
+        self.tallies[move.node_id].take(move.task, self.demand.resources, self.demand.avoid)
+
+    def _branches(self) -> Counter[BranchKey]:
+        """The number of the service's tasks in each branch of the placement preferences."""
+        counts: Counter[BranchKey] = Counter()
+        if self.preferences:
+            for found in self.tallies.values():
+                for branch in self._path(found.node):
+                    counts[branch] += found.by_service.get(self.service.id, 0)
+        return counts
+
+    def _path(self, node: Node) -> list[BranchKey]:
+        return branches_of(node, self.preferences)
+
+    def _change(self, branches: Counter[BranchKey], source: NodeTally, target: NodeTally) -> tuple[int, ...]:
+        """Half the change of the sum of squares at each level. Negative values mean a more even load."""
+        change = [
+            0 if left == entered else branches[entered] + 1 - branches[left]
+            for left, entered in zip(self._path(source.node), self._path(target.node), strict=True)
+        ]
+        id_ = self.service.id
+        change.append(target.by_service.get(id_, 0) + 1 - source.by_service.get(id_, 0))
+        change.append(target.tasks + 1 - source.tasks)
+        return tuple(change)
+
+
+def _may_move(state: ServiceState, slot: Slot) -> bool:
+    newest = slot.newest
+    if slot.older or slot.leaving or not newest.node_id or not is_healthy(newest):
+        return False
+    settled_at = seconds_of(newest.status.recorded_at) + seconds_of(state.service.spec.update.delay)
+    return settled_at <= state.now and state.node_condition(newest) is NodeCondition.OK
+
+
+def _failures(snapshot: Snapshot, service: Service, now: float) -> Counter[str]:
+    """How often tasks of the service failed recently, by node. Failures from before a node's last change do not count."""
+    return Counter(
+        task.node_id
+        for task in snapshot.tasks.of_service(service.id)
+        if task.status.state in (TASK_STATE_FAILED, TASK_STATE_REJECTED)
+        and seconds_of(task.status.recorded_at) > now - FAILURE_WINDOW
+        and (node := snapshot.nodes.get(task.node_id)) is not None
+        and seconds_of(task.meta.created_at) >= seconds_of(node.meta.updated_at)
+    )

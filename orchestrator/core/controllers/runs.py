@@ -1,0 +1,199 @@
+"""Starts the runs of a job and records when they have finished.
+
+One transaction writes a new run into its service, creates the run's first tasks, and records up to which time the schedule
+has been handled. So no planned run starts twice, even if the leader changes or the managers' clocks differ. If a
+clock was ahead, that time goes back, and `planned_times` keeps the runs from starting again.
+
+A planned run starts at its time or as soon as possible after it, at most `catch_up` late. The concurrency policy decides what
+happens if an earlier run has not ended:
+
+* forbid: the new run waits until the earlier one has ended.
+* allow: the runs run concurrently.
+* replace: the new run stops the earlier ones. If several runs are late, only the latest starts.
+
+A run that exceeds the job's timeout gets no new tasks. It ends when its tasks have stopped, so runs do not overlap.
+
+The desired state of a job's tasks is RUNNING, not COMPLETE as in Docker. So agents need no special case for jobs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from swarm.basics.clock import seconds_of, timestamp
+from swarm.specs.scheduling.schedules import catch_up_of
+from swarm.v1.types_pb2 import (
+    CONCURRENCY_POLICY_ALLOW,
+    CONCURRENCY_POLICY_REPLACE,
+    NODE_STATE_DOWN,
+    TASK_STATE_ASSIGNED,
+    UPDATE_STATE_ROLLBACK_STARTED,
+    JobRun,
+    Service,
+    ServiceRevision,
+    Task,
+)
+
+from orchestrator.core.controllers.planned_times import next_planned, note_run
+from orchestrator.core.controllers.service_view import ServiceState
+from orchestrator.core.queries.update_status import end_rollback
+from orchestrator.core.services import revisions
+from orchestrator.core.store import Snapshot, copy_of, earliest, features
+from orchestrator.core.store.states import is_ended
+
+MAX_CONCURRENT_RUNS = 20  # keeps a job that never ends from filling the cluster
+
+
+class Runs(NamedTuple):
+    """A job's service with updated runs, and when to look at it again."""
+
+    service: Service
+    wake_at: float | None = None
+
+
+def last_run(service: Service) -> JobRun | None:
+    return service.runs[-1] if service.runs else None
+
+
+def is_scheduled(service: Service) -> bool:
+    return bool(service.spec.schedule.cron)
+
+
+def running_task(snapshot: Snapshot, service: Service) -> Task | None:
+    """A task that a node runs for a job without a schedule, such as a migration. It may be stopping."""
+    if not service.runs or is_scheduled(service) or service.spec.task.HasField("one_off"):
+        return None
+    for task in snapshot.tasks.of_service(service.id):
+        node = snapshot.nodes.get(task.node_id)
+        is_up = node is not None and node.status.state != NODE_STATE_DOWN
+        if is_up and task.status.state >= TASK_STATE_ASSIGNED and not is_ended(task):
+            return task
+    return None
+
+
+def open_runs(service: Service) -> list[JobRun]:
+    """The runs that may get new tasks.
+
+    The last run of a job without a schedule stays open. It continues if the job gets more replicas or the swarm more nodes."""
+    last = 0 if is_scheduled(service) or not service.runs or service.runs[-1].skipped else service.runs[-1].number
+    return [run for run in service.runs if not run.replaced and (run.number == last or not run.HasField("ended_at"))]
+
+
+def is_run_requested(state: ServiceState) -> bool:
+    """Whether a user requested a run that has not started yet.
+
+    Users do this by creating or changing a job. For a scheduled job they use `--force`."""
+    last = last_run(state.service)
+    if is_scheduled(state.service):
+        ran = state.snapshot.revisions.get(last.revision_id) if last is not None else None
+        return state.service.spec.task.force_update != (ran.spec.task.force_update if ran is not None else 0)
+    return last is None or state.spec_is_old(last.revision_id)
+
+
+def skip_run(snapshot: Snapshot, service: Service, now: float) -> None:
+    """Changes a job so that its spec counts as done. Its active runs stop."""
+    ran = _last_revision(snapshot, service)
+    if not is_scheduled(service) and (ran is None or ran.spec.task != service.spec.task):
+        _start(now, service, None, replaces=True)
+        service.runs[-1].skipped = True
+        service.runs[-1].ended_at.CopyFrom(timestamp(now))
+
+
+def is_skipped(snapshot: Snapshot, service: Service) -> bool:
+    """Whether the job's current spec needs no run. A new version of a secret starts none, so it changes nothing here."""
+    ran = _last_revision(snapshot, service)
+    return (
+        ran is not None and service.runs[-1].skipped and not revisions.replaces(ServiceRevision(spec=service.spec), ran)
+    )
+
+
+def _last_revision(snapshot: Snapshot, service: Service) -> ServiceRevision | None:
+    return snapshot.revisions.get(service.runs[-1].revision_id) if service.runs else None
+
+
+def bring_up_to_date(state: ServiceState, ended: Mapping[int, bool], keep: int) -> Runs:
+    """Marks the `ended` runs and starts at most one new run. The next round starts further ones.
+
+    `ended` contains the numbers of the open runs whose tasks are done, and whether all of them completed. `keep` is the number
+    of ended runs to remember."""
+    service = copy_of(state.service)
+    for run in open_runs(service):
+        if run.number not in ended:
+            if run.HasField("ended_at") and seconds_of(service.spec.job_timeout):
+                run.started_at.CopyFrom(timestamp(state.now))  # further replicas or nodes get the whole time
+            run.ClearField("ended_at")
+            run.ClearField("failed")
+            if (deadline := _deadline(service, run)) is not None and deadline <= state.now:
+                run.timed_out = True
+            continue
+        run.failed = not ended[run.number]
+        if not run.HasField("ended_at"):
+            run.ended_at.CopyFrom(timestamp(state.now))
+    wake_at = None
+    if is_run_requested(state):
+        _start(state.now, service, None, replaces=service.spec.schedule.concurrency != CONCURRENCY_POLICY_ALLOW)
+    elif is_scheduled(service):
+        wake_at = _follow_schedule(state, service)
+    if service.update_status.state == UPDATE_STATE_ROLLBACK_STARTED:  # no running task changes
+        end_rollback(state.snapshot, service, state.now)
+    over = [run for run in service.runs if run.HasField("ended_at") and run.number != service.runs[-1].number]
+    for run in over[: max(0, len(over) + 1 - keep)]:
+        service.runs.remove(run)
+    return Runs(service, earliest([wake_at, *(_deadline(service, run) for run in service.runs)]))
+
+
+def _deadline(service: Service, run: JobRun) -> float | None:
+    timeout = seconds_of(service.spec.job_timeout)
+    return seconds_of(run.started_at) + timeout if timeout and not (run.timed_out or run.HasField("ended_at")) else None
+
+
+def has_timed_out(state: ServiceState) -> bool:
+    """Whether the timeout has failed the run that users requested last."""
+    last = last_run(state.service)
+    return last is not None and last.timed_out and last.failed and not is_run_requested(state)
+
+
+def _start(now: float, service: Service, planned: float | None, *, replaces: bool) -> None:
+    last = last_run(service)
+    if replaces:
+        for run in service.runs:
+            if not run.HasField("ended_at"):
+                run.ended_at.CopyFrom(timestamp(now))
+                run.replaced = True
+    service.runs.append(
+        JobRun(
+            number=last.number + 1 if last is not None else 1,
+            revision_id=service.revision_id,
+            planned_at=timestamp(planned) if planned is not None else None,
+            started_at=timestamp(now),
+        )
+    )
+
+
+def _follow_schedule(state: ServiceState, service: Service) -> float | None:
+    """Starts the next planned run if it is due. Otherwise returns its time, or None if an event will start it."""
+    schedule, status, now = service.spec.schedule, service.schedule_status, state.now
+    if (status.cron, status.time_zone) != (schedule.cron, schedule.time_zone):
+        status.cron, status.time_zone = schedule.cron, schedule.time_zone
+        status.decided_until.CopyFrom(timestamp(max(now, seconds_of(status.decided_until))))
+        status.ClearField("ran")
+    planned = next_planned(service, seconds_of(status.decided_until))
+    too_old = now - catch_up_of(schedule)
+    if planned is not None and planned < too_old:
+        status.missed.CopyFrom(timestamp(planned))
+        status.decided_until.CopyFrom(timestamp(too_old))
+        planned = next_planned(service, too_old)
+    if planned is None or planned > now:
+        return planned
+    active = sum(not run.HasField("ended_at") for run in service.runs)
+    replaces = schedule.concurrency == CONCURRENCY_POLICY_REPLACE
+    if not replaces and active >= (MAX_CONCURRENT_RUNS if schedule.concurrency == CONCURRENCY_POLICY_ALLOW else 1):
+        return None  # the end of a run leads to the next round
+    while replaces and (later := next_planned(service, planned)) is not None and later <= now:
+        planned = later
+    status.decided_until.CopyFrom(timestamp(planned))
+    if features.level_of(state.snapshot.cluster) >= features.CORRECTED_TIMES:
+        note_run(service, planned)
+    _start(state.now, service, planned, replaces=replaces)
+    return None

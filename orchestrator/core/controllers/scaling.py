@@ -1,0 +1,158 @@
+"""Chooses the number of replicas of a service that autoscales. Pure. `manager.autoscaler` measures and stores.
+
+Each look gives a *wish*: the load of all tasks divided by the target for one. A wish within 10 % of the current count is that
+count. The service grows to the lower of the last two wishes, so one spike adds nothing. It shrinks to the highest wish of five
+minutes, so it does not swing. If figures are missing, the wish is at least the current count.
+
+Wishes are not stored. A new leader begins with the current count, so it waits five minutes before it shrinks a service.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from swarm.basics.clock import seconds_of
+from swarm.basics.names import STACK_LABEL
+from swarm.specs.scheduling.modes import current_replicas, is_autoscaled, most_replicas
+from swarm.specs.storage.volumes import keeps_data
+from swarm.v1.types_pb2 import Service, Task
+
+from orchestrator.core.queries.pods import pod_of_task, pods_of, possible_pods, sidecars_of
+from orchestrator.core.queries.update_status import IN_PROGRESS, is_paused
+from orchestrator.core.scheduler.avoidance import would_fit_without
+from orchestrator.core.store import Change, Snapshot, Update, copy_of
+from orchestrator.core.store.states import is_ended, is_serving, is_unplaceable, is_wanted
+from orchestrator.stacks.states import has_outcome
+
+INTERVAL = 10.0  # seconds between two looks
+REQUEST_WINDOW = 30.0  # seconds; proxies count in steps of five
+TOLERANCE = 0.1
+CALM = 300.0  # seconds in which no wish may be higher, before a service shrinks
+WARM_UP = 30.0  # seconds; many programs use much CPU time when they start
+
+
+@dataclass(frozen=True)
+class Load:
+    """What was measured, by task id. A task without an entry has no figure."""
+
+    cpus: Mapping[str, float] = field(default_factory=dict)
+    requests: Mapping[str, float] = field(default_factory=dict)  # a second; also of tasks that have stopped
+    has_all_requests: bool = False  # every proxy has answered for the whole window
+
+
+class Wish(NamedTuple):
+    at: float  # monotonic time
+    replicas: int
+    reason: str = ""
+
+
+def may_scale(snapshot: Snapshot, service: Service) -> bool:
+    """Whether autoscaling may change the service now.
+
+    It waits for an update, which has its own pace, and whose extra tasks would distort the figures."""
+    if not is_autoscaled(service.spec) or service.removing or service.stopped:
+        return False
+    if service.id in possible_pods(snapshot) and not pods_of(snapshot):
+        return False  # its sidecars would not follow until all nodes are upgraded
+    return not any(_is_updating(each) or is_paused(each) for each in (service, *sidecars_of(snapshot, service.id)))
+
+
+def _is_updating(service: Service) -> bool:
+    return service.waiting or service.update_status.state in IN_PROGRESS
+
+
+def released_with(snapshot: Snapshot, service: Service) -> list[Service]:
+    """The services of the release or update that is in progress for its stack or pod. Empty if there is none."""
+    stack, pod = service.spec.labels.get(STACK_LABEL, ""), [service, *sidecars_of(snapshot, service.id)]
+    if not all(map(has_outcome, snapshot.releases.named(stack))):
+        return [each for each in snapshot.services if each.spec.labels.get(STACK_LABEL) == stack]
+    return pod if any(map(_is_updating, pod)) else []
+
+
+def make_room(snapshot: Snapshot, service: Service) -> list[Change]:
+    """Drops the replicas that a release waits for in vain, or else one whose reservation it needs."""
+    if not _has_grown(service) or not (released := released_with(snapshot, service)):
+        return []
+    tasks = [each for each in snapshot.tasks.of_service(service.id) if not each.canary and not is_ended(each)]
+    wanted, changed = list(filter(is_wanted, tasks)), copy_of(service)
+    placed = {task.slot for task in wanted if not is_unplaceable(task)}
+    if any(task.slot not in placed for task in wanted):
+        drops_highest = service.spec.ordered or keeps_data(service.spec.task)
+        changed.scaling.replicas = max(placed, default=0) if drops_highest else len(placed)
+        changed.scaling.reason = "the other replicas fit no node, and an update would wait for them"
+    elif all(task.slot in placed for task in tasks) and any(
+        _is_in_the_way(snapshot, wanted, each) for each in released
+    ):
+        changed.scaling.replicas = current_replicas(service) - 1
+        changed.scaling.reason = "an update needs the reservation of a replica"
+    return [Update(changed)] if current_replicas(changed) < current_replicas(service) else []
+
+
+def _has_grown(service: Service) -> bool:
+    return current_replicas(service) > service.spec.mode.replicated.replicas
+
+
+def _is_in_the_way(snapshot: Snapshot, tasks: Sequence[Task], other: Service) -> bool:
+    """Whether a task of `other` lacks only the room that `tasks` have."""
+    places = {(task.node_id, task.revision_id) for task in tasks if task.node_id in snapshot.nodes}
+    for task in snapshot.tasks.of_service(other.id):
+        if not (is_wanted(task) and is_unplaceable(task)) or (task.opens_slot and _has_grown(other)):
+            continue
+        spec = (pod_of_task(snapshot, task) or other).spec.task
+        if any(would_fit_without(snapshot, task, spec, snapshot.nodes[node], revision) for node, revision in places):
+            return True
+    return False
+
+
+def measured_tasks(snapshot: Snapshot, service: Service) -> list[Task]:
+    return [task for task in snapshot.heard_tasks(service.id) if is_serving(task) and not task.canary]
+
+
+def wish_of(snapshot: Snapshot, service: Service, load: Load, now: float, at: float) -> Wish:
+    """The number of replicas that the load calls for, with the reason.
+
+    `now` is the wall-clock time, and `at` the monotonic one."""
+    current, wishes = current_replicas(service), []
+    for needed, is_complete, reason in _needs(snapshot, service, load, now):
+        replicas = current if abs(needed - current) <= TOLERANCE * current else math.ceil(round(needed, 6))
+        wishes.append(Wish(at, replicas if is_complete else max(replicas, current), reason))
+    return max(wishes, key=lambda wish: wish.replicas)
+
+
+def _needs(snapshot: Snapshot, service: Service, load: Load, now: float) -> Iterator[tuple[float, bool, str]]:
+    """Yields for each target how many tasks the load needs, whether all figures are there, and the reason in words."""
+    settings, tasks = service.spec.autoscale, measured_tasks(snapshot, service)
+    if target := settings.nano_cpus / 1e9:
+        known = [task for task in tasks if task.id in load.cpus]
+        warm = (task for task in known if now - seconds_of(task.status.recorded_at) >= WARM_UP)
+        highest = max([target, *(load.cpus[task.id] for task in warm)])
+        used = sum(min(load.cpus[task.id], highest) for task in known)
+        yield used / target, 0 < len(known) == len(tasks), f"{used:.2f} CPUs in use, at a target of {target:g} per task"
+    if settings.requests:
+        canaries = {task.id for task in snapshot.tasks.of_service(service.id) if task.canary}
+        rate = sum(each for id_, each in load.requests.items() if id_ not in canaries)
+        reason = f"{rate:.0f} requests a second, at a target of {settings.requests} per task"
+        yield rate / settings.requests, load.has_all_requests and bool(tasks and service.spec.routes), reason
+
+
+def remembered(service: Service, earlier: Sequence[Wish], wish: Wish) -> list[Wish]:
+    """The wishes that still count, the oldest first."""
+    recent = [each for each in earlier if wish.at - each.at <= CALM]
+    return [*(recent or [Wish(wish.at, current_replicas(service))]), wish]
+
+
+def rescale(service: Service, wishes: Sequence[Wish]) -> list[Change]:
+    """The change that sets the number of replicas from the wishes. Empty if the count stays."""
+    current = current_replicas(service)
+    chosen = min(reversed(wishes[-2:]), key=lambda wish: wish.replicas)
+    if chosen.replicas <= current:
+        chosen = max(reversed(wishes), key=lambda wish: wish.replicas)
+        if chosen.replicas >= current or not chosen.reason:
+            return []
+    changed = copy_of(service)
+    changed.scaling.replicas = min(chosen.replicas, most_replicas(service.spec))
+    changed.scaling.reason = chosen.reason
+    return [Update(changed)] if current_replicas(changed) != current else []

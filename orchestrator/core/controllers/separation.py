@@ -1,0 +1,84 @@
+"""Plans the moves that put the members of a quorum on different nodes, and in different zones. Rebalancing begins them.
+
+Each move takes a healthy member to a node with fewer other members, or with as few in a zone that has fewer. So members never
+move in circles. Unlike other tasks, members also move with their volumes, but only by a command.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from swarm.specs.networking.networks import partner_of
+from swarm.specs.scheduling.modes import current_replicas
+from swarm.specs.storage.volumes import keeps_data
+from swarm.specs.templates import is_for_slot
+from swarm.v1.types_pb2 import Node, Task
+
+from orchestrator.core.controllers.modes import mode_of
+from orchestrator.core.controllers.volumes.copies import can_receive
+from orchestrator.core.queries.quorums import Member
+from orchestrator.core.scheduler.filters import Refusals, whole_demand
+from orchestrator.core.scheduler.members import Crowds, destination_of
+from orchestrator.core.scheduler.nodes import tally
+from orchestrator.core.scheduler.spread import avoided_nodes
+from orchestrator.core.scheduler.volumes.companions import linked_services
+from orchestrator.core.scheduler.volumes.primaries import local_volumes
+from orchestrator.core.store import Snapshot
+
+
+class Separation(NamedTuple):
+    member: Member
+    task: Task
+    node_id: str  # the new node
+    has_volumes: bool
+
+
+def separations(
+    snapshot: Snapshot, members: Sequence[Member], movable: Sequence[Member], now: float
+) -> Iterator[Separation]:
+    """The moves in their order. Each of the `movable` members has at most one. `now` is the wall-clock time."""
+    places = {each.id: destination_of(snapshot, each) for each in members}
+    peers = {each.service.id for each in members}
+    left = [each for each in movable if each.node_id == places[each.id] and _can_move(snapshot, each, peers)]
+    while True:
+        options = []
+        for number, member in enumerate(left):
+            crowds = Crowds(snapshot, places, [member.id])
+            here = crowds.at(snapshot.nodes[member.node_id])
+            failing = avoided_nodes(snapshot, snapshot.revisions[member.service.revision_id], now)
+            for node in snapshot.nodes:
+                if crowds.at(node) < here and node.id not in failing and _fits(snapshot, member, node):
+                    gain = tuple(new - old for new, old in zip(crowds.at(node), here, strict=True))
+                    options.append((gain, tally(snapshot, node).tasks, node.id, -number))
+        if not options:
+            return
+        _, _, node_id, number = min(options)
+        member = left.pop(-number)
+        places[member.id] = node_id
+        assert member.serving is not None
+        yield Separation(member, member.serving, node_id, bool(_volumes(snapshot, member)))
+
+
+def _volumes(snapshot: Snapshot, member: Member) -> list[str]:
+    return list(local_volumes(snapshot, member.service.spec.task, with_fresh=False))
+
+
+def _can_move(snapshot: Snapshot, member: Member, peers: set[str]) -> bool:
+    """Whether the member can move to another node.
+
+    It cannot if its data is only in directories of the host, or if it would take other members along."""
+    service, volumes = member.service, _volumes(snapshot, member)
+    if not member.is_healthy or not mode_of(service).may_move or partner_of(service.spec.task):
+        return False
+    if not volumes:
+        return not keeps_data(service.spec.task) or all(each.read_only for each in service.spec.task.container.mounts)
+    is_shared = current_replicas(service) > 1 and not all(map(is_for_slot, volumes))
+    return not is_shared and len(peers.intersection(each.id for each in linked_services(snapshot, service))) <= 1
+
+
+def _fits(snapshot: Snapshot, member: Member, node: Node) -> bool:
+    demand, task = whole_demand(snapshot, member.service.id, member.service.spec.task), member.serving or Task()
+    if not can_receive(node) or demand.static_refusal(node, Refusals()):
+        return False
+    return demand.dynamic_refusal(tally(snapshot, node), task, Refusals()) is None

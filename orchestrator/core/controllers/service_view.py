@@ -1,0 +1,368 @@
+"""One service and its slots in one snapshot, as the service controllers see them.
+
+A task is *current* while its desired state is READY or RUNNING, even if it has exited and is not replaced yet. If a slot has
+two current tasks, the newest will replace the older one. A task is *leaving* from the time when it is marked for shutdown
+until it has stopped.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable, Collection, Iterable, Sequence
+from dataclasses import dataclass, field
+from functools import cached_property
+
+from swarm.basics.clock import timestamp
+from swarm.rules.task_causes import is_out_of_service
+from swarm.specs.networking.ports import port_key
+from swarm.specs.scheduling.constraints import Constraint
+from swarm.specs.scheduling.modes import MAX_REPLICAS
+from swarm.specs.templates import in_slot
+from swarm.v1.types_pb2 import (
+    AVAILABILITY_DRAIN,
+    NODE_STATE_DOWN,
+    TASK_STATE_ASSIGNED,
+    TASK_STATE_NEW,
+    TASK_STATE_PENDING,
+    TASK_STATE_RUNNING,
+    TASK_STATE_SHUTDOWN,
+    UPDATE_STATE_ROLLBACK_STARTED,
+    PortConfig,
+    RestartPolicy,
+    Service,
+    ServiceRevision,
+    Task,
+    TaskLease,
+    TaskSpec,
+    TaskState,
+    TaskStatus,
+    UpdateOrder,
+)
+
+from orchestrator.core.controllers.expectations import Expectations
+from orchestrator.core.controllers.losses import ReplacementBudget
+from orchestrator.core.queries.pods import is_held, listed_sidecars, next_sidecars, sidecars_of, whole_pod
+from orchestrator.core.queries.singletons import first_lease, may_hold_lease
+from orchestrator.core.queries.task_networks import is_ingress, needs_ingress
+from orchestrator.core.scheduler.filters import whole_demand
+from orchestrator.core.scheduler.volumes.contents import conflict_on
+from orchestrator.core.scheduler.volumes.placement import has_slot_volumes, stops_service, volumes_with_primary
+from orchestrator.core.scheduler.volumes.primaries import local_volumes
+from orchestrator.core.services.revisions import meets, only_constrains, replaces
+from orchestrator.core.services.update_defaults import default_order
+from orchestrator.core.services.upgrades import with_data_settings
+from orchestrator.core.services.watching import watched_until
+from orchestrator.core.store import Change, Create, SetDesiredState, Snapshot, copy_of
+from orchestrator.core.store.states import is_confirmed_stopped, is_ended, is_wanted
+from orchestrator.core.store.task_table import SlotKey, slot_key
+
+
+class NodeCondition(enum.Enum):
+    """The condition of a task's node."""
+
+    OK = enum.auto()  # also if the task has no node yet
+    DRAINING = enum.auto()  # the node is drained, or its host is shutting down
+    LOST = enum.auto()  # the node is down; the task may still run there
+    GONE = enum.auto()  # the node was removed from the swarm
+    DATA_MOVING = enum.auto()  # the tasks have to stop: a volume leaves the node, or has newer contents elsewhere
+
+
+@dataclass
+class Slot:
+    """One slot of a service with its tasks, oldest first."""
+
+    key: SlotKey
+    tasks: tuple[Task, ...]
+    current: list[Task] = field(default_factory=list)
+    leaving: list[Task] = field(default_factory=list)
+
+    @property
+    def newest(self) -> Task:
+        return self.current[-1]
+
+    @property
+    def older(self) -> list[Task]:
+        return self.current[:-1]
+
+    @property
+    def is_canary(self) -> bool:
+        return bool(self.current) and self.current[-1].canary
+
+
+@dataclass
+class ServiceState:
+    """One service in one snapshot, with queries about its tasks."""
+
+    snapshot: Snapshot
+    service: Service
+    revision: ServiceRevision
+    now: float  # wall clock
+    is_canary: bool = field(default=False, kw_only=True)  # see `canaries.canary_state`
+    stopping: set[SlotKey] = field(default_factory=set, init=False)  # the members of a quorum that this round stops
+    _dirty: dict[str, bool] = field(default_factory=dict, init=False)
+    _constrained: dict[str, bool] = field(default_factory=dict, init=False)
+    _conditions: dict[tuple[str, int], NodeCondition] = field(default_factory=dict, init=False)
+
+    @cached_property
+    def default_order(self) -> UpdateOrder.ValueType:
+        return default_order(self.snapshot, self.service)
+
+    @cached_property
+    def first_lease(self) -> TaskLease.ValueType:
+        """The state of a new task's lease. It is unspecified unless the service is a singleton."""
+        return first_lease(self.snapshot, self.service.spec)
+
+    @cached_property
+    def watched_until(self) -> float | None:
+        return watched_until(self.snapshot, self.service, self.now)
+
+    @cached_property
+    def sidecars(self) -> Sequence[Service]:
+        """The sidecar services. Empty unless this is the main service of a pod."""
+        return sidecars_of(self.snapshot, self.service.id)
+
+    @cached_property
+    def is_rolling_back(self) -> bool:
+        """Whether a rollback replaces the tasks: that of the service, or of one of its sidecars."""
+        return any(each.update_status.state == UPDATE_STATE_ROLLBACK_STARTED for each in (self.service, *self.sidecars))
+
+    @cached_property
+    def whole_spec(self) -> TaskSpec:
+        """The task spec, with the volumes and constraints of the sidecars."""
+        return whole_pod(self.revision, (self.snapshot.revisions[each.revision_id] for each in self.sidecars)).spec.task
+
+    @cached_property
+    def constraints(self) -> Sequence[Constraint]:
+        return whole_demand(self.snapshot, self.service.id, self.whole_spec).constraints
+
+    @cached_property
+    def _host_ports(self) -> list[PortConfig]:
+        return [port for port in self.service.spec.ports if not is_ingress(port)]
+
+    @cached_property
+    def _ingress_id(self) -> str:
+        """The id of the ingress network if the service's tasks need an address on it. Empty otherwise."""
+        ingress = self.snapshot.networks.ingress() if needs_ingress(self.service) else None
+        return "" if ingress is None else ingress.id
+
+    def slots(self, keys: Iterable[SlotKey] | None = None) -> list[Slot]:
+        """The slots that have tasks, sorted by key: all, or those with the given keys."""
+        found = [self._slot(key, tasks) for key, tasks in self.snapshot.tasks.slots(self.service.id, keys)]
+        found.sort(key=lambda slot: slot.key)
+        return found
+
+    def _slot(self, key: SlotKey, tasks: tuple[Task, ...]) -> Slot:
+        slot = Slot(key, tasks)
+        if len(tasks) == 1 and is_wanted(tasks[0]):
+            slot.current.append(tasks[0])  # the quick path for nearly all slots
+            return slot
+        for task in tasks:
+            if is_wanted(task):
+                slot.current.append(task)
+            elif not self.is_released(task):
+                slot.leaving.append(task)
+        return slot
+
+    @cached_property
+    def _has_slot_volumes(self) -> bool:
+        return has_slot_volumes(self.whole_spec)
+
+    def _moving(self, slot: int) -> dict[str, bool]:
+        """The nodes that volumes of the slot will leave, each with whether the tasks there have to stop now."""
+        spec = self.whole_spec
+        if not spec.container.mounts:
+            return {}
+        primaries = [volume.home for volume in volumes_with_primary(self.snapshot, spec, self.service.spec.name, slot)]
+        leaving = {primary.node_id: False for primary in primaries if primary.next_node_id}
+        return leaving | {primary.node_id: True for primary in primaries if stops_service(primary, self.service.id)}
+
+    def node_condition(self, task: Task) -> NodeCondition:
+        key = task.node_id, task.slot if self._has_slot_volumes else 0
+        found = self._conditions.get(key)
+        if found is None:
+            found = self._conditions[key] = self._condition_of(*key)
+        if task.status.state < TASK_STATE_ASSIGNED:  # it holds no data yet, and the scheduler checks its volumes
+            waits_for_boot = found is NodeCondition.DRAINING and self.is_shutting_down(task)
+            return NodeCondition.OK if found is NodeCondition.DATA_MOVING or waits_for_boot else found
+        return (
+            NodeCondition.DATA_MOVING
+            if found in (NodeCondition.OK, NodeCondition.DRAINING) and self._is_outdated(task)
+            else found
+        )
+
+    def is_shutting_down(self, task: Task) -> bool:
+        """Whether the host of the task's node is shutting down. The node must exist."""
+        return self.snapshot.nodes[task.node_id].description.shutting_down
+
+    def must_stop(self, task: Task) -> bool:
+        """Whether a serving task is about to stop, whatever the rules of `disruption` say."""
+        is_taken = slot_key(task) in self.stopping
+        return is_taken or self.is_shutting_down(task) or self.node_condition(task) is NodeCondition.DATA_MOVING
+
+    def _is_outdated(self, task: Task) -> bool:
+        """Whether the task uses a volume that has newer or diverged contents elsewhere."""
+        revision = (
+            self.revision if task.revision_id == self.revision.id else self.snapshot.revisions.get(task.revision_id)
+        )
+        if revision is None or not revision.spec.task.container.mounts:
+            return False
+        for source in local_volumes(self.snapshot, revision.spec.task, with_fresh=False):
+            name = in_slot(source, task.service_name, task.slot)
+            conflict = conflict_on(self.snapshot, name, self.snapshot.nodes[task.node_id]) if task.node_id else None
+            if conflict is not None and conflict.chosen is not None and conflict.stops_tasks:
+                return True
+        return False
+
+    def _condition_of(self, node_id: str, slot: int) -> NodeCondition:
+        if not node_id:
+            return NodeCondition.OK
+        node = self.snapshot.nodes.get(node_id)
+        if node is None:
+            return NodeCondition.GONE
+        if node.status.state == NODE_STATE_DOWN:
+            return NodeCondition.LOST
+        moving = self._moving(slot)
+        if node.description.shutting_down and not moving.get(node_id):
+            return NodeCondition.DRAINING
+        if node_id in moving:  # on a drained node the tasks keep running until their volume has a copy elsewhere
+            return NodeCondition.DATA_MOVING if moving[node_id] else NodeCondition.OK
+        return NodeCondition.DRAINING if node.spec.availability == AVAILABILITY_DRAIN else NodeCondition.OK
+
+    def is_released(self, task: Task) -> bool:
+        """Whether a successor may start, because the task has stopped or its node is lost."""
+        if task.lease:
+            return not may_hold_lease(task)
+        if is_confirmed_stopped(task) or is_ended(task):
+            return True
+        condition = self.node_condition(task)
+        if condition is NodeCondition.LOST and is_out_of_service(self.snapshot.nodes[task.node_id]):
+            return not self.writes_to_shared_storage  # the task still reaches that, and no lease stops it
+        return condition in (NodeCondition.LOST, NodeCondition.GONE)
+
+    @cached_property
+    def writes_to_shared_storage(self) -> bool:
+        """Whether the tasks write to storage other than a local volume.
+
+        A directory of the host counts too, because it may be on a file server."""
+        local, mounts = set(local_volumes(self.snapshot, self.whole_spec)), self.whole_spec.container.mounts
+        return any(mount.source and not mount.read_only and mount.source not in local for mount in mounts)
+
+    def policy_of(self, task: Task) -> RestartPolicy:
+        """The restart policy of the task's own revision."""
+        return (self.snapshot.revisions.get(task.revision_id) or self.revision).spec.task.restart
+
+    def spec_is_old(self, revision_id: str) -> bool:
+        """Whether the tasks of a revision must be replaced by tasks of the service's current revision."""
+        if revision_id == self.revision.id:
+            return False
+        known = self._dirty.get(revision_id)
+        if known is None:
+            other = self.snapshot.revisions.get(revision_id)
+            known = self._dirty[revision_id] = other is None or replaces(self.revision, other)
+        return known
+
+    def has_old_spec(self, task: Task) -> bool:
+        """Like `spec_is_old`, but new constraints do not count if the task's node meets them."""
+        if not self.spec_is_old(task.revision_id):
+            return False
+        if task.status.state < TASK_STATE_ASSIGNED or task.canary or task.partner_id:
+            return True
+        if task.revision_id not in self._constrained:
+            old = self.snapshot.revisions.get(task.revision_id)
+            self._constrained[task.revision_id] = old is not None and only_constrains(self.snapshot, self.revision, old)
+        node = self.snapshot.nodes.get(task.node_id)
+        return not (self._constrained[task.revision_id] and meets(node, self.revision.spec.task))
+
+    def is_dirty(self, task: Task) -> bool:
+        """Whether the task must be replaced by one of the current revision."""
+        return (
+            self.has_old_spec(task)
+            or self.has_old_label(task)
+            or self._ports_moved(task)
+            or bool(self.old_sidecars(task))
+        )
+
+    def has_old_label(self, task: Task) -> bool:
+        """Whether the service has become a singleton since the task was created, or the reverse. A job's task continues."""
+        return bool(task.lease) != bool(self.first_lease) and not task.run
+
+    def old_sidecars(self, task: Task) -> list[str]:
+        """The ids of the sidecar services that have an old spec in the task's pod."""
+        if not task.sidecars:
+            return []
+        listed, revisions = listed_sidecars(self.snapshot, task), self.snapshot.revisions
+        changed = (each for each in self.sidecars if each.id in listed and listed[each.id].id != each.revision_id)
+        return [
+            each.id for each in changed if not is_held(each) and replaces(revisions[each.revision_id], listed[each.id])
+        ]
+
+    def _ports_moved(self, task: Task) -> bool:
+        """Whether ports or routes changed so that this task has the wrong host ports or no ingress address."""
+        wanted, has_ports = self._host_ports, task.host_ports
+        if not (wanted or has_ports or self._ingress_id) or task.status.state < TASK_STATE_PENDING:
+            return False
+        if len(wanted) != len(has_ports):
+            return True
+        for want, has in zip(wanted, has_ports, strict=True):
+            same_number = want.published_port in (0, has.published_port)
+            same_place = same_number and want.host_ip == has.host_ip
+            if not same_place or want.target_port != has.target_port or port_key(want)[0] != port_key(has)[0]:
+                return True
+        return bool(self._ingress_id) and all(at.network_id != self._ingress_id for at in task.attachments)
+
+
+@dataclass
+class ServiceView(ServiceState):
+    """A `ServiceState` with what a controller needs to create tasks."""
+
+    new_id: Callable[[], str]
+    budget: ReplacementBudget
+    keys: Collection[SlotKey] | None = None  # the slots that this round looks at; None means all
+    idle: Collection[SlotKey] = ()  # the other slots that the service keeps; they only count (see `agenda`)
+    room: int = MAX_REPLICAS  # how many replicas this round may still add
+    first_awake: int = 1  # all slots with lower numbers are idle
+
+    def new_task(
+        self,
+        key: SlotKey,
+        *,
+        revision_id: str = "",
+        desired: TaskState.ValueType = TASK_STATE_RUNNING,
+        consecutive_failures: int = 0,
+        opens_slot: bool = False,
+    ) -> Create:
+        """Creates a task for a slot. The default is the current revision, with those of the sidecars. With `revision_id`,
+        it gets the sidecars that the slot had with that revision.
+
+        Set `opens_slot` if the service wants no other task in the slot, for example after `service start`."""
+        run, slot = key if isinstance(key, tuple) else (0, key)
+        task = copy_of(self._blank_task)
+        task.id, task.desired_state = self.new_id(), desired
+        task.run, task.opens_slot, task.consecutive_failures = run, opens_slot, consecutive_failures
+        if revision_id:
+            task.revision_id = revision_id
+        if isinstance(slot, int):
+            task.slot = slot
+        else:
+            task.node_id = slot
+        if self.sidecars:
+            earlier = () if opens_slot else reversed(self.snapshot.tasks.in_slot(self.service.id, key))
+            old = next((each for each in earlier if revision_id in ("", each.revision_id)), None)
+            task.sidecars[:] = next_sidecars(self.snapshot, self.service.id, old, is_update=not revision_id)
+        return Create(with_data_settings(self.snapshot, self.service, self._expectations.applied_to(task)))
+
+    @cached_property
+    def _expectations(self) -> Expectations:
+        return Expectations(self.snapshot, self.service)
+
+    @cached_property
+    def _blank_task(self) -> Task:
+        service, status = self.service, TaskStatus(state=TASK_STATE_NEW, at=timestamp(self.now))
+        task = Task(service_id=service.id, service_name=service.spec.name, revision_id=self.revision.id, status=status)
+        task.canary, task.lease = self.is_canary, self.first_lease
+        return task
+
+
+def stop(task: Task) -> Change:
+    """Marks a task for shutdown."""
+    return SetDesiredState(task.id, TASK_STATE_SHUTDOWN)

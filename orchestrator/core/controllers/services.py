@@ -1,0 +1,113 @@
+"""Reconciles one service: adds and removes slots, continues its update and canary, reconciles the other slots, and reaps."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from swarm.v1.types_pb2 import Service, Task
+
+from orchestrator.core.controllers.agenda import Agenda
+from orchestrator.core.controllers.canaries import reconcile_canary
+from orchestrator.core.controllers.dependencies import HOOK_POLL, follows_workloads, unmet_dependency
+from orchestrator.core.controllers.losses import ReplacementBudget
+from orchestrator.core.controllers.modes import mode_of
+from orchestrator.core.controllers.modes.stopped import shorten_grace, starts_at, with_stopped
+from orchestrator.core.controllers.one_offs import abandoned_at
+from orchestrator.core.controllers.pace import HandoverLimiter
+from orchestrator.core.controllers.pods.tasks import reconcile_sidecar, update_lists
+from orchestrator.core.controllers.pods.updates import update_statuses
+from orchestrator.core.controllers.reaper import reap_service
+from orchestrator.core.controllers.service_view import ServiceView, Slot
+from orchestrator.core.controllers.slots import reconcile_slot
+from orchestrator.core.controllers.updates import UpdateDecision, reconcile_update
+from orchestrator.core.queries.pods import main_of
+from orchestrator.core.store import Create, Decision, Snapshot, Update, copy_of, earliest
+
+
+def reconcile_service(
+    snapshot: Snapshot,
+    service_id: str,
+    now: float,
+    agenda: Agenda,
+    *,
+    new_id: Callable[[], str],
+    budget: ReplacementBudget,
+    room: int,
+) -> Decision:
+    """Decides the changes for one service, and when to look at it again. `now` is the wall-clock time.
+
+    A service that is being removed needs only `reap_service`."""
+    keys = agenda.take(snapshot, service_id)
+    service = snapshot.services[service_id]
+    revision = snapshot.revisions.get(service.revision_id)
+    reaped = reap_service(snapshot, service_id, keys)
+    if revision is None:
+        return reaped
+    if (remove_at := abandoned_at(snapshot, service)) is not None and remove_at <= now:
+        removed = copy_of(service)
+        removed.removing = True
+        return Decision((Update(removed),))
+    view = ServiceView(snapshot, service, revision, now, new_id, budget, keys, agenda.idle, room, agenda.first_awake())
+    decision = _reconcile(view, agenda)
+    return Decision(decision.changes + reaped.changes, earliest([decision.wake_at, remove_at]))
+
+
+def _has_waited(view: ServiceView, service: Service) -> bool:
+    return service.waiting and not service.stopped and unmet_dependency(view.snapshot, service, view.now) is None
+
+
+def _reconcile(view: ServiceView, agenda: Agenda) -> Decision:
+    service, slots = view.service, view.slots(view.keys)
+    if (at := starts_at(service)) is not None and at <= view.now:
+        return Decision((Update(with_stopped(service, False)),))
+    if _has_waited(view, service):
+        released = copy_of(service)
+        released.waiting = False
+        return Decision((Update(released),))  # the next round deploys the service
+    if shortened := shorten_grace(view, slots):
+        agenda.reopen(slots)
+        return Decision(tuple(shortened))
+    return _reconcile_pod(view, slots, agenda)
+
+
+def _reconcile_pod(view: ServiceView, slots: list[Slot], agenda: Agenda) -> Decision:
+    if (main := main_of(view.snapshot, view.service.id)) is not None:
+        return reconcile_sidecar(view, main)
+    if any(_has_waited(view, sidecar) for sidecar in view.sidecars):
+        return Decision()  # this round releases the sidecar, and the next one deploys the whole pod
+    if corrections := (*update_lists(view, slots), *update_statuses(view, slots)):
+        agenda.reopen(slots)
+        return Decision(corrections)  # all else depends on them
+    return _reconcile_slots(view, slots, agenda)
+
+
+def _reconcile_slots(view: ServiceView, slots: list[Slot], agenda: Agenda) -> Decision:
+    service, mode = view.service, mode_of(view.service)
+    if service.waiting and not service.stopped:
+        replicas = [slot for slot in slots if slot.current and not slot.is_canary]
+        changes, stay, wake_at = mode.hold(view, replicas)
+        if follows_workloads(service):
+            wake_at = earliest([wake_at, view.now + HOOK_POLL])
+        update = UpdateDecision()
+    else:
+        changes, stay, wake_at = mode.arrange(view, slots)
+        # Skip the slots that the update changes: a slot gets at most one new task in each round.
+        update = reconcile_update(view, stay) if mode.updates_slots else UpdateDecision()
+    if update.has_failed:
+        return update  # no failed task may take over; the changed service gets a new round
+    opened = {each.object.slot for each in changes if isinstance(each, Create) and isinstance(each.object, Task)}
+    # A round may write the service only once.
+    is_written = any(isinstance(change, Update) for change in update.changes)
+    canary = Decision() if service.stopped or is_written else reconcile_canary(view, slots, opened)
+    changes += [*update.changes, *canary.changes]
+    wakes: list[float | None] = [wake_at, update.wake_at, canary.wake_at]
+    limiter = HandoverLimiter(view, stay)
+    for slot in stay:
+        if slot.key not in update.begun:
+            decision = reconcile_slot(view, slot, limiter)
+            changes += decision.changes
+            wakes.append(decision.wake_at)
+    wakes.append(limiter.disruptions.next_at())
+    if mode.skips_idle_slots:
+        agenda.put_back(view, slots, limiter)
+    return Decision(tuple(changes), earliest(wakes))

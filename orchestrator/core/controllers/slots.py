@@ -1,0 +1,350 @@
+"""Reconciles one slot: restarts and replaces its tasks.
+
+There are three ways to replace a task. The desired states of the slot's tasks show which one is under way, so a new leader
+can continue it.
+
+* *Prepared* (stop-first updates, drained nodes): the successor's desired state is READY. Its node prepares it while the old
+  task still serves. When it is ready and the `HandoverLimiter` allows it, the old task stops. Then the successor's desired
+  state becomes RUNNING. If the successor cannot be prepared, the old task keeps running, unless its node is drained
+  or its volume moves.
+* *Start-first*: the successor's desired state is RUNNING from the beginning. The old task stops when the successor has
+  outlived its monitor period. If no node has room for both, the scheduler makes the successor a prepared one.
+* *Immediate* (failed tasks, lost nodes): the old task is marked for shutdown. The successor's desired state is RUNNING,
+  or READY while another task of the slot is still stopping. `outages` has the exceptions for nodes that may return.
+
+In a full network, a successor can neither be prepared nor started first. The old task stops when the limiter allows it, and the
+successor gets its address.
+
+Start-first waits for the monitor period, unlike in Docker, so that a version that crashes after a second causes no outage.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+
+from swarm.basics.clock import seconds_of
+from swarm.rules.feature_levels import PODS
+from swarm.specs.containers.health import start_timeout
+from swarm.specs.scheduling.modes import is_job
+from swarm.v1.types_pb2 import (
+    TASK_STATE_ASSIGNED,
+    TASK_STATE_READY,
+    TASK_STATE_RUNNING,
+    TASK_STATE_STARTING,
+    UPDATE_ORDER_START_FIRST,
+    UPDATE_ORDER_STOP_FIRST,
+    UPDATE_STATE_PAUSED,
+    Task,
+    TaskState,
+    UpdateOrder,
+)
+
+from orchestrator.core.controllers.outages import (
+    dropped_at,
+    is_bound,
+    is_only_suspected,
+    outlasts_outage,
+    replaced_at,
+    serves_while_unfit,
+)
+from orchestrator.core.controllers.pace import HandoverLimiter, gets_verdict, outlived_at
+from orchestrator.core.controllers.pods.tasks import has_prepared_sidecars
+from orchestrator.core.controllers.service_view import NodeCondition, ServiceView, Slot, stop
+from orchestrator.core.queries.update_status import is_paused
+from orchestrator.core.services.restarts import backoff, exited_by_itself, failures_up_to, restart_at
+from orchestrator.core.services.update_defaults import config_of, must_stop_first
+from orchestrator.core.store import Change, Create, Decision, Remove, SetDesiredState, earliest, features, kinds
+from orchestrator.core.store.states import (
+    has_run,
+    is_ended,
+    is_healthy,
+    is_live,
+    is_serving,
+    is_unplaceable,
+    needs_old_address,
+)
+
+DRAIN_GRACE_PERIOD = 30.0  # seconds that a task on a drained node may keep serving while its successor is prepared
+
+
+_NOTHING = Decision()
+
+
+@dataclass
+class _Plan:
+    changes: list[Change] = field(default_factory=list)
+    wakes: list[float | None] = field(default_factory=list)
+
+    def decision(self) -> Decision:
+        return Decision(tuple(self.changes), earliest(self.wakes))
+
+
+def reconcile_slot(view: ServiceView, slot: Slot, limiter: HandoverLimiter) -> Decision:
+    """Restarts exited tasks, continues replacements, and replaces tasks on lost or drained nodes.
+
+    It does not begin updates: `reconcile_update` decides about these for the whole service."""
+    if not slot.current or is_quiet(view, slot):
+        return _NOTHING
+    plan = _Plan()
+    if slot.older and (at := dropped_at(view, slot.newest, slot.older[-1])) is not None:
+        dropped = stop(slot.newest) if slot.newest.node_id else Remove(kinds.TASK, slot.newest.id)
+        return Decision((dropped,)) if at <= view.now else Decision(wake_at=at)
+    if _is_abandoned(view, slot):
+        return Decision((stop(slot.newest),))
+    if _is_judged_bad(view, slot.newest) and (revision_id := _serving_old_revision(view)):
+        stopped = [stop(task) for task in slot.current]
+        return Decision((*stopped, view.new_task(slot.key, revision_id=revision_id, desired=TASK_STATE_READY)))
+    newest, older = slot.newest, list(_still_useful(view, slot, plan))
+    keeper = next((task for task in reversed(older) if not view.is_dirty(task)), None)
+    if keeper is not None and view.is_dirty(newest):
+        # The update was reverted during the replacement, so the old task has the wanted spec again.
+        plan.changes += [stop(task) for task in slot.current if task.id != keeper.id]
+        return plan.decision()
+    # The newest task may wait for the volume, which leaves only when all its tasks have stopped.
+    plan.changes += [stop(task) for task in older if view.node_condition(task) is NodeCondition.DATA_MOVING]
+    older = [task for task in older if view.node_condition(task) is not NodeCondition.DATA_MOVING]
+    condition = view.node_condition(newest)
+    if is_ended(newest):
+        _restart(view, slot, older, plan, limiter)
+    elif condition in (NodeCondition.LOST, NodeCondition.GONE):
+        _replace_lost(view, slot, newest, older, plan)
+    elif condition is NodeCondition.DATA_MOVING:
+        plan.changes += [stop(newest), _successor(view, slot, newest, older, newest.consecutive_failures)]
+    elif condition is NodeCondition.DRAINING:
+        _replace_draining(view, slot, newest, older, plan)
+    elif older:
+        _hand_over(view, newest, older, plan, limiter)
+    elif newest.desired_state == TASK_STATE_READY and not slot.leaving and not plan.changes:
+        plan.changes.append(SetDesiredState(newest.id, TASK_STATE_RUNNING))
+    return plan.decision()
+
+
+def is_quiet(view: ServiceView, slot: Slot) -> bool:
+    """Whether there is nothing to do. This quick check covers nearly all slots."""
+    newest = slot.newest
+    return (
+        len(slot.current) == 1
+        and newest.desired_state == TASK_STATE_RUNNING
+        and view.node_condition(newest) is NodeCondition.OK
+        and (not is_ended(newest) or restart_at(newest, slot.tasks, view.policy_of(newest)) is None)
+        and not _is_judged_bad(view, newest)
+    )
+
+
+def _still_useful(view: ServiceView, slot: Slot, plan: _Plan) -> Iterator[Task]:
+    """Yields the older tasks that can keep serving until the newest is ready. Stops the others."""
+    for task in slot.older:
+        if outlasts_outage(view, task, slot.newest):
+            yield task
+        elif (
+            is_ended(task)
+            or task.status.state < TASK_STATE_RUNNING
+            or view.node_condition(task) in (NodeCondition.LOST, NodeCondition.GONE)
+        ):
+            plan.changes.append(stop(task))
+        else:
+            yield task
+
+
+def _is_abandoned(view: ServiceView, slot: Slot) -> bool:
+    """Whether the slot keeps its old task because the update is paused before the new one works."""
+    if not slot.older or not is_paused(view.service) or view.is_dirty(slot.newest) or not view.is_dirty(slot.older[-1]):
+        return False
+    newest = slot.newest
+    has_passed = not gets_verdict(view.service, newest) or (newest.HasField("verdict") and not newest.verdict.failure)
+    return newest.desired_state == TASK_STATE_READY or not is_healthy(newest) or not has_passed
+
+
+def _is_judged_bad(view: ServiceView, task: Task) -> bool:
+    """Whether the task's 5xx responses have paused the update. A paused canary gets no share of the requests anyway."""
+    is_bad = task.HasField("verdict") and bool(task.verdict.failure) and not task.canary
+    return is_bad and view.service.update_status.state == UPDATE_STATE_PAUSED and not view.is_dirty(task)
+
+
+def _serving_old_revision(view: ServiceView) -> str:
+    """The newest old revision that still serves, and that can get more tasks. Empty if there is none."""
+    tasks = view.snapshot.tasks.of_service(view.service.id)
+    serving = {task.revision_id for task in tasks if is_serving(task) and not task.canary and not task.verdict.failure}
+    old = [view.snapshot.revisions[id_] for id_ in serving if view.spec_is_old(id_) and id_ in view.snapshot.revisions]
+    usable = [revision for revision in old if not view.snapshot.missing(revision.spec.task)]
+    return max(usable, key=lambda revision: revision.number).id if usable else ""
+
+
+def _restart(view: ServiceView, slot: Slot, older: list[Task], plan: _Plan, limiter: HandoverLimiter) -> None:
+    newest = slot.newest
+    at = restart_at(newest, slot.tasks, view.policy_of(newest))
+    if (
+        _enforce_drain(view, newest, older, plan, limiter)
+        and at is None
+        and not newest.status.HasField("running_since")
+    ):
+        # The old task still runs and its replacement never started, so keep retrying whatever the restart policy says.
+        at = seconds_of(newest.status.recorded_at) + backoff(failures_up_to(newest))
+    if at is None:
+        return
+    if at > view.now:
+        plan.wakes.append(at)
+        return
+    failures = failures_up_to(newest) if exited_by_itself(newest) else 0
+    successor = _successor(view, slot, newest, older, failures)
+    assert isinstance(successor.object, Task)
+    successor.object.pod_id = _continued_pod(view, newest)
+    plan.changes += [stop(newest), successor]
+
+
+def _continued_pod(view: ServiceView, exited: Task) -> str:
+    """The `Task.pod_id` for the successor of an exited task. Each attempt of a job starts empty."""
+    mounts = (view.snapshot.revisions.get(exited.revision_id) or view.revision).spec.task.container.mounts
+    shares = bool(exited.sidecars) or any(mount.volume.shared_as for mount in mounts)
+    if not shares or is_job(view.service.spec) or features.level_of(view.snapshot.cluster) < PODS:
+        return ""
+    return exited.pod_id or (exited.id if has_run(exited) else "")
+
+
+def _replace_lost(view: ServiceView, slot: Slot, newest: Task, older: list[Task], plan: _Plan) -> None:
+    if (at := replaced_at(view, newest)) > view.now:
+        plan.wakes.append(at)
+    elif not view.budget.take():
+        plan.wakes.append(view.budget.next_at())
+    elif not older and view.node_condition(newest) is NodeCondition.LOST and is_bound(view, newest):
+        plan.changes += _prepared(view, slot, _revision_for(view, newest), UPDATE_ORDER_STOP_FIRST)
+    elif not older and is_only_suspected(view, newest):
+        plan.changes += _prepared(view, slot, _revision_for(view, newest), UPDATE_ORDER_START_FIRST)
+    elif not older and serves_while_unfit(view, newest):
+        plan.changes += _prepared(view, slot, _revision_for(view, newest), _drain_order(view, newest))
+    else:
+        plan.changes += [stop(newest), _successor(view, slot, newest, older, newest.consecutive_failures)]
+
+
+def _replace_draining(view: ServiceView, slot: Slot, newest: Task, older: list[Task], plan: _Plan) -> None:
+    if older:
+        plan.changes += _replace_successor(view, slot, _revision_for(view, newest))
+    elif newest.status.state < TASK_STATE_RUNNING:
+        plan.changes += [stop(newest), _successor(view, slot, newest, older, newest.consecutive_failures)]
+    else:
+        plan.changes += _prepared(view, slot, _revision_for(view, newest), _drain_order(view, newest))
+
+
+def _drain_order(view: ServiceView, task: Task) -> UpdateOrder.ValueType:
+    """The order in which a task on a drained node is replaced.
+
+    This is the service's order. If it names none and the host shuts down, the successor starts first, so that a single replica
+    keeps serving. But two tasks of a slot must not write to the same files, or do the work of a job twice."""
+    order = config_of(view.service).order or view.default_order
+    if order or not view.is_shutting_down(task) or is_job(view.service.spec):
+        return order
+    mounts = (view.snapshot.revisions.get(task.revision_id) or view.revision).spec.task.container.mounts
+    writes = any(mount.source and not mount.read_only for mount in mounts)
+    return order if writes else UPDATE_ORDER_START_FIRST
+
+
+def _hand_over(view: ServiceView, newest: Task, older: list[Task], plan: _Plan, limiter: HandoverLimiter) -> None:
+    """Stops the older tasks if the newest can take over. Until then they keep serving."""
+    if newest.slot and newest.node_id and (is_unplaceable(newest) or needs_old_address(newest)):
+        plan.changes.append(stop(newest))  # rebalancing chose its node, but there is no room for both tasks
+    elif _can_take_over(view, newest, older, plan, limiter):
+        plan.changes += [stop(task) for task in older]
+    else:
+        _enforce_drain(view, newest, older, plan, limiter)
+
+
+def _enforce_drain(view: ServiceView, newest: Task, older: list[Task], plan: _Plan, limiter: HandoverLimiter) -> bool:
+    """Stops tasks on drained nodes if their grace period is over or no node can take the successor.
+
+    Returns whether any of the `older` tasks is on a drained node."""
+    drained = [task for task in older if view.node_condition(task) is NodeCondition.DRAINING]
+    for task in drained:
+        ends = _drain_deadline(view, task, newest)
+        if not is_unplaceable(newest) and view.now < ends:
+            plan.wakes.append(ends)
+        elif limiter.disruptions.take(task) or (view.is_shutting_down(task) and view.now >= ends):
+            plan.changes.append(stop(task))
+        elif view.is_shutting_down(task):
+            plan.wakes.append(ends)
+    return bool(drained)
+
+
+def _drain_deadline(view: ServiceView, drained: Task, newest: Task) -> float:
+    """When a task on a drained node has to stop: DRAIN_GRACE_PERIOD after its first successor was created. A successor
+    that has started also gets its start timeout.
+
+    After a retry the store may have dropped the first successor. Then the time of the drain is used instead."""
+    retried = newest.consecutive_failures > 0
+    since = view.snapshot.nodes[drained.node_id].meta.updated_at if retried else newest.meta.created_at
+    is_awaited = newest.expected.has_deadline and newest.status.state >= TASK_STATE_STARTING and not is_ended(newest)
+    extra = start_timeout(view.service.spec) if is_awaited and not view.is_shutting_down(drained) else 0.0
+    return seconds_of(since) + DRAIN_GRACE_PERIOD + extra
+
+
+def _can_take_over(view: ServiceView, newest: Task, older: list[Task], plan: _Plan, limiter: HandoverLimiter) -> bool:
+    if newest.desired_state == TASK_STATE_READY or newest.lease or needs_old_address(newest):
+        is_prepared = newest.status.state >= TASK_STATE_READY and has_prepared_sidecars(view.snapshot, newest)
+        if (is_prepared or needs_old_address(newest)) and limiter.take(older[-1], newest):
+            return True
+        plan.wakes.append(limiter.next_at)
+        return False
+    if not is_healthy(newest):
+        return False
+    at = max(outlived_at(view.service, newest), view.watched_until or 0.0)
+    plan.wakes.append(at if at > view.now else None)
+    return at <= view.now
+
+
+def _successor(view: ServiceView, slot: Slot, old: Task, older: list[Task], failures: int) -> Create:
+    """Creates the task that replaces `old`, which is marked for shutdown."""
+    desired: TaskState.ValueType = TASK_STATE_RUNNING
+    if older:
+        desired = _retry_state(old)
+    elif slot.leaving or any(_may_run(view, task) for task in slot.current):
+        desired = TASK_STATE_READY
+    return view.new_task(slot.key, revision_id=_revision_for(view, old), desired=desired, consecutive_failures=failures)
+
+
+def _may_run(view: ServiceView, task: Task) -> bool:
+    return is_live(task) and task.status.state >= TASK_STATE_ASSIGNED and not view.is_released(task)
+
+
+def _prepared(view: ServiceView, slot: Slot, revision_id: str, order: UpdateOrder.ValueType) -> list[Change]:
+    """Creates a successor while the old task keeps serving."""
+    is_singleton = view.first_lease or any(task.lease for task in slot.current)
+    if order != UPDATE_ORDER_START_FIRST or is_singleton or any(map(must_stop_first, view.sidecars)):
+        return [view.new_task(slot.key, revision_id=revision_id, desired=TASK_STATE_READY)]
+    if slot.leaving:
+        return []  # wait for the stopping container, so that a slot never has three
+    return [view.new_task(slot.key, revision_id=revision_id)]
+
+
+def _replace_successor(view: ServiceView, slot: Slot, revision_id: str) -> list[Change]:
+    """Replaces the newest task, which has not taken over yet, by another successor."""
+    newest = slot.newest
+    if newest.desired_state == TASK_STATE_READY:
+        return [stop(newest), view.new_task(slot.key, revision_id=revision_id, desired=_retry_state(newest))]
+    return [stop(newest)]  # it may run already, so the next successor has to wait until it has stopped
+
+
+def _retry_state(successor: Task) -> TaskState.ValueType:
+    """The desired state for another try: RUNNING with the order start-first, even if there was no room for both tasks."""
+    return TASK_STATE_RUNNING if successor.stop_first_reason else successor.desired_state
+
+
+def begin_update(view: ServiceView, slot: Slot, order: UpdateOrder.ValueType) -> list[Change]:
+    """Replaces a slot's newest task by one of the service's current revision."""
+    newest = slot.newest
+    if slot.older and newest.desired_state == TASK_STATE_RUNNING and newest.status.state < TASK_STATE_ASSIGNED:
+        # In one step, or a drain that waits would create a successor with the old spec again and again.
+        return [stop(newest), *_prepared(view, slot, "", order)]
+    if slot.older:  # the previous update has not finished in this slot
+        return _replace_successor(view, slot, "")
+    if is_ended(newest) or newest.status.state < TASK_STATE_ASSIGNED:
+        desired = TASK_STATE_READY if slot.leaving else TASK_STATE_RUNNING
+        return [stop(newest), view.new_task(slot.key, desired=desired)]
+    return _prepared(view, slot, "", order)
+
+
+def _revision_for(view: ServiceView, old: Task) -> str:
+    """The revision of a replacement, or empty for the current one.
+
+    It keeps an old spec, so that restarts do not spread a paused update. Jobs have none."""
+    is_old = view.has_old_spec(old) or bool(view.old_sidecars(old))
+    return old.revision_id if is_old and not is_job(view.service.spec) else ""

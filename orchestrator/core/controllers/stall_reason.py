@@ -1,0 +1,140 @@
+"""Explains why a service is stalled: what keeps its newest tasks from running.
+
+Pure. The progress of commands, `service ps`, `status` and alerts use the same sentences. A step that usually takes a moment
+counts as a stall only after `SLOW` seconds.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from swarm.basics.clock import seconds_of
+from swarm.basics.names import task_name
+from swarm.rules.task_causes import cause_of
+from swarm.specs.scheduling.leases import TAKEOVER_DELAY
+from swarm.v1.types_pb2 import (
+    HEALTH_STATE_STARTING,
+    HEALTH_STATE_UNHEALTHY,
+    TASK_CAUSE_JUST_STARTED,
+    TASK_CAUSE_NOT_READY,
+    TASK_CAUSE_PREPARED,
+    TASK_LEASE_REVOKED,
+    TASK_STATE_ASSIGNED,
+    TASK_STATE_PENDING,
+    TASK_STATE_READY,
+    TASK_STATE_RUNNING,
+    Service,
+    Task,
+)
+
+from orchestrator.core.controllers.modes.global_mode import kept_nodes
+from orchestrator.core.queries.singletons import awaited_predecessor
+from orchestrator.core.queries.update_status import is_paused
+from orchestrator.core.services.update_defaults import config_of, monitor_period
+from orchestrator.core.services.watching import WATCH_PERIOD, watched_until
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import is_ended, is_wanted
+from orchestrator.core.store.task_table import slot_key
+
+SLOW = 5.0  # seconds in one step
+
+
+def stall_reason(snapshot: Snapshot, service: Service, now: float) -> str:
+    """Why the service does not get the tasks that it should have, for example `web.2: no suitable node: …`.
+
+    Names the first such task. Empty if the service makes progress, or is not expected to: the service is stopped, or its update
+    is paused. `now` is the wall-clock time."""
+    if service.removing or service.stopped or is_paused(service):
+        return ""
+    for _, tasks in sorted(snapshot.tasks.slots(service.id), key=lambda slot: (slot[1][0].slot, slot[1][0].node_id)):
+        newest = next((task for task in reversed(tasks) if is_wanted(task)), None)
+        reason = "" if newest is None or is_of_earlier_run(service, newest) else _reason(snapshot, newest, tasks, now)
+        if newest is not None and reason:
+            return f"{task_name(newest.service_name, newest.slot, newest.node_id)}: {reason}"
+    return "no node can run its new version, so the old tasks continue" if kept_nodes(snapshot, service) else ""
+
+
+def is_of_earlier_run(service: Service, task: Task) -> bool:
+    """Whether a job's task has exited, and a later run or a change of the job has superseded it."""
+    if not service.runs or not is_ended(task):
+        return False
+    last = service.runs[-1]
+    return task.run != last.number or (last.HasField("ended_at") and task.revision_id != service.revision_id)
+
+
+def reason_of(snapshot: Snapshot, task: Task, now: float) -> str:
+    """What keeps a task from running, or from replacing the old one. Empty if nothing does. `now` is the wall-clock time."""
+    slot = snapshot.tasks.in_slot(task.service_id, slot_key(task))
+    if len(slot) == 1 and not task.stop_first_reason:  # the quick path for nearly all slots
+        return _reason(snapshot, task, slot, now)
+    service = snapshot.services.get(task.service_id)
+    is_newest = task.id == next((other.id for other in reversed(slot) if is_wanted(other)), "")
+    remark = remark_on(snapshot, service, slot, now) if service is not None and is_newest else ""
+    return _reason(snapshot, task, slot, now) or remark
+
+
+def remark_on(snapshot: Snapshot, service: Service, tasks: Sequence[Task], now: float) -> str:
+    """Why a slot has two tasks, although its new one makes progress. `tasks` are those of the slot, oldest first."""
+    current = [task for task in tasks if is_wanted(task) and not is_ended(task)]
+    new, old = current[-1] if current else None, current[0] if len(current) > 1 else None
+    if new is not None and new.stop_first_reason and new.status.state < TASK_STATE_RUNNING:
+        return f"starts after the old task has stopped: {new.stop_first_reason}"
+    if old is None or new is None or new.desired_state != TASK_STATE_RUNNING or new.status.state != TASK_STATE_RUNNING:
+        return ""
+    period = WATCH_PERIOD if watched_until(snapshot, service, now) else monitor_period(config_of(service))
+    return f"runs; the old task stops when it has run for {period:g} s"
+
+
+def _reason(snapshot: Snapshot, task: Task, slot: Sequence[Task], now: float) -> str:
+    status, state = task.status, task.status.state
+    if not is_wanted(task):
+        return ""
+    if status.error or is_ended(task):
+        return status.error
+    if state <= TASK_STATE_PENDING or cause_of(status) == TASK_CAUSE_NOT_READY:
+        return status.message
+    if state == TASK_STATE_RUNNING and (not task.consecutive_failures or _is_slow(task, now)):
+        return ""
+    if task.consecutive_failures:
+        return next((other.status.error for other in reversed(slot) if other.id != task.id and other.status.error), "")
+    return _waits_for_lease(snapshot, task) or (_slow_step(snapshot, task, slot) if _is_slow(task, now) else "")
+
+
+def _waits_for_lease(snapshot: Snapshot, ready: Task) -> str:
+    """Why a singleton's prepared task waits, if its own slot does not show that, or a node is lost."""
+    old = awaited_predecessor(snapshot, ready) if ready.lease and ready.status.state == TASK_STATE_READY else None
+    if old is None:
+        return ""
+    node = snapshot.nodes.name_of(old.node_id) if old.node_id in snapshot.nodes else "a removed node"
+    if old.lease == TASK_LEASE_REVOKED:
+        return f"is a singleton, and waits up to {TAKEOVER_DELAY:.0f} s until the lease of its old task on {node} has expired"
+    if (old.service_id, old.run) == (ready.service_id, ready.run):
+        return ""
+    owner = "an earlier run" if old.service_id == ready.service_id else "the removed service"
+    return f"is a singleton, and waits for the task of {owner} to stop"
+
+
+def _is_slow(task: Task, now: float) -> bool:
+    return now - seconds_of(task.status.recorded_at) >= SLOW
+
+
+def _slow_step(snapshot: Snapshot, task: Task, slot: Sequence[Task]) -> str:
+    status = task.status
+    if status.state == TASK_STATE_ASSIGNED:
+        return f"node {snapshot.nodes.name_of(task.node_id)} has not taken it yet"
+    if cause_of(status) == TASK_CAUSE_PREPARED:
+        return _waits_for(snapshot, task, slot)
+    if status.health == HEALTH_STATE_UNHEALTHY:
+        return "it has failed, and is being stopped"
+    if status.health == HEALTH_STATE_STARTING and cause_of(status) != TASK_CAUSE_JUST_STARTED:
+        return "its health check has not succeeded yet"
+    return f"still {status.message or 'preparing'}"
+
+
+def _waits_for(snapshot: Snapshot, ready: Task, slot: Sequence[Task]) -> str:
+    """Why a prepared task has not been started."""
+    for other in slot:
+        if other.id != ready.id and other.node_id and not is_ended(other):
+            state = "to stop" if not is_wanted(other) else "to be replaced"
+            return f"is ready, and waits for the old task on {snapshot.nodes.name_of(other.node_id)} {state}"
+    return ""

@@ -1,0 +1,266 @@
+"""Rolling updates of services.
+
+The whole state of an update is in the store: in the service and its tasks. These terms describe a slot:
+
+* *dirty*: its newest task has an old spec.
+* *in flight*: it got a new task, and this task has not taken over yet or the update's delay has not passed. At most
+  `parallelism` slots are in flight. With routes, a slot also stays in flight until its new task has a verdict (`judging`).
+  Slots whose new task cannot be placed do not count, so that the others proceed as far as `disruption` allows.
+* *failed*: `services.verdicts` says so.
+
+An update is complete when no slot is dirty or in flight and the last monitor period is over. It does not wait for the delay
+after its last slot. A rollback is complete even if some slots are vacant (`disruption`), but not if all are.
+
+While the first new tasks of a worker are watched (`services.watching`), only slots that do not work get new tasks.
+
+An update also fails if that of another service of its quorum fails before this one has replaced its members.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from math import inf
+
+from swarm.basics.clock import seconds_of, timestamp
+from swarm.v1.types_pb2 import (
+    TASK_STATE_READY,
+    TASK_STATE_RUNNING,
+    UPDATE_STATE_COMPLETED,
+    UPDATE_STATE_ROLLBACK_COMPLETED,
+    UPDATE_STATE_UNSPECIFIED,
+    UPDATE_STATE_UPDATING,
+    Service,
+    Task,
+    UpdateConfig,
+)
+
+from orchestrator.core.controllers.disruption import is_vacant, serves
+from orchestrator.core.controllers.majority import failure_of_peer
+from orchestrator.core.controllers.modes.global_mode import keeps_old_tasks, kept_nodes
+from orchestrator.core.controllers.pace import awaits_verdict, outlived_at
+from orchestrator.core.controllers.pods.updates import after_pod_failure, failed_in_pod
+from orchestrator.core.controllers.service_view import ServiceState, ServiceView, Slot
+from orchestrator.core.controllers.slots import begin_update
+from orchestrator.core.queries.quorums import is_member, majority_of
+from orchestrator.core.queries.update_status import IN_PROGRESS, complete, set_status
+from orchestrator.core.services.failure_actions import keeping_later_edits
+from orchestrator.core.services.restarts import restart_at
+from orchestrator.core.services.rollbacks import stack_rollback_order
+from orchestrator.core.services.update_defaults import config_of, parallelism
+from orchestrator.core.services.verdicts import is_retried, unready_until, update_failure
+from orchestrator.core.store import Change, Decision, Update, copy_of, earliest
+from orchestrator.core.store.states import (
+    is_ended,
+    is_healthy,
+    is_live,
+    is_stuck,
+    is_unplaceable,
+    is_unready,
+    needs_old_address,
+)
+from orchestrator.core.store.task_table import SlotKey
+
+MAX_UNPLACED = 100  # new tasks of a service that wait for placement; more would only repeat the reason
+_IDLE = (UPDATE_STATE_UNSPECIFIED, UPDATE_STATE_COMPLETED, UPDATE_STATE_ROLLBACK_COMPLETED)
+
+
+@dataclass(frozen=True)
+class UpdateDecision(Decision):
+    """A decision that also names the slots that got a new task."""
+
+    begun: frozenset[SlotKey] = frozenset()
+    has_failed: bool = False
+
+
+@dataclass
+class _UpdateState:
+    """The progress of an update."""
+
+    dirty: list[Slot] = field(default_factory=list)
+    in_flight: int = 0
+    delayed: int = 0  # slots in flight that only wait for the update's delay
+    prepared: int = 0  # slots in flight whose new task waits for the old one to stop
+    settling: list[float] = field(default_factory=list)  # when the delay of an updated slot ends
+    watched: list[float] = field(default_factory=list)  # when the monitor period of an updated slot ends
+    unfinished: int = 0  # slots whose new task does not run yet
+    unplaced: int = 0  # slots whose new task lacks a node or an address
+    vacant: int = 0  # those of them that have no serving task either
+    failed: list[Task] = field(default_factory=list)  # one task of each failed slot
+
+
+def reconcile_update(view: ServiceView, slots: Sequence[Slot]) -> UpdateDecision:
+    """Begins, continues or ends the update of a service. `slots` are the slots that the service keeps."""
+    state = view.service.update_status.state
+    if state in _IDLE and not any(view.is_dirty(slot.newest) for slot in slots) and not _changes_nodes(view):
+        return UpdateDecision()
+    if state in _IDLE:
+        started = copy_of(view.service)
+        set_status(view.snapshot, started, UPDATE_STATE_UPDATING, view.now)
+        return _advance(view, started, slots, [Update(started)])
+    if state in IN_PROGRESS:
+        return _advance(view, view.service, slots, [])
+    return UpdateDecision()  # paused
+
+
+def _changes_nodes(view: ServiceView) -> bool:
+    """Whether a global service has a new spec that may only choose other nodes. That is an update too, so that `kept_nodes`
+    can tell it from a later change of a node's labels."""
+    service = view.service
+    if service.update_status.state or view.revision.number == 1 or not keeps_old_tasks(view.snapshot, service):
+        return False
+    return any(
+        is_live(task) and view.spec_is_old(task.revision_id) for task in view.snapshot.tasks.of_service(service.id)
+    )
+
+
+def is_watched(view: ServiceView, slot: Slot) -> bool:
+    """Whether an update is under way and waits for the slot or counts it as failed."""
+    if view.service.update_status.state not in IN_PROGRESS:
+        return False
+    found = _measure(view, view.service, config_of(view.service), [slot])
+    return bool(found.in_flight or found.watched or found.unfinished or found.failed)
+
+
+def _advance(view: ServiceView, service: Service, slots: Sequence[Slot], changes: list[Change]) -> UpdateDecision:
+    now = timestamp(view.now)
+    if seconds_of(now) < seconds_of(service.update_status.started_at):
+        # The clock of the previous leader was ahead. Without this, new tasks would seem to be older than the update.
+        service = copy_of(service)
+        service.update_status.started_at.CopyFrom(now)
+        changes = [*changes, Update(service)]
+    config, total = config_of(service), len(slots) + len(view.idle)
+    progress = _measure(view, service, config, slots)
+    reason = update_failure(service, progress.failed, total)
+    if not reason and (progress.dirty or progress.prepared):
+        reason = failure_of_peer(view, service)
+    if reason:
+        has_old_spec = _found_another_spec(view, service, slots)
+        failed = after_pod_failure(view, service, reason, has_old_spec=has_old_spec)
+        partial = [] if view.sidecars else keeping_later_edits(view.snapshot, service, failed[0], view.now, view.new_id)
+        return UpdateDecision(tuple(partial or map(Update, failed)), has_failed=True)
+    wake_at = earliest([*progress.settling, view.watched_until])
+    if progress.dirty:
+        due = [slot for slot in progress.dirty if view.watched_until is None or not is_healthy(slot.newest)]
+        chosen = _chosen(view, _next_slots(view, slots, due), progress, parallelism(config, total))
+        if is_member(view.snapshot, service):
+            chosen = max(chosen, _for_majority(view, slots, due), key=len)
+        for slot in chosen:
+            order = config.order or view.default_order or stack_rollback_order(view.snapshot, service)
+            changes += begin_update(view, slot, order)
+        return UpdateDecision(tuple(changes), wake_at, frozenset(slot.key for slot in chosen))
+    excused = progress.vacant if progress.vacant < total else 0
+    is_under_way = progress.unfinished > excused or progress.in_flight > progress.delayed
+    if is_under_way or progress.watched or view.watched_until or kept_nodes(view.snapshot, service):
+        return UpdateDecision(tuple(changes), earliest([wake_at, *progress.watched]))
+    changed = copy_of(service)
+    complete(view.snapshot, changed, view.now)
+    return UpdateDecision((Update(changed),))
+
+
+def _chosen(view: ServiceView, candidates: list[Slot], progress: _UpdateState, most: int) -> list[Slot]:
+    """The candidates whose update begins now.
+
+    Prepared slots may wait for those that do not serve, so they must leave room for them."""
+    room = most - progress.in_flight
+    if progress.unplaced >= MAX_UNPLACED:
+        return []
+    if room > 0:
+        return candidates[:room]
+    broken = [
+        slot for slot in candidates if is_stuck(slot.newest) and not any(serves(view, task) for task in slot.current)
+    ]
+    return broken[: max(0, room + progress.prepared)]
+
+
+def _for_majority(view: ServiceView, slots: Sequence[Slot], dirty: Sequence[Slot]) -> list[Slot]:
+    """The broken members that a majority needs. They go together, because one alone may never become healthy."""
+    broken = [slot for slot in dirty if not any(serves(view, task) for task in slot.current)]
+    return broken[: max(0, majority_of(len(slots)) - (len(slots) - len(broken)))]
+
+
+def _next_slots(view: ServiceView, slots: Sequence[Slot], dirty: Sequence[Slot]) -> list[Slot]:
+    """The outdated slots, in the order in which to update them.
+
+    Slots that do not work come first. An ordered service gives up a working one only while all others work, or in a rollback
+    are vacant."""
+    if not view.service.spec.ordered:
+        return sorted(dirty, key=lambda slot: (is_healthy(slot.newest), slot.key))
+    highest_first = sorted(dirty, key=lambda slot: -slot.newest.slot)
+    if all(
+        is_healthy(slot.newest) or (view.is_rolling_back and is_vacant(view, slot, in_rollback=True)) for slot in slots
+    ):
+        return highest_first
+    return [slot for slot in highest_first if not is_healthy(slot.newest)]
+
+
+def _measure(view: ServiceState, service: Service, config: UpdateConfig, slots: Sequence[Slot]) -> _UpdateState:
+    progress = _UpdateState()
+    began = seconds_of(service.update_status.started_at)
+    delay = seconds_of(config.delay)
+    for slot in slots:
+        failure = failed_in_pod(view, service, slot)
+        if failure is not None:
+            progress.failed.append(failure)
+        newest = slot.newest
+        if view.is_dirty(newest):
+            if any(not view.is_dirty(task) for task in slot.older):
+                progress.unfinished += 1  # the update was reverted, and the newest task is being stopped
+            else:
+                progress.dirty.append(slot)
+            continue
+        if newest.meta.version and seconds_of(newest.meta.created_at) < began and not slot.older:
+            continue  # this update did not change the slot
+        if is_ended(newest):
+            if restart_at(newest, slot.tasks, view.policy_of(newest)) is not None and failure is None:
+                progress.unfinished += 1
+                progress.in_flight += _was_updated(view, slot) and is_retried(service, newest, slot.tasks)
+            continue
+        if newest.status.state == TASK_STATE_RUNNING and newest.desired_state == TASK_STATE_RUNNING:
+            _count_running(view, service, slot, delay, progress)
+        elif failure is None:  # the update does not wait for failed slots
+            progress.unfinished += 1
+            progress.unplaced += is_unplaceable(newest)
+            progress.vacant += is_vacant(view, slot, in_rollback=view.is_rolling_back)
+            is_prepared = newest.status.state == newest.desired_state == TASK_STATE_READY or needs_old_address(newest)
+            progress.prepared += is_prepared and any(serves(view, task) for task in slot.older)
+            progress.in_flight += _was_updated(view, slot) and not is_unplaceable(newest)
+    return progress
+
+
+def _count_running(view: ServiceState, service: Service, slot: Slot, delay: float, progress: _UpdateState) -> None:
+    newest = slot.newest
+    if is_unready(newest):
+        if (until := unready_until(service, newest)) > view.now:
+            progress.in_flight += 1
+            progress.settling += [until] if until < inf else []
+        return
+    ran_since = seconds_of(newest.status.recorded_at)
+    watched_until = outlived_at(service, newest)
+    settled_at = max(ran_since + delay, watched_until if awaits_verdict(service, newest) else 0.0)
+    if slot.older or slot.leaving or settled_at > view.now:
+        progress.in_flight += 1
+        progress.delayed += not (slot.older or slot.leaving) and watched_until <= view.now
+        progress.settling += [settled_at] if settled_at > view.now else []
+    if watched_until > view.now:
+        progress.watched.append(watched_until)
+
+
+def _was_updated(view: ServiceState, slot: Slot) -> bool:
+    """Whether the slot had a task with an old spec. It had none if scaling has just added it."""
+    return any(task.id != slot.newest.id and view.is_dirty(task) for task in slot.tasks)
+
+
+def failures(view: ServiceState, slots: Sequence[Slot], total: int) -> str:
+    """What has failed in these slots, if the failure action applies to an update of `total` slots. Empty otherwise."""
+    return update_failure(view.service, _measure(view, view.service, config_of(view.service), slots).failed, total)
+
+
+def _found_another_spec(view: ServiceView, service: Service, slots: Sequence[Slot]) -> bool:
+    """Whether the tasks from before the update had another spec. If only ports changed, they had the same one."""
+    began = seconds_of(service.update_status.started_at)
+    for slot in (*slots, *view.slots(view.idle)):
+        found = [task for task in slot.tasks if seconds_of(task.meta.created_at) < began]
+        if found and view.spec_is_old(found[-1].revision_id):
+            return True
+    return False

@@ -1,0 +1,23 @@
+"""Dates backups, and says how old they are, also after a clock was wrong. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from swarm.basics.clock import is_ahead, seconds_of
+from swarm.v1.types_pb2 import BackupStatus, Cluster, Volume
+
+
+def next_date(subjects: Iterable[Volume | Cluster], now: float) -> float:
+    """The date for a backup that begins now. It follows the newest one in the repositories, even if a wrong clock has put that
+    into the future. Otherwise a restore would take that older backup for the latest."""
+    here = (each.backup for each in subjects if each.backup.stored_in in ("", each.spec.backups.target))
+    return max([now, *(status.contents_at.seconds + 1 for status in here)])
+
+
+def backed_up_at(status: BackupStatus, now: float) -> float:
+    """The time of the newest backup, for its age. 0 if there is none, or if its date is wrong and its age is unknown."""
+    date, attempt = seconds_of(status.contents_at), seconds_of(status.attempted_at)
+    if not is_ahead(date, now):
+        return date
+    return 0.0 if status.problem or is_ahead(attempt, now) else attempt

@@ -1,0 +1,126 @@
+"""Decides which volumes are backed up together, and when. Pure.
+
+The volumes of a stack that have the same schedule form a group. The volumes of a quorum's members are in one group, whatever
+their schedules are. If one is due, all are backed up at one instant, as a set.
+Those that cannot be backed up are left out, and the set is partial. A failed volume is tried again alone, so that it does not
+freeze the others every few minutes. When all can be backed up again, a complete set follows at once.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from swarm.basics.clock import is_ahead, seconds_of
+from swarm.basics.names import STACK_LABEL
+from swarm.rules.feature_levels import BACKUP_SETS
+from swarm.specs.storage.backups import SCHEDULE
+from swarm.v1.types_pb2 import Volume
+
+from orchestrator.core.controllers.volumes.backup_dates import backed_up_at
+from orchestrator.core.controllers.volumes.backups import due_at, obstacle, planned_at
+from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.queries.restores import is_half_restored
+from orchestrator.core.scheduler.volumes.members import volumes_by_quorum
+from orchestrator.core.scheduler.volumes.placement import users_of
+from orchestrator.core.store import Snapshot, features, kinds
+from orchestrator.stacks.states import has_outcome
+
+RELEASE_WAIT = 600.0  # seconds for which a release delays backups; its data may fit neither it nor the one before
+
+
+class Owner(NamedTuple):
+    """A stack, or else the service that uses a volume, or else the volume itself."""
+
+    name: str
+    is_stack: bool = False
+
+
+class DueSet(NamedTuple):
+    stack: str  # empty if the volumes belong to none
+    volumes: Sequence[Volume]
+    is_partial: bool = False
+
+
+def owner_of(snapshot: Snapshot, volume: Volume) -> Owner:
+    """The owner of the volume's backup set.
+
+    A label counts only with the stack's prefix, because teams own names and anybody can write labels."""
+    name, stack = volume.spec.name, volume.spec.labels.get(STACK_LABEL)
+    if stack and name.startswith(f"{stack}_"):
+        return Owner(stack, is_stack=True)
+    specs = [each.spec for each in users_of(snapshot, volume)]
+    if stacks := sorted(filter(None, (spec.labels.get(STACK_LABEL) for spec in specs))):
+        return Owner(stacks[0], is_stack=True)
+    return Owner(min((spec.name for spec in specs), default=name))
+
+
+def volumes_with_backups(snapshot: Snapshot, stack: str) -> list[Volume]:
+    return [each for each in _backed_up(snapshot) if owner_of(snapshot, each) == Owner(stack, is_stack=True)]
+
+
+def groups(snapshot: Snapshot) -> Iterator[tuple[Owner, list[Volume]]]:
+    """The volumes that are backed up together, with their owner. Leaves out the volumes that have no data yet."""
+    found: dict[tuple[Owner, str], list[Volume]] = defaultdict(list)
+    schedules = {each.spec.name: each.spec.backups.schedule or SCHEDULE for each in _backed_up(snapshot)}
+    for names in volumes_by_quorum(snapshot).values():
+        if members := sorted(names & schedules.keys()):
+            schedules |= dict.fromkeys(members, schedules[members[0]])
+    for volume in _backed_up(snapshot):
+        if volume.home.filled or volume.backup.HasField("contents_at") or not obstacle(snapshot, volume):
+            found[owner_of(snapshot, volume), schedules[volume.spec.name]].append(volume)
+    return ((owner, volumes) for (owner, _), volumes in found.items())
+
+
+def last_complete(volumes: Sequence[Volume], now: float) -> float:
+    """The wall-clock time of the newest set that has all these volumes, or 0. A single volume needs no set."""
+    if len(volumes) == 1:
+        return backed_up_at(volumes[0].backup, now)
+    date = max(set.intersection(*({each.at.seconds for each in volume.backup.sets} for volume in volumes)), default=0)
+    if not is_ahead(date, now):
+        return date
+    return min(backed_up_at(each.backup, now) if each.backup.contents_at.seconds == date else 0.0 for each in volumes)
+
+
+def has_sets(snapshot: Snapshot) -> bool:
+    return features.level_of(snapshot.cluster) >= BACKUP_SETS
+
+
+def due_sets(snapshot: Snapshot, now: float) -> Iterator[DueSet]:
+    """The sets of volumes whose backup is due. `now` is the wall-clock time."""
+    due = [each for each in _backed_up(snapshot) if due_at(snapshot, each) <= now]
+    if not has_sets(snapshot):
+        yield from (DueSet("", [each]) for each in due if not obstacle(snapshot, each))
+        return
+    if not due and not any(map(_awaits_set, _backed_up(snapshot))):
+        return
+    for owner, volumes in groups(snapshot):
+        stack = owner.name if owner.is_stack else ""
+        if _is_changing(snapshot, stack, now):
+            continue
+        able = [each for each in volumes if not obstacle(snapshot, each)]
+        is_partial = len(able) < len(volumes)
+        has_recovered = not is_partial and any(map(_awaits_set, able)) and not any(each.backup.problem for each in able)
+        if has_recovered or any(planned_at(snapshot, each) <= now for each in able):
+            yield DueSet(stack, able, is_partial)
+        else:
+            yield from (DueSet(stack, [each], len(volumes) > 1) for each in able if due_at(snapshot, each) <= now)
+
+
+def _backed_up(snapshot: Snapshot) -> list[Volume]:
+    found = (each for each in snapshot.table(kinds.VOLUME) if each.spec.backups.target)
+    return sorted(found, key=lambda volume: volume.spec.name)
+
+
+def _awaits_set(volume: Volume) -> bool:
+    """Whether its newest backup is in no complete set. After `set_problem`, the next attempt waits for the schedule."""
+    status = volume.backup
+    is_in_set = bool(status.sets) and status.sets[-1].at.seconds >= status.contents_at.seconds
+    return status.HasField("contents_at") and not (is_in_set or status.set_problem)
+
+
+def _is_changing(snapshot: Snapshot, stack: str, now: float) -> bool:
+    unfinished = (each for each in snapshot.releases.named(stack) if not has_outcome(each))
+    is_releasing = any(now < seconds_of(each.meta.created_at) + RELEASE_WAIT for each in unfinished)
+    return is_releasing or is_half_restored(snapshot, stack_named(snapshot, stack))

@@ -1,0 +1,143 @@
+"""Decides when backups are due: those of volumes, and that of the swarm's own state. Pure.
+
+The first backup is due at once, and so is one with new settings, so mistakes show early. If the swarm misses several planned
+times, it makes one backup for all. `backup_sets` groups the volumes.
+`orchestrator.backups.scheduled` makes the backups.
+
+The state must not be older than the data, or a restored database would meet an earlier password or image. So the state is also
+backed up after each release that serves, and after the backup of a volume if a setting has changed.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Iterator
+from functools import lru_cache
+from itertools import chain
+
+from swarm.basics.clock import seconds_of
+from swarm.basics.errors import NotFound
+from swarm.rules.feature_levels import BACKUP_SETS, has_defaults
+from swarm.specs.scheduling.schedules import next_firing
+from swarm.specs.storage.backups import MAX_KEPT, SCHEDULE, read_back_of
+from swarm.text.advice import swarmctl
+from swarm.v1.control_pb2 import BackupRepository
+from swarm.v1.types_pb2 import BackupPlan, BackupStatus, Cluster, Config, Secret, ServiceRevision, Volume
+
+from orchestrator.core.images import catalog
+from orchestrator.core.queries.restores import are_backups_read
+from orchestrator.core.queries.standby import ON_STANDBY, is_on_standby
+from orchestrator.core.scheduler.volumes.contents import awaited_node
+from orchestrator.core.scheduler.volumes.placement import is_lost, report_of, where_lost
+from orchestrator.core.store import Snapshot, kinds
+from orchestrator.stacks.states import has_served
+
+RETRY = 300.0  # seconds after a failed backup
+REST_FACTOR = 5  # after a backup of the state, a release waits this many times as long for the next one
+IMAGES_TIMEOUT = 300.0  # seconds after a restore in which nodes report that they have its images
+Subject = Volume | Cluster
+
+
+def subjects(snapshot: Snapshot) -> Iterator[Subject]:
+    """Everything that has scheduled backups."""
+    if snapshot.cluster is not None and snapshot.cluster.spec.backups.target:
+        yield snapshot.cluster
+    yield from (volume for volume in snapshot.table(kinds.VOLUME) if volume.spec.backups.target)
+
+
+def due_at(snapshot: Snapshot, subject: Subject) -> float:
+    """The wall-clock time of the next backup. 0: at once."""
+    due = min(planned_at(snapshot, subject), _unplanned_at(snapshot, subject))
+    if isinstance(subject, Cluster) and subject.restored_epoch and subject.spec.backups.images:
+        variants = (variant for image in catalog.table(snapshot) if image.used for variant in image.variants)
+        if awaited_node(snapshot) is not None or not all(catalog.live_holders(snapshot, each) for each in variants):
+            return max(due, subject.restored_epoch + IMAGES_TIMEOUT)  # the epoch is the time of the restore
+    return due
+
+
+def planned_at(snapshot: Snapshot, subject: Subject) -> float:
+    """Like `due_at`, but only for the schedule, new settings and the requests of users."""
+    plan, status = subject.spec.backups, subject.backup
+    if (status.plan, status.secret_id, status.served) != (plan, secret_id(snapshot, plan), status.requested):
+        return 0.0
+    return _planned(plan.schedule or SCHEDULE, seconds_of(status.attempted_at))
+
+
+def _unplanned_at(snapshot: Snapshot, subject: Subject) -> float:
+    """The time of a retry, or of the backup that follows a release."""
+    status, last = subject.backup, seconds_of(subject.backup.attempted_at)
+    if status.problem:
+        has_other_contents = isinstance(subject, Volume) and seconds_of(subject.home.since) > last
+        return 0.0 if has_other_contents else last + RETRY
+    if isinstance(subject, Volume) or not has_defaults(subject, BACKUP_SETS):
+        return math.inf
+    began, served = _begun_at(status), max(_served_at(snapshot), default=0.0)
+    return max(math.ceil(served), last + REST_FACTOR * (last - began)) if served > began else math.inf
+
+
+def _served_at(snapshot: Snapshot) -> Iterator[float]:
+    """Yields, for each release that has served, the time of its last change. Leaves out the releases of clones."""
+    for stack in snapshot.table(kinds.STACK):
+        if not stack.HasField("copy"):
+            releases = snapshot.releases.named(stack.spec.name)
+            yield from (seconds_of(each.meta.updated_at) for each in releases if has_served(each))
+
+
+def is_state_outdated(snapshot: Snapshot, cluster: Cluster) -> bool:
+    """Whether the backup of the state lacks a change on which the data of volumes may depend."""
+    specs: Iterable[ServiceRevision | Secret | Config]
+    specs = chain(snapshot.revisions, snapshot.table(kinds.SECRET), snapshot.table(kinds.CONFIG))
+    times = chain(_served_at(snapshot), (seconds_of(each.meta.created_at) for each in specs))
+    return bool(cluster.spec.backups.target) and max(times, default=0.0) > _begun_at(cluster.backup)
+
+
+def _begun_at(status: BackupStatus) -> float:
+    """When the newest backup began at the latest. Its own date may be ahead, see `backup_dates`."""
+    return min(seconds_of(status.contents_at), seconds_of(status.attempted_at))
+
+
+@lru_cache(maxsize=4096)
+def _planned(schedule: str, after: float) -> float:
+    return next_firing(schedule, "", after) or math.inf
+
+
+def obstacle(snapshot: Snapshot, subject: Subject) -> str:
+    """Why no backup can begin now. Empty if one can."""
+    if is_on_standby(snapshot.cluster):
+        return ON_STANDBY
+    if isinstance(subject, Cluster):
+        return ""
+    primary = subject.home
+    if primary.node_id and is_lost(snapshot, subject):
+        return f"it {where_lost(snapshot, subject)}"
+    if primary.conflict or awaited_node(snapshot) is not None:
+        return f"it may not have the newest contents; `{swarmctl('status')}` says more"
+    held = report_of(snapshot.nodes.get(primary.node_id), subject)
+    return "" if primary.node_id and held.generation >= primary.generation else "no container has used it yet"
+
+
+def secret_id(snapshot: Snapshot, plan: BackupPlan) -> str:
+    return (snapshot.table(kinds.SECRET).by_name(plan.secret) or Secret()).id
+
+
+def repository(snapshot: Snapshot, plan: BackupPlan, volume: str = "") -> BackupRepository:
+    """Where the backups of a volume are, or without one those of the swarm. Raises NotFound."""
+    secret = snapshot.table(kinds.SECRET).by_name(plan.secret)
+    if secret is None:
+        raise NotFound(f'secret "{plan.secret}" was not found; create it with a line RESTIC_PASSWORD=…')
+    cluster_id = (snapshot.cluster or Cluster()).id
+    return BackupRepository(plan=plan, volume=volume, secret=secret.spec.data, cluster_id=cluster_id)
+
+
+def repository_of(snapshot: Snapshot, subject: Subject) -> BackupRepository:
+    """The repository for the subject's next backup.
+
+    Raises NotFound.
+
+    While backups are read, all of them stay. restic's lock alone would not cover the time between two fetches."""
+    found = repository(snapshot, subject.spec.backups, subject.spec.name if isinstance(subject, Volume) else "")
+    found.has_backups = subject.backup.stored_in == found.plan.target
+    found.is_damaged = bool(read_back_of(subject.backup, found.plan.target).damage)
+    if are_backups_read(snapshot, found.volume):
+        found.plan.keep_last = MAX_KEPT
+    return found

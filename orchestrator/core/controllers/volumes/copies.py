@@ -1,0 +1,126 @@
+"""Chooses the nodes that hold the copies of a volume.
+
+A copy should survive the failure that takes its volume's primary node down. So the nodes differ in their label `zone` if
+possible. They should also be able to run the tasks that use the volume. The copies of a set go to the same nodes. A node keeps
+its copy until enough others have complete ones.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Sequence
+from dataclasses import replace
+from typing import NamedTuple
+
+from swarm.basics.clock import seconds_of
+from swarm.basics.names import DISK_FULL
+from swarm.rules.feature_levels import level_of_node
+from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, NODE_STATE_READY, Node, Volume
+
+from orchestrator.core.scheduler.filters import Demand, Refusals, whole_demand
+from orchestrator.core.scheduler.volumes.placement import NEEDS, copies_of, others_in_set, users_of, volume_sets
+from orchestrator.core.store import Snapshot, kinds
+from orchestrator.core.store.tables import zone_of
+
+DOWN_GRACE_PERIOD = 600.0  # seconds that a node with a copy may be down before another node gets one
+
+
+class Chosen(NamedTuple):
+    nodes: Sequence[str]
+    wake_at: float | None = None  # when to choose again even if nothing changes
+
+
+def choose_copies(snapshot: Snapshot, volume: Volume, now: float) -> Chosen:
+    """The nodes that should hold copies of the volume. `now` is the wall-clock time."""
+    wanted, primary = volume.spec.copies.count, volume.home.node_id
+    present = [copy.node_id for copy in volume.copies if copy.node_id in snapshot.nodes and copy.node_id != primary]
+    returns_by = {node_id: awaited_until(snapshot.nodes[node_id]) for node_id in present}
+    good = [
+        node_id
+        for node_id in present
+        if snapshot.nodes[node_id].spec.availability != AVAILABILITY_DRAIN and returns_by[node_id] > now
+    ]
+    copies = copies_of(snapshot, volume)
+    complete = {copy.node.id for copy in copies if copy.held.generation == volume.home.generation}
+    good.sort(key=lambda node_id: node_id not in complete)  # if there are too many, those with a complete copy stay
+    demands = demands_on(snapshot, volume) if wanted else ()
+    unfit = [id_ for id_ in good if returns_by[id_] == float("inf") and not can_run(snapshot.nodes[id_], demands)]
+    followed = _followed(snapshot, volume)
+    good.sort(key=lambda node_id: (node_id in unfit, node_id not in followed))
+    good = good[:wanted]
+    if good and (good[-1] in unfit or (followed and good[-1] not in followed)):
+        others = {node.id for node in rank(snapshot, volume, {primary, *present}) if can_run(node, demands)}
+        if others if good[-1] in unfit else others & followed:
+            good.pop()  # the tasks could not run with this copy, or not with the rest of their set
+    ranked = rank(snapshot, volume, {primary, *present}) if len(good) < wanted else []
+    while len(good) < wanted and ranked:
+        taken = {zone for node_id in (primary, *good) if (zone := zone_of(snapshot.nodes.get(node_id)))}
+        # The first of the best.
+        best = min(
+            ranked, key=lambda node: (not can_run(node, demands), node.id not in followed, zone_of(node) in taken)
+        )
+        ranked.remove(best)
+        good.append(best.id)
+    if len(complete.intersection(good)) < wanted:
+        good += [copy.node.id for copy in copies if copy.node.id in present and copy.node.id not in good]
+    waits = [at for at in returns_by.values() if now < at < float("inf")]
+    return Chosen(sorted(good), min(waits, default=None))
+
+
+def _followed(snapshot: Snapshot, volume: Volume) -> set[str]:
+    """The nodes with copies of the first volume of the set, which has the most. Empty for that volume."""
+    first = min([volume, *others_in_set(snapshot, volume)], key=lambda each: (-each.spec.copies.count, each.id))
+    return set() if first is volume else {copy.node_id for copy in first.copies}
+
+
+def rank(snapshot: Snapshot, volume: Volume, without: Collection[str]) -> list[Node]:
+    """The nodes that can receive the volume, best first.
+
+    These can run its tasks and those of its set, hold copies of the tasks' other volumes, and have the fewest copies."""
+    demands = demands_on(snapshot, volume)
+    of_set = [demand for other in others_in_set(snapshot, volume) for demand in demands_on(snapshot, other)]
+    held = Counter(copy.node_id for other in snapshot.table(kinds.VOLUME) for copy in other.copies)
+    beside = {copy.node_id for other in siblings(snapshot, volume) for copy in other.copies}
+    nodes = [node for node in snapshot.nodes if node.id not in without and can_receive(node)]
+    nodes.sort(key=lambda node: (node.id not in beside, held[node.id], node.id))
+    return sorted(nodes, key=lambda node: (not can_run(node, demands), not can_run(node, of_set)))
+
+
+def siblings(snapshot: Snapshot, volume: Volume) -> Sequence[Volume]:
+    """The other volumes of the services that use this one. A task needs them all on one node."""
+    found: dict[str, Volume] = {}
+    for service in snapshot.services:
+        for together in volume_sets(snapshot, service):
+            used = {each.id: each for each in together}
+            if used.pop(volume.id, None) is not None and not service.removing:
+                found |= used
+    return list(found.values())
+
+
+def can_receive(node: Node | None) -> bool:
+    """Whether the node can get contents of volumes."""
+    return (
+        node is not None
+        and node.status.state == NODE_STATE_READY
+        and node.spec.availability != AVAILABILITY_DRAIN
+        and level_of_node(node.description) >= NEEDS.level
+        and not any(problem.kind == DISK_FULL for problem in node.description.problems)
+    )
+
+
+def demands_on(snapshot: Snapshot, volume: Volume) -> Sequence[Demand]:
+    """The demands of all services that use the volume.
+
+    Without keys and plugins: a node lacks those for a moment after it starts, which must not move its copies."""
+    demands = (whole_demand(snapshot, each.id, each.spec.task) for each in users_of(snapshot, volume))
+    return [replace(demand, key=None, plugins=()) for demand in demands]
+
+
+def can_run(node: Node, demands: Sequence[Demand]) -> bool:
+    """Whether the constraints and the platform of the tasks allow the node."""
+    return not any(demand.static_refusal(node, Refusals(), has_data=True) for demand in demands)
+
+
+def awaited_until(node: Node) -> float:
+    """Until when a node that is down may come back and keep its copy. Infinite if it is up."""
+    return float("inf") if node.status.state == NODE_STATE_READY else seconds_of(node.status.since) + DOWN_GRACE_PERIOD

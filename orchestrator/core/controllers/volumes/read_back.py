@@ -1,0 +1,94 @@
+"""Decides when which part of a backup repository is read back. Pure. `orchestrator.backups.read_back` has it read.
+
+restic reuses stored data, so damage in a repository spoils later backups too, and they still succeed. Therefore each
+repository is divided into `PARTS`, and these are read in turn, evenly spread over the period. After downtime the parts follow
+each other twice as fast, until the plan is met again. A damaged part is read again and again, so a repair is noticed.
+"""
+
+from __future__ import annotations
+
+from copy import deepcopy
+
+from swarm.basics.clock import seconds_of, timestamp
+from swarm.rules.feature_levels import READ_BACK, has_defaults, level_of_node
+from swarm.specs.storage.backups import left_behind, read_back_of
+from swarm.v1.types_pb2 import NODE_STATE_READY, BackupStatus, Cluster, ReadBack
+
+from orchestrator.core.controllers.volumes.backups import Subject, obstacle
+from orchestrator.core.store import Snapshot, features
+
+PARTS = 30
+DEFAULT_PERIOD = 30 * 24 * 3600.0  # seconds
+KEPT_DAMAGED = 5  # earlier targets whose damage is remembered
+
+
+def interval_of(cluster: Cluster | None) -> float:
+    """The seconds between two parts. 0 if backups are not read back."""
+    if cluster is None or features.level_of(cluster) < READ_BACK:
+        return 0.0
+    if cluster.spec.HasField("backup_read_back"):
+        return seconds_of(cluster.spec.backup_read_back) / PARTS
+    return DEFAULT_PERIOD / PARTS if has_defaults(cluster, READ_BACK) else 0.0
+
+
+def progress_of(subject: Subject) -> ReadBack:
+    """How far the repository with the newest backup has been read back."""
+    return read_back_of(subject.backup, subject.backup.stored_in)
+
+
+def can_read(snapshot: Snapshot, subject: Subject) -> bool:
+    """Whether the repository can be read back now. A volume's primary node does that, and the leader for the state."""
+    has_backups = subject.backup.stored_in == subject.spec.backups.target
+    if not interval_of(snapshot.cluster) or not has_backups or obstacle(snapshot, subject):
+        return False
+    if isinstance(subject, Cluster):
+        return True
+    node = snapshot.nodes.get(subject.home.node_id)
+    if node is None or left_behind(subject, node.id):
+        return False
+    return node.status.state == NODE_STATE_READY and level_of_node(node.description) >= READ_BACK
+
+
+def is_due(progress: ReadBack, interval: float, now: float) -> bool:
+    """Whether the next part should be read back.
+
+    `now` is the wall-clock time. If the last attempt lies in the future, the clock was corrected."""
+    rested = now - seconds_of(progress.attempted_at)
+    is_planned = now >= seconds_of(progress.planned_at) or rested >= interval  # the period may have become shorter
+    return rested < 0 or (is_planned and rested >= interval / 2)
+
+
+def after_result(progress: ReadBack, damage: ReadBack.Damage.ValueType, interval: float, now: float) -> ReadBack:
+    """The progress after the next part was read."""
+    # At double speed, a backlog of half a period lasts for one pass over all parts. A longer one would only repeat them.
+    planned = max(_planned_at(progress, now), now - interval * PARTS / 2)
+    return ReadBack(
+        target=progress.target,
+        part=progress.part if damage else (progress.part + 1) % PARTS,
+        planned_at=timestamp((now if damage else planned) + interval),
+        attempted_at=timestamp(now),
+        intact_at=progress.intact_at if damage else timestamp(now),
+        damage=damage,
+    )
+
+
+def after_failure(progress: ReadBack, problem: str, now: float) -> ReadBack:
+    """The progress after an attempt without a result. That neither proves nor disproves damage."""
+    failed = deepcopy(progress)
+    failed.planned_at.CopyFrom(timestamp(_planned_at(progress, now)))
+    failed.attempted_at.CopyFrom(timestamp(now))
+    failed.problem = problem
+    return failed
+
+
+def _planned_at(progress: ReadBack, now: float) -> float:
+    """When the part that was just tried was due."""
+    return min(seconds_of(progress.planned_at) or now, now)
+
+
+def record(status: BackupStatus, progress: ReadBack) -> None:
+    """Puts `progress` into `status`. Other targets stay there only if they are damaged."""
+    damaged = [each for each in status.read_backs if each.damage and each.target != progress.target]
+    kept = deepcopy([*damaged[-KEPT_DAMAGED:], progress])
+    del status.read_backs[:]
+    status.read_backs.extend(kept)

@@ -1,0 +1,62 @@
+"""Decides in which order the tasks of a moving volume stop, and how long they may take. Pure.
+
+A worker may need minutes to finish its job. So services with long grace periods stop first, the longest one first, while the
+others keep serving and the volume is still copied. Databases stop with the rest, because the others need them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from swarm.specs.containers.stopping import DEFAULT_GRACE_PERIOD, grace_period
+from swarm.v1.types_pb2 import TASK_STATE_ASSIGNED, Task, Volume
+
+from orchestrator.core.scheduler.volumes.placement import volumes_with_primary
+from orchestrator.core.services.databases import is_database
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import is_ended
+
+CLEAN_UP = 10.0  # seconds that a stop may take beyond its grace periods
+
+
+def stopping_first(snapshot: Snapshot, volumes: Sequence[Volume]) -> list[str]:
+    """The ids of the services that have to be stopped by now. Empty if all remaining tasks can stop together.
+
+    The volumes move together, from the same node."""
+    turns: dict[str, float] = {}
+    for task in _users(snapshot, volumes):
+        if not task.partner_id:  # a sidecar stops with its pod
+            grace = 0.0 if _is_needed(snapshot, task) else _grace_of(snapshot, task)
+            turns[task.service_id] = max(turns.get(task.service_id, DEFAULT_GRACE_PERIOD), grace)
+    if len(set(turns.values())) < 2:
+        return []
+    longest = {service_id for service_id, grace in turns.items() if grace == max(turns.values())}
+    return sorted(longest.union(*(volume.home.stopping_first for volume in volumes)))
+
+
+def stop_time(snapshot: Snapshot, volume: Volume) -> float:
+    """The seconds in which the volume's remaining tasks stop. Connections and processes each get the grace period."""
+    return CLEAN_UP + 2 * max((_grace_of(snapshot, task) for task in _users(snapshot, [volume])), default=0.0)
+
+
+def _users(snapshot: Snapshot, volumes: Sequence[Volume]) -> Iterator[Task]:
+    """The tasks that may use one of the volumes now."""
+    ids = {volume.id for volume in volumes}
+    for task in snapshot.tasks.on_node(volumes[0].home.node_id):
+        revision = snapshot.revisions.get(task.revision_id)
+        if revision is not None and task.status.state >= TASK_STATE_ASSIGNED and not is_ended(task):
+            used = volumes_with_primary(snapshot, revision.spec.task, task.service_name, task.slot)
+            if any(volume.id in ids for volume in used):
+                yield task
+
+
+def _is_needed(snapshot: Snapshot, task: Task) -> bool:
+    """Whether the task is a database that accepts connections.
+
+    A worker that writes to a volume may count as a database too, but it accepts no connections."""
+    service = snapshot.services.get(task.service_id)
+    return service is not None and bool(task.status.open_ports) and is_database(snapshot, service)
+
+
+def _grace_of(snapshot: Snapshot, task: Task) -> float:
+    return grace_period(snapshot.revisions[task.revision_id].spec.task.container)

@@ -1,0 +1,59 @@
+"""Decides which services are so large that nodes get only samples of their endpoints. Managers need not agree on it."""
+
+from __future__ import annotations
+
+import logging
+import os
+from typing import NamedTuple
+
+from swarm.specs.scheduling.modes import current_replicas
+
+from orchestrator.core.dispatcher.assignments.networks import Group
+from orchestrator.core.store import Snapshot
+
+log = logging.getLogger(__name__)
+
+VARIABLE = "SWARM_LARGE_ABOVE"  # NODES,TASKS
+SHORTEST_PREFIX = 16  # a host that holds samples has kernel entries for every address of the subnet
+
+
+class Threshold(NamedTuple):
+    """The limits above which a service is large. The swarm must have more nodes, and the service more tasks, than this."""
+
+    nodes: int = 100
+    tasks: int = 64
+
+    @classmethod
+    def configured(cls) -> Threshold:
+        text = os.environ.get(VARIABLE, "")
+        nodes, _, tasks = text.partition(",")
+        if nodes.isdecimal() and tasks.isdecimal():
+            return cls(int(nodes), int(tasks))
+        if text:
+            log.warning("%s=%s is ignored; write it as NODES,TASKS, for example 100,64", VARIABLE, text)
+        return cls()
+
+    def large_size(self, snapshot: Snapshot, group: Group) -> int:
+        """The number of tasks if the service is large, or else 0.
+
+        A large service stays large down to half of the threshold, so that updates do not switch it back and forth.
+        """
+        network = snapshot.networks.get(group.network_id)
+        if len(snapshot.nodes) <= self.nodes or network is None:
+            return 0
+        if group.named:  # a resolver could not know which service to request
+            return 0
+        if int(network.subnet.partition("/")[2] or 0) < SHORTEST_PREFIX:
+            return 0
+        tasks = max(len(group.endpoints.fragments), _planned_tasks(snapshot, group.service_id))
+        return tasks if tasks > (self.tasks // 2 if group.large else self.tasks) else 0
+
+
+def _planned_tasks(snapshot: Snapshot, service_id: str) -> int:
+    """The number of tasks that the spec shows, or else 0. So most large services are large from their first task."""
+    service = snapshot.services.get(service_id)
+    if service is None:
+        return 0
+    if service.spec.mode.HasField("global") and not service.spec.task.placement.constraints:
+        return len(snapshot.nodes)
+    return current_replicas(service)

@@ -1,0 +1,75 @@
+"""What one batch of store events changes in the mirrors of all nodes. Each session picks its parts. Pure."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from functools import cached_property
+
+from orchestrator.core.dispatcher.assignments import wire
+from orchestrator.core.dispatcher.assignments.samples import Reader
+from orchestrator.core.dispatcher.assignments.wire import Fragments
+
+
+@dataclass
+class MirrorDiff:
+    """The changes between the mirrors at an earlier index and those at `index`."""
+
+    index: int
+    networks: dict[str, Fragments] = field(default_factory=dict)  # network → its changes
+    all_nodes: Fragments = field(default_factory=dict)  # changes of the ingress network, peers and the mesh
+    nodes: dict[str, Fragments] = field(default_factory=dict)  # node → changes for this node only
+    network_nodes: dict[str, set[str]] = field(default_factory=dict)  # changed network → its nodes
+    readers: dict[Reader, Fragments] = field(default_factory=dict)  # what each session gets of large services
+    sampled: bool = False  # a large service changed
+    proxies: set[str] = field(default_factory=set)  # nodes whose routes or certificates change
+    programs_all: bool = False  # the mesh or the endpoint table of the ingress network changes
+    replacing: set[str] = field(default_factory=set)  # nodes with an update of a task that replaces another
+    joined: set[str] = field(default_factory=set)  # nodes that were added to a network
+    begin_serving: dict[wire.Key, str] = field(default_factory=dict)  # known endpoints that now serve → service
+
+    def concerned(self) -> set[str] | None:
+        """The nodes that receive changes. None means all nodes."""
+        if self.all_nodes:
+            return None
+        return {*self.nodes, *self._network_parts, *(reader.node_id for reader in self.readers)}
+
+    def programming(self) -> set[str] | None:
+        """The nodes whose endpoint table or proxy may change, and which must acknowledge `index`. None means all nodes.
+
+        Only a session's own manager knows its samples. It acknowledges for the nodes that a change does not reach.
+        """
+        if self.programs_all:
+            return None
+        return self.joined.union(self.proxies, *self.network_nodes.values())
+
+    def of(self, node_id: str, reader: Reader | None = None) -> Fragments:
+        """The changes for `node_id`. Do not modify the result: sessions may share it."""
+        parts = [self.all_nodes] if self.all_nodes else []
+        parts += self._network_parts.get(node_id, ())
+        own = self.nodes.get(node_id)
+        if own:
+            parts.append(own)
+        if reader in self.readers:
+            parts.append(self.readers[reader])
+        if len(parts) == 1 and not self.all_nodes:
+            return parts[0]
+        peer = wire.peer_key(node_id)
+        if len(parts) == 1 and peer not in parts[0]:
+            return parts[0]
+        merged: Fragments = {}
+        for part in parts:
+            merged.update(part)
+        merged.pop(peer, None)
+        return merged
+
+    @cached_property
+    def _network_parts(self) -> dict[str, list[Fragments]]:
+        parts: dict[str, list[Fragments]] = {}
+        for network_id, part in self.networks.items():
+            for node_id in self.network_nodes[network_id]:
+                parts.setdefault(node_id, []).append(part)
+        return parts
+
+    def may_wait(self, changes: Fragments) -> bool:
+        """Whether `changes` may be delayed: they only add serving endpoints of services that still have starting tasks."""
+        return changes.keys() <= self.begin_serving.keys()

@@ -1,0 +1,145 @@
+"""The services and endpoints of each network, serialized.
+
+The endpoints of one service on one network are a *group*. Every node on a network holds its services and its small
+groups. `samples` decides what each node gets of a large group. Pure.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from dataclasses import dataclass, field
+
+from swarm.v1 import dispatcher_pb2 as dispatcher
+
+from orchestrator.core.dispatcher.assignments import wire
+from orchestrator.core.dispatcher.assignments.sections import Section
+from orchestrator.core.dispatcher.assignments.wire import Fragments
+
+
+class Group:
+    def __init__(self, network_id: str, service_id: str) -> None:
+        self.network_id, self.service_id = network_id, service_id
+        self.name = f"{network_id}/{service_id}"
+        self.endpoints = Section(self.name)
+        self.on_node: dict[str, set[wire.Key]] = {}
+        self.serving: dict[wire.Key, str] = {}  # endpoint → its node
+        self.named: set[wire.Key] = set()  # endpoints whose hostname does not name their service
+        self.size = 0  # number of endpoints that a large group has or will have; 0 for a small group
+
+    @property
+    def large(self) -> bool:
+        return self.size > 0
+
+
+@dataclass
+class GroupChange:
+    """What one batch did to a group."""
+
+    was_large: bool
+    was_empty: bool
+    fragments: Fragments = field(default_factory=dict)
+    nodes: dict[wire.Key, str] = field(default_factory=dict)  # of the changed and removed endpoints
+    withdraws: bool = False  # an endpoint ceased to serve
+
+
+class Contents:
+    """The serialized services and endpoints of each network. `take` ends a batch of changes."""
+
+    def __init__(self) -> None:
+        self._shared: dict[str, Section] = {}  # by network
+        self._groups: dict[tuple[str, str], Group] = {}
+        self._large: dict[str, dict[str, Group]] = {}  # by network and service
+        self._changes: dict[str, Fragments] = {}
+        self._group_changes: dict[Group, GroupChange] = {}
+
+    def shared(self, network_id: str) -> Section:
+        """What every node on the network holds."""
+        return self._shared.get(network_id) or Section(network_id)
+
+    def large(self, network_id: str) -> Collection[Group]:
+        return self._large.get(network_id, {}).values()
+
+    def put_service(self, network_id: str, service_id: str, service: dispatcher.ServiceEndpoint | None) -> None:
+        """Adds or replaces a service on a network. None removes the service."""
+        fragment = wire.changed(dispatcher.AssignedObject(service=service)) if service is not None else None
+        self._share(network_id, wire.service_key(network_id, service_id), fragment)
+
+    def put_endpoint(self, endpoint: dispatcher.Endpoint, node_id: str, *, named: bool) -> None:
+        """Adds or replaces an endpoint. `named` says that it has another hostname than its task's name."""
+        network_id = endpoint.network_id
+        key = wire.endpoint_key(network_id, endpoint.task_id)
+        group, change = self._put(network_id, endpoint.service_id, key, node_id, wire.changed_endpoint(endpoint))
+        group.on_node.setdefault(node_id, set()).add(key)
+        if named:
+            group.named.add(key)
+        if endpoint.serving:
+            group.serving[key] = node_id
+        else:
+            change.withdraws |= group.serving.pop(key, None) is not None
+
+    def remove_endpoint(self, network_id: str, service_id: str, task_id: str, node_id: str) -> None:
+        key = wire.endpoint_key(network_id, task_id)
+        group, change = self._put(network_id, service_id, key, node_id, None)
+        group.on_node.setdefault(node_id, set()).discard(key)
+        if not group.on_node[node_id]:
+            del group.on_node[node_id]
+        group.named.discard(key)
+        change.withdraws |= group.serving.pop(key, None) is not None
+
+    def _put(
+        self, network_id: str, service_id: str, key: wire.Key, node_id: str, fragment: bytes | None
+    ) -> tuple[Group, GroupChange]:
+        group = self._groups.get((network_id, service_id))
+        if group is None:
+            group = self._groups[network_id, service_id] = Group(network_id, service_id)
+        change = self._group_changes.get(group)
+        if change is None:
+            change = self._group_changes[group] = GroupChange(group.large, not group.endpoints.fragments)
+        sent = group.endpoints.put(key, fragment)
+        if sent is not None:
+            change.fragments[key], change.nodes[key] = sent, node_id
+        return group, change
+
+    def take(self, large_size: Callable[[Group], int]) -> tuple[dict[str, Fragments], dict[Group, GroupChange]]:
+        """The changes since the last call: for all nodes of each network, and of the groups that are or were large."""
+        large = {}
+        for group, change in self._group_changes.items():
+            endpoints = group.endpoints.fragments
+            if not endpoints:
+                del self._groups[group.network_id, group.service_id]
+            if not change.fragments:
+                continue
+            group.size = large_size(group) if endpoints else 0
+            if group.large != change.was_large:
+                self._apply_events(group, change)
+            if group.large or change.was_large:
+                large[group] = change
+            else:
+                for key in change.fragments:
+                    self._share(group.network_id, key, endpoints.get(key))
+        changes, self._changes, self._group_changes = self._changes, {}, {}
+        return changes, large
+
+    def _apply_events(self, group: Group, change: GroupChange) -> None:
+        """Moves the group out of the shared section, or back. `samples` updates the nodes."""
+        network_id, endpoints = group.network_id, group.endpoints.fragments
+        for key in {**endpoints, **change.fragments}:
+            self._store(network_id, key, None if group.large else endpoints.get(key))
+        if group.large:
+            self._large.setdefault(network_id, {})[group.service_id] = group
+        else:
+            del self._large[network_id][group.service_id]
+            if not self._large[network_id]:
+                del self._large[network_id]
+
+    def _share(self, network_id: str, key: wire.Key, fragment: bytes | None) -> None:
+        change = self._store(network_id, key, fragment)
+        if change is not None:
+            self._changes.setdefault(network_id, {})[key] = change
+
+    def _store(self, network_id: str, key: wire.Key, fragment: bytes | None) -> bytes | None:
+        section = self._shared[network_id] = self.shared(network_id)
+        change = section.put(key, fragment)
+        if not section.fragments:
+            del self._shared[network_id]
+        return change

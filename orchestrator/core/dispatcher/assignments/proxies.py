@@ -1,0 +1,167 @@
+"""Follows the proxy nodes and what they hold: settings, and the routes with their certificates, secrets and logins.
+
+All proxy nodes hold the same, so each object is serialized once. Secrets go through `Needs`, because a task of the node
+may use them as well. A drained node stays a proxy node, because DNS still names it. Pure.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from functools import partial
+from typing import Any
+
+from swarm.rules.feature_levels import level_of_node
+from swarm.rules.older_agents import with_logins_closed
+from swarm.rules.routing import routed_service
+from swarm.specs.https.console import CONSOLE_ID
+from swarm.specs.https.proxies import is_proxy_node
+from swarm.specs.https.routes import route_secrets
+from swarm.v1 import types_pb2 as types
+from swarm.v1.proxy_pb2 import Election, ProxyLogin, ProxySettings, RoutedService
+from swarm.v1.site_certificates_pb2 import SiteCertificate, SiteCertificateSpec
+
+from orchestrator.core.dispatcher.assignments import wire
+from orchestrator.core.dispatcher.assignments.needs import STEP, Needs
+from orchestrator.core.dispatcher.assignments.sections import Section
+from orchestrator.core.dispatcher.assignments.wire import Fragments
+from orchestrator.core.identity.users.site_cookies import proxy_login
+from orchestrator.core.queries.clones import clone_owning, original_domains
+from orchestrator.core.queries.floating import election_of
+from orchestrator.core.queries.routes import console_service
+from orchestrator.core.store import Key, Kind, Snapshot, features, kinds
+from orchestrator.core.store.faults import Faults
+
+SETTINGS_ID = "proxy"
+
+
+class Proxies:
+    """Writes the secrets that proxy nodes need to `needs`."""
+
+    def __init__(self, needs: Needs, faults: Faults) -> None:
+        self._guard = partial(faults.guard, STEP)
+        self._needs = needs
+        self._selection: object = None  # what `is_proxy_node` reads of the cluster
+        self._election: Election | None = None
+        self._nodes: set[str] = set()
+        self._held = Section("proxies")
+        self._changes: Fragments = {}
+        self._routed: set[str] = set()  # services
+        self._clones: set[str] = set()  # those of them that follow the domains of an original
+        self._service_of: dict[str, str] = {}  # by revision
+        self._used = Needs()  # the secrets of each service
+        self._secrets: set[Key] = set()
+
+    def complete(self, node_id: str) -> Iterable[bytes]:
+        return self._held.fragments.values() if node_id in self._nodes else ()
+
+    def apply(self, snapshot: Snapshot, touched: Mapping[Kind[Any], list[str]]) -> dict[str, Fragments]:
+        """Takes the objects that may have changed. Returns what each node must get."""
+        for service_id in self._touched_services(snapshot, touched):
+            with self._guard(kinds.SERVICE, service_id):
+                self._follow_service(snapshot, service_id)
+        for key, _, _ in self._used.take():
+            self._follow_secret(key)
+        for id_ in touched.get(kinds.SITE_CERTIFICATE, ()):
+            stored = snapshot.table(kinds.SITE_CERTIFICATE).get(id_)
+            self._put(SiteCertificate, id_, _for_proxies(stored) if stored is not None and stored.in_use else None)
+        for id_ in _touched_sessions(snapshot, touched):
+            login = None  # an outdated one could keep rights that its user has lost
+            with self._guard(kinds.CREDENTIAL, id_):
+                login = proxy_login(snapshot, id_)
+            self._put(ProxyLogin, id_, login)
+        cluster = snapshot.cluster or types.Cluster()
+        if kinds.CLUSTER in touched or kinds.NODE in touched or kinds.SECRET in touched:
+            with self._guard(kinds.CLUSTER, cluster.id):
+                self._election = election_of(snapshot)
+        self._put(ProxySettings, SETTINGS_ID, _settings(cluster, self._election) if self._routed else None)
+
+        changes, self._changes = self._changes, {}
+        sent = dict.fromkeys(self._nodes, changes) if changes else {}
+        node_ids = touched.get(kinds.NODE, [])
+        if (selection := (cluster.spec.proxy, cluster.named_proxies)) != self._selection:
+            self._selection, node_ids = selection, [*node_ids, *snapshot.nodes.ids()]
+        for node_id in node_ids:
+            node = snapshot.nodes.get(node_id)
+            selected = node is not None and _runs_proxy(cluster, node)
+            if selected and node_id not in self._nodes:
+                self._nodes.add(node_id)
+                self._needs.add(node_id, self._secrets)
+                sent[node_id] = self._held.fragments
+            elif not selected and node_id in self._nodes:
+                self._nodes.remove(node_id)
+                self._needs.remove(node_id, self._secrets)
+                sent[node_id] = {key: wire.removed(key) for key in (*self._held.fragments, *changes)}
+        return sent
+
+    def _touched_services(self, snapshot: Snapshot, touched: Mapping[Kind[Any], list[str]]) -> Collection[str]:
+        """The services that changed, or that got or lost a revision."""
+        service_ids = dict.fromkeys(touched.get(kinds.SERVICE, ()))
+        if service_ids:
+            service_ids.update(dict.fromkeys(self._clones))
+        if kinds.CLUSTER in touched or kinds.SECRET in touched:
+            service_ids[CONSOLE_ID] = None
+        for revision_id in touched.get(kinds.REVISION, ()):
+            if (revision := snapshot.revisions.get(revision_id)) is not None:
+                service_ids[revision.service_id] = None
+            elif revision_id in self._service_of:
+                service_ids[self._service_of.pop(revision_id)] = None
+        return service_ids
+
+    def _follow_service(self, snapshot: Snapshot, service_id: str) -> None:
+        service = console_service(snapshot) if service_id == CONSOLE_ID else snapshot.services.get(service_id)
+        routed, clone, secrets = None, None, set()
+        if service is not None and service.spec.routes and not service.removing:  # its domains are free already
+            revisions = snapshot.revisions.of_service(service_id)
+            routed = with_logins_closed(routed_service(service, revisions))
+            if clone := clone_owning(snapshot, service.spec.name):
+                routed.original_domains.extend(sorted(original_domains(snapshot, clone)))
+            self._service_of.update({revision.id: service_id for revision in revisions})
+            secrets = {(kinds.SECRET, secret.id) for secret in route_secrets(routed.routes)}
+        self._put(RoutedService, service_id, routed)
+        self._used.remove(service_id, list(self._used.of(service_id)))
+        self._used.add(service_id, secrets)
+        (self._routed.discard if routed is None else self._routed.add)(service_id)
+        (self._clones.add if clone else self._clones.discard)(service_id)
+
+    def _follow_secret(self, key: Key) -> None:
+        is_used = bool(self._used.holders(key))
+        if is_used != (key in self._secrets):
+            self._secrets ^= {key}
+            for node_id in self._nodes:
+                (self._needs.add if is_used else self._needs.remove)(node_id, [key])
+
+    def _put(self, type_: Any, id_: str, message: Any) -> None:
+        """Adds or replaces an object that proxy nodes hold. None removes the object."""
+        key = wire.other_key(type_, id_)
+        change = self._held.put(key, wire.changed_other(message, memory_only=True) if message is not None else None)
+        if change is not None:
+            self._changes[key] = change
+
+
+def _touched_sessions(snapshot: Snapshot, touched: Mapping[Kind[Any], list[str]]) -> Iterable[str]:
+    """The sessions that changed, or whose rights may have."""
+    yield from touched.get(kinds.CREDENTIAL, ())
+    if kinds.USER in touched or kinds.PROVIDER in touched:
+        yield from (session.id for session in snapshot.table(kinds.CREDENTIAL) if session.site_cookies)
+
+
+def _runs_proxy(cluster: types.Cluster, node: types.Node) -> bool:
+    return level_of_node(node.description) >= features.ROUTES and is_proxy_node(cluster, node)
+
+
+def _settings(cluster: types.Cluster, election: Election | None) -> ProxySettings:
+    thumbprint = cluster.site_keys.acme_thumbprint
+    return ProxySettings(id=SETTINGS_ID, spec=cluster.spec.proxy, acme_thumbprint=thumbprint, election=election)
+
+
+def _for_proxies(certificate: SiteCertificate) -> SiteCertificate:
+    """The certificate without the state of its renewal, so that failed orders cause no messages."""
+    return SiteCertificate(
+        id=certificate.id,
+        spec=SiteCertificateSpec(name=certificate.spec.name),
+        chain_pem=certificate.chain_pem,
+        private_key_pem=certificate.private_key_pem,
+        issuer=certificate.issuer,
+        wanted_issuer=certificate.wanted_issuer,
+        expires_at=certificate.expires_at,
+    )

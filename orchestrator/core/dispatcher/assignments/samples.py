@@ -1,0 +1,243 @@
+"""Decides what each session of this manager gets of the large groups of endpoints (`networks`).
+
+A session gets the whole group if its agent wants it or is too old to say so. Otherwise it gets a *sample*: its node's
+own endpoints and a few random serving ones of other nodes. So virtual IPs and published ports work before the agent
+asks. If one of these ceases to serve, the same message brings another. A change therefore reaches only a few sessions.
+
+The first tasks that serve would be in all samples. So samples have one backend until half of the group serves, and
+they are drawn again whenever the number of serving tasks has multiplied.
+
+During a session, an agent loses an endpoint only together with a new store index. The agent's acknowledgement of this index
+then proves that it no longer uses the endpoint, which the watermark relies on. Pure.
+"""
+
+from __future__ import annotations
+
+import random
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterable, Mapping
+from dataclasses import dataclass, field
+from itertools import chain
+
+from swarm.v1 import dispatcher_pb2 as dispatcher
+
+from orchestrator.core.dispatcher.assignments import wire
+from orchestrator.core.dispatcher.assignments.networks import Contents, Group, GroupChange
+from orchestrator.core.dispatcher.assignments.sections import Digests
+from orchestrator.core.dispatcher.assignments.wire import Fragments
+
+BACKENDS = 3  # of other nodes in a sample
+GROWTH = 4  # factor by which the number of serving tasks grows before all samples are drawn again
+
+
+@dataclass(eq=False)
+class Reader:
+    """One session. `wanted` names the groups that it gets whole; it is None if the agent knows no samples."""
+
+    node_id: str
+    wanted: set[str] | None = None
+
+    def wants(self, group: Group) -> bool:
+        return self.wanted is None or group.name in self.wanted
+
+
+Sent = defaultdict[Reader, Fragments]
+
+
+@dataclass
+class Moves:
+    """The nodes that came to each network and left it in one batch."""
+
+    joined: dict[str, list[str]] = field(default_factory=dict)
+    left: dict[str, list[str]] = field(default_factory=dict)
+
+
+class _Audience:
+    """The readers of one group. The methods return what the reader must get, or add it to `sent`."""
+
+    def __init__(self, group: Group, rng: random.Random) -> None:
+        self.group = group
+        self.whole: set[Reader] = set()
+        self.backends: dict[Reader, list[wire.Key]] = {}  # of the readers that have a sample
+        self._rng = rng
+        self._holders: dict[wire.Key, list[Reader]] = {}  # the reverse of `backends`
+        self._short: dict[Reader, None] = {}  # readers with too few backends
+        self._candidates: list[wire.Key] | None = None  # the serving endpoints
+        self._drawn_from = 0  # number of serving endpoints when all samples were last drawn
+        self._key = wire.Key(dispatcher.ASSIGNED_KIND_LARGE_SERVICE, group.name)
+        self._draw_again_if_grown(defaultdict(dict))
+
+    def notice(self, reader: Reader) -> Fragments:
+        """Notifies the agent that the service is large, and whether it has all endpoints."""
+        if reader.wanted is None:
+            return {}
+        group = self.group
+        large = dispatcher.LargeService(
+            network_id=group.network_id, service_id=group.service_id, whole=reader in self.whole
+        )
+        return {self._key: wire.changed(dispatcher.AssignedObject(large_service=large))}
+
+    def admit(self, reader: Reader) -> Fragments:
+        endpoints = self.group.endpoints.fragments
+        if reader.wants(self.group):
+            self.whole.add(reader)
+            return endpoints | self.notice(reader)
+        self.backends[reader] = []
+        own = {key: endpoints[key] for key in self.group.on_node.get(reader.node_id, ())}
+        return own | self._fill(reader) | self.notice(reader)
+
+    def forget(self, reader: Reader) -> None:
+        self.whole.discard(reader)
+        self._short.pop(reader, None)
+        for key in self.backends.pop(reader, ()):
+            self._holders[key].remove(reader)
+
+    def dismiss(self, reader: Reader, change: GroupChange | None) -> Fragments:
+        """Removes all that the reader held before `change`."""
+        changed = change.nodes if change is not None else {}
+        if reader in self.whole:
+            held = [*self.group.endpoints.fragments, *changed]
+        else:
+            held = [*self.backends[reader], *self.group.on_node.get(reader.node_id, ())]
+            held += [key for key, node_id in changed.items() if node_id == reader.node_id]
+        self.forget(reader)
+        return {key: wire.removed(key) for key in (held if reader.wanted is None else (*held, self._key))}
+
+    def follow(self, change: GroupChange, readers: Mapping[str, list[Reader]], sent: Sent) -> None:
+        """Adds to `sent` what each reader must get for a change of the group. `readers` has the readers of each node."""
+        self._candidates = None
+        for key, fragment in change.fragments.items():
+            for reader in readers.get(change.nodes[key], ()):
+                if reader in self.backends:
+                    sent[reader][key] = fragment
+            for reader in self._holders.pop(key, ()):
+                self.backends[reader].remove(key)
+                self._short[reader] = None
+                sent[reader][key] = wire.removed(key)
+        self._draw_again_if_grown(sent)
+        if self.group.serving:
+            for reader in list(self._short):
+                sent[reader].update(self._fill(reader))
+        for reader in list(self.whole):
+            wants = reader.wants(self.group)
+            sent[reader].update(change.fragments if wants else self.dismiss(reader, change) | self.admit(reader))
+
+    def _draw_again_if_grown(self, sent: Sent) -> None:
+        serving = len(self.group.serving)
+        self._drawn_from = min(self._drawn_from, serving)
+        if serving <= GROWTH * self._drawn_from or 2 * serving < self.group.size:
+            return
+        self._drawn_from, self._holders, self._short = serving, {}, dict.fromkeys(self.backends)
+        for reader, backends in self.backends.items():
+            sent[reader].update({key: wire.removed(key) for key in backends})
+            backends.clear()
+
+    def _fill(self, reader: Reader) -> Fragments:
+        group, backends, size = self.group, self.backends[reader], BACKENDS if self._drawn_from else 1
+        if self._candidates is None:
+            self._candidates = list(group.serving)
+        drawn = self._rng.choices(self._candidates, k=2 * size) if self._candidates else ()
+        added = {}
+        for key in chain(drawn, self._candidates):
+            if len(backends) >= size:
+                break
+            if key not in backends and group.serving[key] != reader.node_id:
+                backends.append(key)
+                self._holders.setdefault(key, []).append(reader)
+                added[key] = group.endpoints.fragments[key]
+        if len(backends) < size:
+            self._short[reader] = None
+        else:
+            self._short.pop(reader, None)
+        return added
+
+
+class Samples:
+    """Decides what each reader gets of the large groups. A reader takes part from its complete set until `forget`."""
+
+    def __init__(self, contents: Contents, rng: random.Random) -> None:
+        self._contents = contents
+        self._rng = rng
+        self._readers: dict[str, list[Reader]] = {}  # by node
+        self._audiences: dict[str, _Audience] = {}  # by the name of the group
+
+    def complete(self, reader: Reader, network_ids: Iterable[str], held: Digests | None) -> list[bytes]:
+        """The large groups of these networks as part of a complete set."""
+        self.forget(reader)
+        self._readers.setdefault(reader.node_id, []).append(reader)
+        fragments: list[bytes] = []
+        for group in chain.from_iterable(map(self._contents.large, network_ids)):
+            audience = self._audience(group)
+            if reader.wants(group):
+                audience.whole.add(reader)
+                fragments += [*group.endpoints.complete(held), *audience.notice(reader).values()]
+            else:
+                fragments += audience.admit(reader).values()
+        return fragments
+
+    def forget(self, reader: Reader) -> None:
+        readers = self._readers.get(reader.node_id, [])
+        if reader in readers:
+            readers.remove(reader)
+            if not readers:
+                del self._readers[reader.node_id]
+            for audience in self._audiences.values():
+                audience.forget(reader)
+
+    def want(self, reader: Reader, names: set[str]) -> Fragments:
+        """Returns the groups that the reader wants now. It loses the others at their next change.
+
+        Groups of networks that its node is not on are ignored.
+        """
+        reader.wanted = names
+        fragments: Fragments = {}
+        for name in names:
+            audience = self._audiences.get(name)
+            if audience is not None and reader in audience.backends:
+                audience.forget(reader)
+                fragments.update(audience.admit(reader))
+        return fragments
+
+    def follow(
+        self, changes: Mapping[Group, GroupChange], moves: Moves, nodes_on: Callable[[str], Collection[str]]
+    ) -> dict[Reader, Fragments]:
+        """What each reader must get for one batch. `nodes_on` returns the nodes of a network after the batch."""
+        sent: Sent = defaultdict(dict)
+        moved = chain.from_iterable(map(self._contents.large, {**moves.joined, **moves.left}))
+        for group in dict.fromkeys((*changes, *moved)):
+            audience, change = self._audience(group), changes.get(group)
+            joined, left = moves.joined.get(group.network_id, []), moves.left.get(group.network_id, [])
+            if change is not None and change.was_empty:
+                joined, left = list(nodes_on(group.network_id)), []
+            elif change is not None and not change.was_large:
+                self._begin(audience, {*nodes_on(group.network_id), *left}.difference(joined), sent)
+            for reader in self._on(left):
+                sent[reader].update(audience.dismiss(reader, change))
+            if not group.large:  # nodes that joined get the group with the network
+                for reader in (*audience.whole, *audience.backends):
+                    sent[reader].update(audience.dismiss(reader, change) | group.endpoints.fragments)
+                del self._audiences[group.name]
+                continue
+            if change is not None:
+                audience.follow(change, self._readers, sent)
+            for reader in self._on(joined):
+                sent[reader].update(audience.admit(reader))
+        return {reader: fragments for reader, fragments in sent.items() if fragments}
+
+    def _begin(self, audience: _Audience, node_ids: Iterable[str], sent: Sent) -> None:
+        """Adds the readers on these nodes to a group that has grown large.
+
+        The nodes may be using it, so they keep all of it until their agents have checked."""
+        for reader in self._on(node_ids):
+            if reader.wanted is not None:
+                reader.wanted.add(audience.group.name)
+            audience.whole.add(reader)
+            sent[reader].update(audience.notice(reader))
+
+    def _on(self, node_ids: Iterable[str]) -> list[Reader]:
+        return [reader for node_id in node_ids for reader in self._readers.get(node_id, ())]
+
+    def _audience(self, group: Group) -> _Audience:
+        if group.name not in self._audiences:
+            self._audiences[group.name] = _Audience(group, self._rng)
+        return self._audiences[group.name]

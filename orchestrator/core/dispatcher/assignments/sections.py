@@ -1,0 +1,55 @@
+"""Objects that many nodes hold (`assignment_digests`). All sessions share their digest and their compressed form. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from swarm.rules.assignment_digests import digest
+
+from orchestrator.core.dispatcher.assignments import wire
+from orchestrator.core.dispatcher.assignments.wire import Fragments
+
+Digests = Mapping[str, bytes]  # of the sections that an agent holds, by name
+
+PACK_FROM = 16  # objects; compression saves little for fewer
+
+
+class Section:
+    """A set of serialized objects that many nodes hold. Change `fragments` only through `put`."""
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self.fragments: Fragments = {}
+        self._digest = b""
+        self._packed: list[bytes] | None = None
+
+    def put(self, key: wire.Key, fragment: bytes | None) -> bytes | None:
+        """Stores the fragment, or removes the key if it is None. Returns what nodes must get, if anything changed."""
+        if self.fragments.get(key) == fragment:
+            return None
+        self._digest, self._packed = b"", None
+        if fragment is None:
+            del self.fragments[key]
+            return wire.removed(key)
+        self.fragments[key] = fragment
+        return fragment
+
+    def complete(self, held: Digests | None) -> Iterable[bytes]:
+        """The section as part of a complete set. `held` is None for an agent that does not know sections."""
+        if held is not None and self.name in held:
+            self._digest = self._digest or digest(self.fragments.values())
+            if held[self.name] == self._digest:
+                return [wire.kept(self.name)]
+        if held is None or len(self.fragments) < PACK_FROM:
+            return self.fragments.values()
+        if self._packed is None:
+            self._packed = wire.packed(self.fragments.values())
+        return self._packed
+
+    def complete_without(self, key: wire.Key, held: Digests | None) -> Iterable[bytes]:
+        """Like `complete`, but without one object. Only one node gets this, so it is not compressed."""
+        others = self.fragments.copy()
+        others.pop(key, None)
+        if held is not None and self.name in held and held[self.name] == digest(others.values()):
+            return [wire.kept(self.name)]
+        return others.values()

@@ -1,0 +1,255 @@
+"""Follows the assigned tasks: what their nodes need for them, their endpoints, and the updates for their agents.
+
+Each task has a small record of what it added to the mirrors, so that a change can undo this. Most status reports
+change nothing that its agent gets, nor its phase, and cost nothing more. Pure.
+
+The last task serves until it exits. Without another task, taking it out of the load balancing early would only refuse
+connections that it could still serve. If that task ignores its stop signal, the outage would include the whole grace
+period.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Collection, Iterable
+from functools import lru_cache
+from typing import NamedTuple
+
+from swarm.rules.task_causes import is_out_of_service, is_silent
+from swarm.specs.templates import values_of
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.core.dispatcher.assignments import wire
+from orchestrator.core.dispatcher.assignments.endpoints import Phase, awaits_health, endpoints_of, phase_of
+from orchestrator.core.dispatcher.assignments.mirror_diff import MirrorDiff
+from orchestrator.core.dispatcher.assignments.needs import STEP, Needs
+from orchestrator.core.dispatcher.assignments.networks import Contents
+from orchestrator.core.store import Key, Snapshot, copy_of, kinds
+from orchestrator.core.store.collector import acyclic
+from orchestrator.core.store.faults import Faults
+from orchestrator.core.store.tables import NodeTable
+from orchestrator.core.store.task_table import TaskTable
+
+
+class _Uses(NamedTuple):
+    """What a task uses. Equal tasks share one object."""
+
+    service_id: str
+    needs: tuple[Key, ...]
+    networks: tuple[str, ...]
+
+
+@acyclic
+class _Record(NamedTuple):
+    node_id: str
+    phase: Phase
+    uses: _Uses
+
+
+class _Tally:
+    """The number of a service's tasks in each phase."""
+
+    def __init__(self) -> None:
+        self.tasks = self.starting = self.coming = self.serving = 0
+        self.leaving: set[str] = set()
+        self.serve_on = False  # the leaving tasks serve, because no other task does and one soon will
+        self.is_starting = False  # `starting` after the last batch
+
+
+class TaskRecords:
+    """Writes the needs and endpoints of tasks to `needs` and `contents`."""
+
+    def __init__(self, needs: Needs, contents: Contents, ingress_id: str, faults: Faults) -> None:
+        self._faults = faults
+        self._again: set[str] = set()  # the tasks that the last batch set aside
+        self._needs = needs
+        self._contents = contents
+        self._ingress_id = ingress_id
+        self._records: dict[str, _Record] = {}
+        self._before = TaskTable()  # the tasks that the records describe
+        self._nodes_before = NodeTable()
+        self._tallies: dict[str, _Tally] = {}  # by service
+        self._stopping: dict[str, int] = {}  # node → number of stopping tasks
+        self._live_nodes: set[str] = set()
+        self._suspect_nodes: set[str] = set()
+        self._counted: dict[str, _Tally] = {}  # the tallies that this batch changed
+        self._uses: dict[tuple[object, ...], _Uses] = {}  # found in this batch
+
+    @property
+    def stopping_nodes(self) -> Collection[str]:
+        return self._stopping.keys()
+
+    def apply(
+        self, snapshot: Snapshot, task_ids: Iterable[str], node_ids: Iterable[str], diff: MirrorDiff | None
+    ) -> None:
+        """Takes the tasks and nodes that may have changed. Adds the updates for their agents to `diff`."""
+        tasks = snapshot.tasks
+        self._again = {fault.id for fault in self._faults.found if fault.kind is kinds.TASK}
+        for node_id in node_ids:
+            node = snapshot.nodes.get(node_id)
+            (self._live_nodes.add if _is_live(node) else self._live_nodes.discard)(node_id)
+            (self._suspect_nodes.add if _is_suspect(node) else self._suspect_nodes.discard)(node_id)
+            if not self._records or _for_tasks(node) == _for_tasks(self._nodes_before.get(node_id)):
+                continue
+            for task in tasks.on_node(node_id):
+                if task.id in self._records:
+                    with self._faults.guard(STEP, kinds.TASK, task.id):
+                        self._apply(snapshot, task.id, task, diff)
+                    self._put_endpoints(snapshot, task)  # a hostname may contain the node's
+        for task_id in task_ids:
+            with self._faults.guard(STEP, kinds.TASK, task_id):
+                self._apply(snapshot, task_id, tasks.get(task_id), diff)
+        self._settle(snapshot)
+        self._before, self._nodes_before = tasks, snapshot.nodes
+        if diff is not None:
+            # Hold updates back only while the service still has starting tasks.
+            diff.begin_serving = {key: id_ for key, id_ in diff.begin_serving.items() if self._tallies[id_].starting}
+
+    def _settle(self, snapshot: Snapshot) -> None:
+        """Decides whether leaving tasks serve on. This depends on all other tasks of their service."""
+        for service_id, tally in self._counted.items():
+            serve_on = tally.coming > 0 and tally.serving == 0
+            if (serve_on, tally.starting > 0) != (tally.serve_on, tally.is_starting):
+                tally.serve_on, tally.is_starting = serve_on, tally.starting > 0
+                for task_id in sorted(tally.leaving):
+                    self._put_endpoints(snapshot, snapshot.tasks[task_id])
+            if not tally.tasks:
+                del self._tallies[service_id]
+        self._counted, self._uses = {}, {}
+
+    def _apply(self, snapshot: Snapshot, task_id: str, task: types.Task | None, diff: MirrorDiff | None) -> None:
+        old = self._records.get(task_id)
+        node_id = task.node_id if task is not None else ""
+        is_live, is_suspect = node_id in self._live_nodes, node_id in self._suspect_nodes
+        phase = (
+            phase_of(task, node_is_live=is_live, node_is_suspect=is_suspect) if task is not None and node_id else None
+        )
+        if old is not None and (phase is None or node_id != old.node_id):
+            self._remove(task_id, old, diff)
+            old = None
+        if task is None or phase is None:
+            return
+        if old is None or task_id in self._again or _concerns_agent(self._before[task_id], task, phase):
+            new = _Record(sys.intern(node_id), phase, self._uses_of(snapshot, task, phase))
+            if diff is not None:
+                diff.nodes.setdefault(node_id, {})[wire.task_key(task_id)] = wire.changed_task(task)
+                if not task.opens_slot:
+                    diff.replacing.add(node_id)
+        elif old.phase != phase:
+            new = _Record(old.node_id, phase, old.uses)
+        else:
+            return
+        self._replace(task_id, old, new)
+        if new.uses.networks:
+            self._put_endpoints(snapshot, task)
+            if diff is not None and old is not None and phase.serving:
+                for network_id in old.uses.networks:
+                    diff.begin_serving[wire.endpoint_key(network_id, task_id)] = new.uses.service_id
+
+    def _replace(self, task_id: str, old: _Record | None, new: _Record) -> None:
+        self._records[task_id] = new
+        if old is None or old.uses is not new.uses:
+            self._needs.add(new.node_id, new.uses.needs)
+            if old is not None:
+                self._release(task_id, old, kept=new.uses.networks)
+        if old is not None:
+            self._count(task_id, old, -1)
+        self._count(task_id, new, 1)
+
+    def _remove(self, task_id: str, old: _Record, diff: MirrorDiff | None) -> None:
+        del self._records[task_id]
+        self._release(task_id, old, kept=())
+        self._count(task_id, old, -1)
+        if diff is not None:
+            key = wire.task_key(task_id)
+            diff.nodes.setdefault(old.node_id, {})[key] = wire.removed(key)
+
+    def _release(self, task_id: str, old: _Record, *, kept: tuple[str, ...]) -> None:
+        self._needs.remove(old.node_id, old.uses.needs)
+        for network_id in old.uses.networks:
+            if network_id not in kept:
+                self._contents.remove_endpoint(network_id, old.uses.service_id, task_id, old.node_id)
+
+    def _count(self, task_id: str, record: _Record, step: int) -> None:
+        node_id, phase, (service_id, _, _) = record
+        tally = self._counted.get(service_id)
+        if tally is None:
+            tally = self._counted[service_id] = self._tallies.setdefault(service_id, _Tally())
+        tally.tasks += step
+        tally.starting += step * phase.starting
+        tally.coming += step * phase.coming
+        tally.serving += step * phase.serving
+        if phase.leaving:
+            (tally.leaving.add if step > 0 else tally.leaving.discard)(task_id)
+        if phase.stopping:
+            self._stopping[node_id] = self._stopping.get(node_id, 0) + step
+            if not self._stopping[node_id]:
+                del self._stopping[node_id]
+
+    def _put_endpoints(self, snapshot: Snapshot, task: types.Task) -> None:
+        record = self._records.get(task.id)
+        if record is None or not record.uses.networks:
+            return
+        tally = self._tallies[record.uses.service_id]
+        serving = record.phase.serving or (record.phase.leaving and tally.serve_on)
+        node, revision = snapshot.nodes.get(record.node_id), snapshot.revisions.get(task.revision_id)
+        named = revision is not None and bool(revision.spec.task.container.hostname)
+        with self._faults.guard(STEP, kinds.TASK, task.id):
+            starting = record.node_id in self._live_nodes and awaits_health(record.phase, revision)
+            for endpoint in endpoints_of(task, node, revision, self._ingress_id, serving=serving, starting=starting):
+                if endpoint.network_id == self._ingress_id:
+                    endpoint.leaving = serving and record.phase.stopping
+                elif tally.is_starting and node is not None and is_silent(node):
+                    endpoint.serving = False
+                self._contents.put_endpoint(endpoint, record.node_id, named=named)
+
+    def _uses_of(self, snapshot: Snapshot, task: types.Task, phase: Phase) -> _Uses:
+        """The objects that the task needs on its node. After the task has ended, only its revision stays on the node."""
+        service_id, revision_id, attachments = task.service_id, task.revision_id, task.attachments
+        networks = tuple([one.network_id for one in attachments[:]]) if attachments and phase.placed else ()
+        key = service_id, revision_id, networks, phase.placed
+        uses = self._uses.get(key)
+        if uses is None:
+            needs: list[Key] = [(kinds.REVISION, revision_id)] if revision_id else []
+            if phase.placed:
+                needs += [(kinds.SERVICE_LOGINS, service_id), *((kinds.NETWORK, id_) for id_ in networks)]
+            uses = _Uses(service_id, tuple(needs), networks)  # enough to keep it running
+            with self._faults.guard(STEP, kinds.TASK, task.id):
+                revision = snapshot.revisions.get(revision_id) if phase.placed else None
+                needs += kinds.named_by(revision.spec.task) if revision is not None else ()
+                uses = self._uses[key] = _shared(uses._replace(needs=tuple(needs)))
+        return uses
+
+
+def _is_live(node: types.Node | None) -> bool:
+    return node is not None and node.status.state != types.NODE_STATE_DOWN
+
+
+def _is_suspect(node: types.Node | None) -> bool:
+    return node is not None and (is_out_of_service(node) or is_silent(node))
+
+
+def _for_tasks(node: types.Node | None) -> object:
+    """All that the records and endpoints of tasks take from their node. Most of its reports change none of it."""
+    placeholders = node and values_of(types.Task(), types.ServiceSpec(), node.description)
+    return _is_live(node), _is_suspect(node), node is not None and is_silent(node), placeholders
+
+
+@lru_cache(maxsize=4096)
+def _shared(uses: _Uses) -> _Uses:
+    """Returns the same object for equal values, also across batches."""
+    return uses
+
+
+def _concerns_agent(old: types.Task, new: types.Task, phase: Phase) -> bool:
+    """Whether a change of a task is sent to its agent. `phase` is the new one.
+
+    The version is left out, and so is the status, because the agent reports it. The end of a task is included: another
+    component may have written it, and the task's ports are then free.
+    """
+    if not phase.placed and old.status.state != new.status.state:
+        return True
+    reported = copy_of(old)
+    reported.meta.CopyFrom(new.meta)
+    reported.status.CopyFrom(new.status)
+    return reported != new

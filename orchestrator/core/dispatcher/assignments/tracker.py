@@ -1,0 +1,338 @@
+"""Computes what each node must hold, and what changes for it when the store changes.
+
+A node's *mirror* contains:
+
+* the node's tasks that are not removed yet, and the objects that they need (`task_records`), for example revisions and
+  networks;
+* the networks of the node's standalone containers;
+* the volumes that have their primary or a copy on the node (`volumes`);
+* the swarm's own images that the node keeps;
+* on proxy nodes, the routes with their certificates and secrets (`proxies`);
+* the ingress network;
+* all endpoints and services on these networks, but only `samples` of large services;
+* every other node, as a peer;
+* the mesh, if the swarm has one.
+
+`Mirrors` keeps the mirrors of the whole cluster. It serializes each endpoint, service and peer once, and all sessions
+share the bytes. `Mirrors.apply` turns a batch of store events into one `MirrorDiff`, and each session picks its parts.
+So a change costs in proportion to the number of nodes that it affects.
+
+If deriving something from an object raises, the nodes keep what they had of it (`Faults`). They always get their tasks.
+
+This module does no I/O. Each manager process has one instance, which the dispatcher updates.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Collection, Iterable, Mapping
+from functools import partial
+from typing import Any
+
+from swarm.basics.names import DEFAULT_NETWORK
+from swarm.rules.assignment_digests import peer_section
+from swarm.v1 import dispatcher_pb2 as dispatcher
+
+from orchestrator.core.dispatcher.assignments import wire
+from orchestrator.core.dispatcher.assignments.endpoints import (
+    attached_containers,
+    is_assigned,
+    peer_of,
+    service_endpoints_of,
+)
+from orchestrator.core.dispatcher.assignments.large_services import Threshold
+from orchestrator.core.dispatcher.assignments.mirror_diff import MirrorDiff
+from orchestrator.core.dispatcher.assignments.needs import STEP, Needs
+from orchestrator.core.dispatcher.assignments.networks import Contents, Group, GroupChange
+from orchestrator.core.dispatcher.assignments.objects import fragment_of, wire_key
+from orchestrator.core.dispatcher.assignments.proxies import Proxies
+from orchestrator.core.dispatcher.assignments.samples import Moves, Reader, Samples
+from orchestrator.core.dispatcher.assignments.sections import Digests, Section
+from orchestrator.core.dispatcher.assignments.task_records import TaskRecords
+from orchestrator.core.dispatcher.assignments.volumes import VolumeLocations
+from orchestrator.core.dispatcher.assignments.wire import Fragments
+from orchestrator.core.store import Key, Kind, Snapshot, kinds
+from orchestrator.core.store.faults import STRICT, Faults
+
+
+class Mirrors:
+    """The mirrors of all nodes at one snapshot."""
+
+    def __init__(
+        self, snapshot: Snapshot, threshold: Threshold | None = None, seed: str = "", faults: Faults = STRICT
+    ) -> None:
+        self._faults = faults
+        self._guard = partial(faults.guard, STEP)
+        self._threshold = threshold or Threshold()
+        self._rng = random.Random(seed)
+        self._rebuild(snapshot)
+
+    @property
+    def index(self) -> int:
+        return self.snapshot.index
+
+    def _rebuild(self, snapshot: Snapshot) -> None:
+        self.snapshot, self._is_whole = snapshot, False
+        self._ingress_id, self._default_id = _special_networks(snapshot)
+        self._needs = Needs()
+        self._contents = Contents()
+        self.samples = Samples(self._contents, self._rng)
+        self._tasks = TaskRecords(self._needs, self._contents, self._ingress_id, self._faults)
+        self._proxies = Proxies(self._needs, self._faults)
+        self._service_networks: dict[str, tuple[str, ...]] = {}
+        self._peers: dict[str, Section] = {}  # by name
+        self._mesh = wire.changed_mesh(snapshot.cluster)
+        # node → its standalone containers, with their networks
+        self._attachments: dict[str, frozenset[tuple[str, str]]] = {}
+        self._volume_places = VolumeLocations(self._faults)
+        self._image_holders: dict[str, set[str]] = {}
+        followed: list[Kind[Any]] = [
+            kinds.NODE,
+            kinds.VOLUME,
+            kinds.IMAGE,
+            kinds.SERVICE,
+            kinds.TASK,
+            kinds.SITE_CERTIFICATE,
+            kinds.CLUSTER,
+            kinds.CREDENTIAL,
+        ]
+        self._follow({kind: list(snapshot.table(kind).ids()) for kind in followed}, None)
+        self._needs.take()
+        self._contents.take(self._large_size)
+        self._end_round()
+
+    def _end_round(self) -> None:
+        self._faults.end_round()
+        self._is_whole = True
+
+    def _large_size(self, group: Group) -> int:
+        with self._guard(kinds.SERVICE, group.service_id):
+            return self._threshold.large_size(self.snapshot, group)
+        return group.size
+
+    def apply(self, snapshot: Snapshot, keys: Collection[Key] | None) -> MirrorDiff | None:
+        """Updates the mirrors to `snapshot`. `keys` names the objects that may have changed, or is None if events were
+        lost.
+
+        Returns None if the mirrors were rebuilt. Every session then needs its complete mirror.
+        """
+        touched: dict[Kind[Any], list[str]] = {}
+        again = [(fault.kind, fault.id) for fault in self._faults.found if fault.kind]
+        for kind, id_ in dict.fromkeys([*(keys or ()), *again]):
+            touched.setdefault(kind, []).append(id_)
+        special = self._ingress_id, self._default_id
+        if keys is None or not self._is_whole or (kinds.NETWORK in touched and _special_networks(snapshot) != special):
+            if snapshot is not self.snapshot or not self._is_whole:
+                self._rebuild(snapshot)
+            return None
+        self.snapshot, self._is_whole = snapshot, False  # an exception outside of the guards leaves them half updated
+        diff = MirrorDiff(snapshot.index)
+        for kind, ids in touched.items():
+            if kind.named_by is not None or kind in (kinds.SERVICE_LOGINS, kinds.IMAGE):
+                for id_ in ids:
+                    self._send_object((kind, id_), diff)
+        self._follow(touched, diff)
+        if kinds.CLUSTER in touched:
+            self._follow_mesh(diff)
+        diff.networks, large = self._contents.take(self._large_size)
+        self._send_networks(touched.get(kinds.NETWORK, ()), diff)
+        moves = self._send_needs(diff)
+        self._send_samples(large, moves, diff)
+        self._end_round()
+        return diff
+
+    # ----------------------------------------------------------------------------------------- queries of a session
+
+    def complete(self, node_id: str, held: Digests | None = None, reader: Reader | None = None) -> list[bytes]:
+        """All fragments of the node's mirror. `held` is None for an agent that does not know sections.
+
+        Only a `reader` gets endpoints of large services. Later diffs have its changes, until `samples` forgets it.
+        """
+        network_ids = sorted(self.networks_of(node_id))
+        fragments = self.samples.complete(reader, network_ids, held) if reader is not None else []
+        for network_id in network_ids:
+            fragments.append(fragment_of(self.snapshot, (kinds.NETWORK, network_id)))
+            fragments += self._contents.shared(network_id).complete(held)
+        own = peer_section(node_id)
+        for name, peers in self._peers.items():
+            fragments += peers.complete_without(wire.peer_key(node_id), held) if name == own else peers.complete(held)
+        if self._mesh is not None:
+            fragments.append(self._mesh)
+        for key in self._needs.of(node_id):
+            if key[0] is not kinds.NETWORK:
+                fragments += self._content(key).values()
+        fragments += self._proxies.complete(node_id)
+        fragments += [wire.changed_task(task) for task in self.snapshot.tasks.on_node(node_id) if is_assigned(task)]
+        return fragments
+
+    def networks_of(self, node_id: str) -> set[str]:
+        """The networks that the node must set up."""
+        networks = {id_ for kind, id_ in self._needs.of(node_id) if kind is kinds.NETWORK}
+        if self._ingress_id:
+            networks.add(self._ingress_id)
+        return networks
+
+    @property
+    def stopping_nodes(self) -> Collection[str]:
+        """The nodes that have a stopping task. Their agents wait for the watermark."""
+        return self._tasks.stopping_nodes
+
+    def is_stopping(self, node_id: str) -> bool:
+        return node_id in self._tasks.stopping_nodes
+
+    # ------------------------------------------------------------------------------------------ following the store
+
+    def _follow(self, touched: Mapping[Kind[Any], list[str]], diff: MirrorDiff | None) -> None:
+        node_ids = touched.get(kinds.NODE, ())
+        for node_id in node_ids:
+            with self._guard(kinds.NODE, node_id):
+                self._follow_peer(node_id, diff)
+                self._follow_attachments(node_id)
+        self._follow_volumes(touched.get(kinds.VOLUME, ()), node_ids)
+        for digest in touched.get(kinds.IMAGE, ()):
+            with self._guard(kinds.IMAGE, digest):
+                self._follow_image(digest)
+        for service_id in touched.get(kinds.SERVICE, ()):
+            with self._guard(kinds.SERVICE, service_id):
+                self._follow_service(service_id)
+        self._tasks.apply(self.snapshot, touched.get(kinds.TASK, ()), node_ids, diff)
+        for node_id, fragments in self._proxies.apply(self.snapshot, touched).items():
+            if diff is not None:
+                _send(fragments, [node_id], diff)
+                diff.proxies.update([node_id] if fragments else ())
+
+    def _follow_peer(self, node_id: str, diff: MirrorDiff | None) -> None:
+        node = self.snapshot.nodes.get(node_id)
+        peer = peer_of(node) if node is not None else None
+        fragment = wire.changed(dispatcher.AssignedObject(peer=peer)) if peer is not None else None
+        name, key = peer_section(node_id), wire.peer_key(node_id)
+        change = self._peers.setdefault(name, Section(name)).put(key, fragment)
+        if change is not None and diff is not None:
+            diff.all_nodes[key] = change
+
+    def _follow_mesh(self, diff: MirrorDiff) -> None:
+        before, self._mesh = self._mesh, wire.changed_mesh(self.snapshot.cluster)
+        if self._mesh != before:
+            diff.all_nodes[wire.MESH] = self._mesh or wire.removed(wire.MESH)
+            diff.programs_all = True  # so it does not wait behind a large deployment
+
+    def _follow_attachments(self, node_id: str) -> None:
+        """Updates the standalone containers of this node. The node needs their networks."""
+        node = self.snapshot.nodes.get(node_id)
+        found = {(one.network_id, one.task_id): (one, name) for one, name in attached_containers(node)} if node else {}
+        before, after = self._attachments.pop(node_id, frozenset()), frozenset(found)
+        for network_id, container_id in sorted(before - after):
+            self._contents.remove_endpoint(network_id, container_id, container_id, node_id)
+            self._contents.put_service(network_id, container_id, None)
+        for (network_id, container_id), (endpoint, name) in found.items():
+            self._contents.put_endpoint(endpoint, node_id, named=True)
+            self._contents.put_service(network_id, container_id, name)
+        if after:
+            self._attachments[node_id] = after
+        self._needs.add(node_id, [(kinds.NETWORK, network_id) for network_id, _ in after - before])
+        self._needs.remove(node_id, [(kinds.NETWORK, network_id) for network_id, _ in before - after])
+
+    def _follow_volumes(self, volume_ids: Iterable[str], node_ids: Iterable[str]) -> None:
+        """Updates which nodes need the given volumes and those that the given nodes report."""
+        for volume_id, (before, after) in self._volume_places.observe(self.snapshot, volume_ids, node_ids).items():
+            for node_id in before - after:
+                self._needs.remove(node_id, [(kinds.VOLUME, volume_id)])
+            for node_id in after - before:
+                self._needs.add(node_id, [(kinds.VOLUME, volume_id)])
+
+    def _follow_image(self, digest: str) -> None:
+        image = self.snapshot.table(kinds.IMAGE).get(digest)
+        before = self._image_holders.pop(digest, set())
+        after = {holder.node_id for variant in image.variants for holder in variant.holders} if image else set()
+        if after:
+            self._image_holders[digest] = after
+        for node_id in before - after:
+            self._needs.remove(node_id, [(kinds.IMAGE, digest)])
+        for node_id in after - before:
+            self._needs.add(node_id, [(kinds.IMAGE, digest)])
+
+    def _follow_service(self, service_id: str) -> None:
+        service = self.snapshot.services.get(service_id)
+        found = (
+            {one.network_id: one for one in service_endpoints_of(service, self._ingress_id, self._default_id)}
+            if service is not None and not service.removing  # its name and ports are free already
+            else {}
+        )
+        for network_id in {*self._service_networks.pop(service_id, ()), *found}:
+            self._contents.put_service(network_id, service_id, found.get(network_id))
+        if found:
+            self._service_networks[service_id] = tuple(found)
+
+    # --------------------------------------------------------------------------------------------- filling the diff
+
+    def _send_object(self, key: Key, diff: MirrorDiff) -> None:
+        """Sends a changed or removed object to the nodes that hold it."""
+        holders = self._needs.holders(key)
+        if holders:
+            _send({wire_key(key): fragment_of(self.snapshot, key)}, holders, diff)
+
+    def _send_networks(self, changed_ids: Iterable[str], diff: MirrorDiff) -> None:
+        for network_id in changed_ids:
+            fragment = fragment_of(self.snapshot, (kinds.NETWORK, network_id))
+            diff.networks.setdefault(network_id, {})[wire.network_key(network_id)] = fragment
+        if self._ingress_id in diff.networks:
+            diff.all_nodes.update(diff.networks.pop(self._ingress_id))
+            diff.programs_all = True
+        for network_id in diff.networks:
+            # Copy the set, because the diff may be read after the next batch was applied.
+            diff.network_nodes[network_id] = set(self._needs.holders((kinds.NETWORK, network_id)))
+
+    def _send_samples(self, large: Mapping[Group, GroupChange], moves: Moves, diff: MirrorDiff) -> None:
+        diff.readers, diff.sampled = self.samples.follow(large, moves, self._nodes_on), bool(large)
+        for network_id in {group.network_id for group, change in large.items() if change.withdraws}:
+            if network_id == self._ingress_id:
+                diff.programs_all = True
+            else:
+                diff.network_nodes[network_id] = set(self._nodes_on(network_id))
+
+    def _nodes_on(self, network_id: str) -> Collection[str]:
+        if network_id == self._ingress_id:
+            return list(self.snapshot.nodes.ids())
+        return self._needs.holders((kinds.NETWORK, network_id))
+
+    def _send_needs(self, diff: MirrorDiff) -> Moves:
+        """Sends each node the objects that it now needs, and removes those that it no longer needs.
+
+        A network is added and removed together with its endpoints and services.
+        """
+        moves = Moves()
+        for key, began, ceased in self._needs.take():
+            if key == (kinds.NETWORK, self._ingress_id) or not (began or ceased):
+                continue
+            is_network = key[0] is kinds.NETWORK
+            content = self._content(key)
+            _send(content, began, diff)
+            if is_network:
+                diff.joined.update(began)
+                moves.joined[key[1]], moves.left[key[1]] = began, ceased
+            if ceased:
+                changed = diff.networks.get(key[1], ()) if is_network else ()
+                _send({gone: wire.removed(gone) for gone in (*content, *changed)}, ceased, diff)
+        return moves
+
+    def _content(self, key: Key) -> Fragments:
+        """The object itself and, for a network, its endpoints and services. Only few services have registry credentials."""
+        if key[0] is kinds.SERVICE_LOGINS and self.snapshot.get(*key) is None:
+            return {}
+        content = {wire_key(key): fragment_of(self.snapshot, key)}
+        if key[0] is kinds.NETWORK:
+            content.update(self._contents.shared(key[1]).fragments)
+        return content
+
+
+def _send(fragments: Fragments, node_ids: Iterable[str], diff: MirrorDiff) -> None:
+    if not fragments:
+        return
+    for node_id in node_ids:
+        diff.nodes.setdefault(node_id, {}).update(fragments)
+
+
+def _special_networks(snapshot: Snapshot) -> tuple[str, str]:
+    """The ids of the ingress network and the default network. An id is empty if the network does not exist."""
+    ingress, default = snapshot.networks.ingress(), snapshot.networks.by_name(DEFAULT_NETWORK)
+    return ingress.id if ingress is not None else "", default.id if default is not None else ""

@@ -1,0 +1,172 @@
+"""Serializes assignments so that many sessions can share the bytes.
+
+A changed endpoint is sent to every node on its network, so it is serialized only once. A *fragment* is one serialized
+field of an `Assignments` message: a changed object, or the key of a removed one. A message to a node is a header
+followed by fragments, wrapped as `ManagerMessage.assignments`. Sets over 3 MiB are split into several messages, and all
+but the last have `more` set.
+
+The generated protobuf classes can parse this output, and the tests compare the two.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Iterable, Iterator
+from functools import lru_cache
+from typing import NamedTuple
+
+from google.protobuf.message import Message
+from swarm.basics.packing import packed as packed_any
+from swarm.network.mesh import MESH_KEY
+from swarm.rules.older_agents import separated
+from swarm.v1 import dispatcher_pb2 as dispatcher
+from swarm.v1 import types_pb2 as types
+
+CHUNK_BYTES = 3 << 20  # below the 4 MiB limit of a message, with room for the header
+
+_CHANGE_TAG = b"\x2a"  # Assignments.changes = 5, length-delimited
+_REMOVAL_TAG = b"\x32"  # Assignments.removals = 6, length-delimited
+_KEPT_TAG = b"\x3a"  # Assignments.kept = 7, length-delimited
+_PACKED_TAG = b"\x42"  # Assignments.packed = 8, length-delimited
+_TASK_TAG = b"\x0a"  # AssignedObject.task = 1, length-delimited
+_ENDPOINT_TAG = b"\x22"  # AssignedObject.endpoint = 4, length-delimited
+_ASSIGNMENTS_TAG = b"\x12"  # ManagerMessage.assignments = 2, length-delimited
+
+
+class Key(NamedTuple):
+    """The kind and id of an object in a node's mirror. The id of an endpoint is `NETWORK/TASK`."""
+
+    kind: int
+    key: str
+
+
+Fragments = dict[Key, bytes]
+
+MESH = Key(dispatcher.ASSIGNED_KIND_MESH, MESH_KEY)
+
+
+def task_key(task_id: str) -> Key:
+    return Key(dispatcher.ASSIGNED_KIND_TASK, task_id)
+
+
+def revision_key(revision_id: str) -> Key:
+    return Key(dispatcher.ASSIGNED_KIND_REVISION, revision_id)
+
+
+def network_key(network_id: str) -> Key:
+    return Key(dispatcher.ASSIGNED_KIND_NETWORK, network_id)
+
+
+def endpoint_key(network_id: str, task_id: str) -> Key:
+    return Key(dispatcher.ASSIGNED_KIND_ENDPOINT, f"{network_id}/{task_id}")
+
+
+def service_key(network_id: str, service_id: str) -> Key:
+    return Key(dispatcher.ASSIGNED_KIND_SERVICE, f"{network_id}/{service_id}")
+
+
+def peer_key(node_id: str) -> Key:
+    return Key(dispatcher.ASSIGNED_KIND_PEER, node_id)
+
+
+def other_key(type_: type[Message], id_: str) -> Key:
+    return Key(dispatcher.ASSIGNED_KIND_OTHER, f"{type_.DESCRIPTOR.full_name}/{id_}")
+
+
+def changed(object_: dispatcher.AssignedObject) -> bytes:
+    """The fragment for a new or changed object."""
+    return _field(_CHANGE_TAG, separated(object_).SerializeToString())
+
+
+def changed_other(message: Message, *, memory_only: bool) -> bytes:
+    """Like `changed`, for a type that has no field of its own."""
+    return changed(dispatcher.AssignedObject(other=packed_any(message), memory_only=memory_only))
+
+
+def changed_task(task: types.Task) -> bytes:
+    """Like `changed`, but avoids a copy of the task."""
+    if task.host_ports:
+        return changed(dispatcher.AssignedObject(task=task))
+    return _field(_CHANGE_TAG, _field(_TASK_TAG, task.SerializeToString()))
+
+
+def changed_network(network: types.Network) -> bytes:
+    """Like `changed`. An older agent skips an encrypted network, so it must also remove the plain one that it may hold.
+
+    Agents apply the removals of a message before its changes."""
+    removal = removed(network_key(network.id)) if network.encrypted else b""
+    return removal + changed(dispatcher.AssignedObject(network=network))
+
+
+def changed_mesh(cluster: types.Cluster | None) -> bytes | None:
+    """The part of the mesh that agents need. None if the swarm has no mesh."""
+    if cluster is None or not cluster.HasField("mesh"):
+        return None
+    whole = cluster.mesh
+    mesh = types.Mesh(step=whole.step, path_mtu=whole.path_mtu, relay_id=whole.relay_id, cut_off=whole.cut_off)
+    return changed(dispatcher.AssignedObject(mesh=mesh))
+
+
+def changed_endpoint(endpoint: dispatcher.Endpoint) -> bytes:
+    """Like `changed`, but avoids a copy of the endpoint."""
+    return _field(_CHANGE_TAG, _field(_ENDPOINT_TAG, endpoint.SerializeToString()))
+
+
+@lru_cache(maxsize=1024)
+def kept(section: str) -> bytes:
+    """The fragment for a section that the node holds already."""
+    return _field(_KEPT_TAG, section.encode())
+
+
+def packed(fragments: Iterable[bytes]) -> list[bytes]:
+    """Compresses the fragments of changed objects into few fragments."""
+    return [_field(_PACKED_TAG, zlib.compress(b"".join(chunk), 1)) for chunk in _chunks(fragments, CHUNK_BYTES)]
+
+
+def removed(key: Key) -> bytes:
+    """The fragment for an object that the node must remove."""
+    body = dispatcher.AssignedKey(kind=dispatcher.AssignedKind.ValueType(key.kind), key=key.key).SerializeToString()
+    return _field(_REMOVAL_TAG, body)
+
+
+def messages(
+    fragments: Iterable[bytes], *, epoch: int, index: int, complete: bool, chunk_bytes: int = CHUNK_BYTES
+) -> Iterator[bytes]:
+    """The serialized `ManagerMessage`s that carry `fragments`. There is always at least one."""
+    chunks = _chunks(fragments, chunk_bytes)
+    for chunk in chunks:
+        yield _message(chunk, epoch, index, complete, more=chunk is not chunks[-1])
+
+
+def _chunks(fragments: Iterable[bytes], limit: int) -> list[list[bytes]]:
+    whole = list(fragments)
+    if sum(map(len, whole)) <= limit:
+        return [whole]
+    chunks: list[list[bytes]] = [[]]
+    size = 0
+    for fragment in whole:
+        if size and size + len(fragment) > limit:
+            chunks.append([])
+            size = 0
+        chunks[-1].append(fragment)
+        size += len(fragment)
+    return chunks
+
+
+def _message(fragments: list[bytes], epoch: int, index: int, complete: bool, *, more: bool) -> bytes:
+    header = dispatcher.Assignments(epoch=epoch, index=index, complete=complete, more=more).SerializeToString()
+    return _field(_ASSIGNMENTS_TAG, b"".join((header, *fragments)))
+
+
+def _field(tag: bytes, body: bytes) -> bytes:
+    return tag + _varint(len(body)) + body
+
+
+@lru_cache(maxsize=1024)
+def _varint(value: int) -> bytes:
+    encoded = bytearray()
+    while value > 0x7F:
+        encoded.append(value & 0x7F | 0x80)
+        value >>= 7
+    encoded.append(value)
+    return bytes(encoded)

@@ -1,0 +1,487 @@
+"""The dispatcher of one manager: it serves the agents' sessions and reports to the leader.
+
+`Dispatcher` connects three sides:
+
+* The store: each batch of events updates the mirrors and is sent to the sessions that it affects.
+* The agents: sessions start, report and end (`session_service`).
+* The leadership: an `Uplink` handles the sessions' reports. On the leader it decides and writes (`leader/`), on a
+  follower it relays them to the leader (`relay/`).
+
+When the leadership changes, the dispatcher replaces the uplink and announces all sessions to the new one. The agents do
+not notice. A manager that misses its leader for two heartbeat periods ends its sessions. Its agents then find another
+manager before the leader would declare them down.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+from collections.abc import Callable, Iterable
+
+from swarm.basics.clock import Clock, timestamp
+from swarm.basics.ids import IdSource
+from swarm.concurrency.pulse import Pulse
+from swarm.concurrency.supervision import Loop
+from swarm.rpc.call_priority import CallPriority
+from swarm.v1 import dispatcher_pb2 as dispatcher
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.core.consensus import Leadership
+from orchestrator.core.dispatcher.assignments.large_services import Threshold
+from orchestrator.core.dispatcher.assignments.mirror_diff import MirrorDiff
+from orchestrator.core.dispatcher.assignments.tracker import Mirrors
+from orchestrator.core.dispatcher.liveness import LEADERLESS_CHECKS, LeaderContact
+from orchestrator.core.dispatcher.sessions.outbox import Outbox
+from orchestrator.core.dispatcher.sessions.send_queue import BATCH, SendQueue
+from orchestrator.core.dispatcher.sessions.session import NO_MANAGER, Session, wanted_of
+from orchestrator.core.dispatcher.sessions.settings import SETTINGS_KINDS, SettingsSource, period_of
+from orchestrator.core.dispatcher.sessions.statuses import StatusQueue
+from orchestrator.core.dispatcher.sessions.uplink import Uplink, for_leadership
+from orchestrator.core.store import Events, Snapshot, Store, Watch, features, kinds
+from orchestrator.core.store.faults import STRICT, Faults
+
+LARGE_DEPLOYMENT = 30  # sessions that get tasks from one batch of store events
+IMPLICIT_ACK_INTERVAL = 0.1  # seconds between two acknowledgements for all sessions
+
+MakeUplink = Callable[["Dispatcher", Leadership, str], Uplink | None]
+
+
+class Dispatcher:
+    """Serves the agents' sessions on one manager, and reports to the leader.
+
+    Create it before the server starts, and keep its `loops` running for as long as the manager lives.
+
+    `make_uplink(dispatcher, leadership, previous_leader)` creates the uplink for a leadership, or returns None if there
+    is no leader."""
+
+    def __init__(
+        self, store: Store, *, node_id: str, leadership: Callable[[], Leadership], make_uplink: MakeUplink,
+        election_timeout: Callable[[], float], is_current: Callable[[], bool],
+        call_priority: CallPriority, clock: Clock, ids: IdSource, faults: Faults = STRICT,
+    ) -> None:  # fmt: skip
+        self.node_id = node_id
+        self.clock = clock
+        self.pulse = Pulse()
+        self.statuses = StatusQueue()
+        self._queue: SendQueue[Outbox] = SendQueue()
+        self._enqueued = Pulse()
+        self._call_priority = call_priority
+        self._store = store
+        self._ids = ids
+        self._leadership = leadership
+        self.election_timeout = election_timeout
+        self._is_current = is_current
+        self._make_uplink = make_uplink
+        self.mirrors = Mirrors(store.snapshot(), Threshold.configured(), seed=node_id, faults=faults)
+        self._samples_changed = False
+        self._implicit_acks_due = asyncio.Event()
+        self._sessions: dict[str, Session] = {}
+        self._by_node: dict[str, set[str]] = {}
+        self._uplink: Uplink | None = None
+        self._previous_leader = ""
+        self._leadership_changed = asyncio.Event()
+        self._leader_contact = LeaderContact()
+        self.dismissed = False  # whether the leader accepts bundles said that this node is no longer a manager
+        self._period_from_leader: float | None = None
+        self._watermark = 0
+        self._watermark_moved = Pulse()
+        self._watch: Watch | None = None
+        self._settings = SettingsSource(self.snapshot, self.period)
+
+    # ----------------------------------------------------------------------------------------------------------- state
+
+    @property
+    def snapshot(self) -> Snapshot:
+        """The state that the sessions receive."""
+        return self.mirrors.snapshot
+
+    def store_snapshot(self) -> Snapshot:
+        """The newest state. The sessions may not have received it yet."""
+        return self._store.snapshot()
+
+    @property
+    def position(self) -> tuple[int, int]:
+        """The (epoch, index) of the newest state."""
+        cluster = self.snapshot.cluster
+        return (cluster.epoch if cluster is not None else 0, self._store.snapshot().index)
+
+    def catch_up(self) -> int:
+        """Applies pending store events to the mirrors and returns the index of the last log entry.
+
+        The index counts entries that changed nothing, too. Managers must agree on it, because an agent refuses state
+        that is older than what it has seen.
+        """
+        if self._watch is None:  # the loop that follows the store waits for its start
+            return self.mirrors.index
+        index = self._store.snapshot().index
+        events = self._watch.take()
+        if events is not None:
+            self._apply_events(events)
+        return max(index, self.mirrors.index)
+
+    @property
+    def session_count(self) -> int:
+        return len(self._sessions)
+
+    @property
+    def period(self) -> float:
+        """The heartbeat period in seconds: the one that the leader announced, or else this manager's own choice."""
+        if self._period_from_leader is not None:
+            return self._period_from_leader
+        return self.fitting_period()
+
+    def fitting_period(self) -> float:
+        """The heartbeat period in seconds that this manager would choose as the leader."""
+        return period_of(self.snapshot, self.election_timeout())
+
+    @property
+    def has_leader(self) -> bool:
+        """Whether this manager heard a leader recently."""
+        return self._leader_contact.is_fresh(self.clock.monotonic(), self.period)
+
+    @property
+    def has_quiet_relays(self) -> bool:
+        """Whether all managers expect the rare heartbeats of `LEADER_BEAT` and `RELAY_BEAT`."""
+        return features.level_of(self.snapshot.cluster) >= features.QUIET_RELAYS
+
+    def was_removed(self, node_id: str) -> bool:
+        """Whether the node was removed from the swarm.
+
+        Only the list of revoked nodes proves this. A replica that is behind does not know new nodes either.
+        """
+        cluster = self.snapshot.cluster
+        return cluster is not None and any(revoked.node_id == node_id for revoked in cluster.revoked_nodes)
+
+    # --------------------------------------------------------------------------------------------------- the agents' side
+
+    def begin(self, node_id: str, hello: dispatcher.SessionHello) -> Session:
+        """Creates the session of an admitted agent. An earlier session of the same agent process on this manager ends."""
+        session_id = f"{int(self.clock.wall() * 1000):013x}-{self._ids()}"
+        settings = self._settings.of(node_id)
+        start = dispatcher.SessionStart(session_id=session_id, settings=settings, now=timestamp(self.clock.wall()))
+        outbox = Outbox(start, lambda: self._complete(session), self._enqueue, terse=hello.HasField("holdings"))
+        session: Session = Session(node_id, session_id, hello, outbox, settings=settings)
+        session.to_program = self.mirrors.index
+        for other in [self._sessions[id_] for id_ in self._by_node.get(node_id, ())]:
+            if other.hello.boot_id == hello.boot_id:
+                other.outbox.end(dispatcher.SESSION_END_REASON_UNSPECIFIED, "the agent opened another session")
+        self._sessions[session_id] = session
+        self._by_node.setdefault(node_id, set()).add(session_id)
+        if self._watermark and self.mirrors.is_stopping(node_id):
+            session.outbox.watermark(self._watermark)
+        if self._uplink is not None:
+            self._uplink.session_started(session, resumed=False)
+        return session
+
+    def finish(self, session: Session) -> None:
+        """Forgets a session whose stream has ended."""
+        if self._sessions.pop(session.session_id, None) is None:
+            return
+        session.outbox.close()
+        for id_ in list(session.reads):
+            session.take_result(dispatcher.ReadResult(id=id_, outcome=dispatcher.ReadResult.OUTCOME_DECLINED))
+        remaining = self._by_node[session.node_id]
+        remaining.discard(session.session_id)
+        if not remaining:
+            del self._by_node[session.node_id]
+        self.mirrors.samples.forget(session.reader)
+        self.statuses.forget(session.reporter)
+        if self._uplink is not None:
+            self._uplink.session_ended(session)
+
+    def alive(self, session: Session) -> None:
+        if self._uplink is not None and session.session_id in self._sessions:
+            self._uplink.alive(session.node_id)
+
+    def lease_requested(self, session: Session, request: int) -> None:
+        if self._uplink is not None and session.session_id in self._sessions:
+            self._uplink.lease_requested(session, request)
+
+    def leaving(self, session: Session) -> None:
+        """Tells the leader that the session's node leaves the swarm."""
+        session.leaving = True
+        if self._uplink is not None and session.session_id in self._sessions:
+            self._uplink.leaving(session)
+
+    def description_changed(self, session: Session, description: types.NodeDescription) -> None:
+        session.hello.description.CopyFrom(description)
+        if self._uplink is not None and session.session_id in self._sessions:
+            self._uplink.description_changed(session)
+
+    def report(self, session: Session, batch: dispatcher.StatusBatch) -> None:
+        """Queues the statuses that an agent reports.
+
+        Raises ResourceExhausted if the queue is full, InvalidArgument if a status is too large.
+        """
+        # The queue holds one status for each task. Drop reports from other nodes, so that they cannot replace the
+        # report of the task's own node.
+        tasks = self._store.snapshot().tasks
+        own = [
+            update
+            for update in batch.updates
+            if (task := tasks.get(update.task_id)) is None or task.node_id in ("", session.node_id)
+        ]
+        self.statuses.offer(session.reporter, batch.sequence, session.node_id, own)
+        if self._uplink is not None:
+            self._uplink.statuses_queued()
+
+    def programmed(self, session: Session, index: int) -> None:
+        """Records that an agent has applied every change up to `index` to its tables."""
+        session.acknowledged = max(session.acknowledged, index)
+        if self._uplink is not None:
+            self._uplink.programmed(session.node_id, session.programmed(self.mirrors.index))
+
+    def interested(self, session: Session, interest: dispatcher.Interest) -> None:
+        """Sends an agent all endpoints of the large services that it wants."""
+        index = self.catch_up()
+        changes = self.mirrors.samples.want(session.reader, wanted_of(interest))
+        if changes:
+            session.outbox.add(self.position[0], index, changes)
+
+    def sessions(self) -> list[Session]:
+        return list(self._sessions.values())
+
+    def session_of(self, node_id: str) -> Session | None:
+        """The node's session. None also if it has several, because one may be that of a cloned host."""
+        ids = self._by_node.get(node_id, ())
+        return self._sessions[next(iter(ids))] if len(ids) == 1 else None
+
+    # --------------------------------------------------------------------------------------------------- the leader's side
+
+    def leader_alive(self, period: float | None = None) -> None:
+        """Notes that a leader is alive. `period` is the heartbeat period in seconds that it chose.
+
+        The contact counts only if this manager's replica is current, because agents act on the roles that it sends.
+        """
+        self.dismissed = False
+        had_one = self.has_leader
+        if self._is_current():
+            self._leader_contact.heard(self.clock.monotonic())
+        if period is not None and period != self._period_from_leader:
+            self._period_from_leader = period
+            self._update_settings(())
+        if not had_one:
+            self.pulse.beat()
+
+    def dismiss(self) -> None:
+        """Ends all sessions, because the leader says that this node was demoted or removed.
+
+        This node's own agent must learn its new role. The other agents should find another manager without a timeout.
+        """
+        self.dismissed = True
+        self.end_all(dispatcher.SESSION_END_REASON_NO_LEADER, NO_MANAGER)
+
+    def acknowledge(self, sequences: dict[str, int]) -> None:
+        """Notifies these reporters that their statuses are committed."""
+        for reporter, sequence in sequences.items():
+            if session := self._sessions.get(reporter.removeprefix("session/")):
+                session.outbox.acknowledge(sequence, urgent=not self._throttled)
+
+    def grant(self, session_id: str, leases: dispatcher.Leases) -> None:
+        """Passes the leader's response to the agent that requested leases."""
+        session = self._sessions.get(session_id)
+        if session is not None:
+            session.outbox.leases(leases)
+
+    def announce_watermark(self, index: int) -> None:
+        """Notifies agents with stopping tasks that all live nodes have applied every change up to `index`."""
+        if index <= self._watermark:
+            return
+        self._watermark = index
+        self._watermark_moved.beat()
+        for session in self._sessions_of(self.mirrors.stopping_nodes):
+            session.outbox.watermark(index, urgent=not self._throttled)
+
+    async def until_applied(self, index: int) -> None:
+        """Returns when all live nodes have applied every change up to `index`. The caller sets the deadline."""
+        await self._watermark_moved.wait_until(lambda: self._watermark >= index)
+
+    def end_session(self, session_id: str, end: dispatcher.SessionEnd) -> None:
+        """Ends a session of this manager for the leader."""
+        session = self._sessions.get(session_id)
+        if session is not None:
+            session.outbox.end(end.reason, end.message)
+
+    def end_all(self, reason: dispatcher.SessionEndReason.ValueType, message: str) -> None:
+        for session in self._sessions.values():
+            session.outbox.end(reason, message)
+
+    # ---------------------------------------------------------------------------------------------------------- the loops
+
+    def leadership_changed(self, _: Leadership | None = None) -> None:
+        """Wakes the loop that follows the leadership.
+
+        Call this when the leadership changes, and when a leader's address may have changed."""
+        self._leadership_changed.set()
+
+    def loops(self) -> dict[str, Loop]:
+        """The background loops, for a supervisor."""
+        return {
+            "assignments": self._follow_store,
+            "network acknowledgements": self._send_implicit_acks,
+            "send queue": self._send,
+            "node reports": self._follow_leadership,
+            "leader contact": self._watch_leader,
+        }
+
+    async def _follow_store(self) -> None:
+        snapshot, watch = self._store.watch()
+        self._watch = watch
+        try:
+            self._apply_events(Events(snapshot, None))
+            del snapshot  # or it would stay in memory forever
+            async for events in watch:
+                self._apply_events(events)
+        finally:
+            self._watch = None
+            watch.close()
+
+    def _apply_events(self, events: Events) -> None:
+        keys = None if events.changes is None else [(change.kind, change.id) for change in events.changes]
+        diff = self.mirrors.apply(events.snapshot, keys)
+        if diff is None:
+            for session in self._sessions.values():
+                session.to_program = self.mirrors.index
+                session.outbox.resynchronise()
+        else:
+            self._distribute(diff)
+            self._samples_changed |= diff.sampled
+        if self._samples_changed and self.mirrors.stopping_nodes:
+            self._implicit_acks_due.set()
+        if keys is None or any(kind in SETTINGS_KINDS for kind, _ in keys):
+            node_ids = None if keys is None else [id_ for kind, id_ in keys if kind is kinds.NODE]
+            self._update_settings(node_ids)
+            self._end_removed(node_ids)
+        if self._uplink is not None:
+            self._uplink.mirrors_changed(diff)
+        self.pulse.beat()
+
+    def _distribute(self, diff: MirrorDiff) -> None:
+        programming, epoch = diff.programming(), self.position[0]
+        updates = [
+            (session, changes, programming is None or session.node_id in programming or session.reader in diff.readers)
+            for session in self._sessions_of(diff.concerned())
+            if (changes := diff.of(session.node_id, session.reader))
+        ]
+        if sum(not programs for _, _, programs in updates) >= LARGE_DEPLOYMENT:
+            self._queue.throttle(self.clock.monotonic())
+        throttled = self._throttled
+        for session, changes, programs in updates:
+            if programs:
+                session.to_program = diff.index
+            # New endpoints must not queue behind the tasks of a large deployment.
+            bulk = (diff.may_wait(changes) and not throttled) if programs else throttled
+            urgent = not bulk or session.node_id in diff.replacing
+            session.outbox.add(epoch, diff.index, changes, urgent=urgent, same_endpoints=not programs)
+            if self._watermark and self.mirrors.is_stopping(session.node_id):
+                session.outbox.watermark(self._watermark, urgent=urgent)
+
+    @property
+    def _throttled(self) -> bool:
+        return self._queue.is_throttled(self.clock.monotonic())
+
+    def _enqueue(self, outbox: Outbox, urgent: bool) -> None:
+        ready_at = self._queue.ready_at()
+        self._queue.put(outbox, self.clock.monotonic(), urgent=urgent)
+        if self._queue.ready_at() < ready_at:
+            self._enqueued.beat()
+
+    async def _send(self) -> None:
+        """Releases the outboxes when the send queue allows it."""
+        while True:
+            delay = self._queue.ready_at() - self.clock.monotonic()
+            if delay > 0:
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(delay if math.isfinite(delay) else None):
+                        await self._enqueued.wait()
+            batch = self._queue.take(self.clock.monotonic())
+            for outbox in batch:
+                outbox.release()
+            if len(batch) == BATCH:
+                await self._call_priority.yield_to_calls()
+
+    async def _send_implicit_acks(self) -> None:
+        """Acknowledges for the sessions that changes of large services did not reach. The leader waits for them, too.
+
+        This is idle while no task stops. An update of routes may then wait for the watermark until its deadline.
+        """
+        while True:
+            await self._implicit_acks_due.wait()
+            index = self.catch_up()
+            self._implicit_acks_due.clear()
+            self._samples_changed = False
+            if self._uplink is not None:
+                for session in self._sessions.values():
+                    self._uplink.programmed(session.node_id, session.programmed(index))
+            await asyncio.sleep(IMPLICIT_ACK_INTERVAL)
+            # The leader may have seen the changes in a batch with a later index.
+            if self._watermark < self.mirrors.index:
+                self._samples_changed = True
+                if self.mirrors.index > index and self.mirrors.stopping_nodes:
+                    self._implicit_acks_due.set()
+
+    def _complete(self, session: Session) -> tuple[int, int, list[bytes]]:
+        index = self.catch_up()
+        fragments = self.mirrors.complete(session.node_id, session.held, session.reader)
+        if session.held:
+            session.held = {}  # the digests describe the mirror before this set
+        return self.position[0], index, fragments
+
+    def _end_removed(self, node_ids: Iterable[str] | None) -> None:
+        for session in self._sessions_of(node_ids):
+            if session.node_id not in self.snapshot.nodes:
+                session.outbox.end(
+                    dispatcher.SESSION_END_REASON_REMOVED, f"node {session.node_id} was removed from the swarm"
+                )
+
+    def _update_settings(self, node_ids: Iterable[str] | None) -> None:
+        """Sends changed settings to the sessions of these nodes. None means that any node may have changed."""
+        if self._settings.update(self.snapshot, self.period):
+            node_ids = None
+        for session in self._sessions_of(node_ids):
+            settings = self._settings.of(session.node_id)
+            if settings != session.settings:
+                session.settings = settings
+                session.outbox.settings(settings)
+
+    def _sessions_of(self, node_ids: Iterable[str] | None) -> list[Session]:
+        """The sessions of these nodes. None means all sessions."""
+        if node_ids is None:
+            return list(self._sessions.values())
+        return [self._sessions[id_] for node_id in node_ids for id_ in self._by_node.get(node_id, ())]
+
+    async def _watch_leader(self) -> None:
+        """Ends the sessions if this manager hears no leader for too long."""
+        while True:
+            leadership = self._leadership()
+            if leadership.is_leader and leadership.ready:
+                self.leader_alive()
+            if not self._leader_contact.check(self.clock.monotonic(), self.period):
+                self.end_all(dispatcher.SESSION_END_REASON_NO_LEADER, "this manager knows no leader; try another one")
+            await asyncio.sleep(self.period / LEADERLESS_CHECKS)
+
+    async def _follow_leadership(self) -> None:
+        """Runs one uplink at a time: the one for the current leadership."""
+        while True:
+            self._leadership_changed.clear()
+            leadership = self._leadership()
+            uplink = self._make_uplink(self, leadership, self._previous_leader)
+            work = None if uplink is None else self._use(uplink, leadership)
+            try:
+                await for_leadership(leadership, work, self._leadership, self._leadership_changed)
+            finally:
+                self._uplink = None
+                self._previous_leader = leadership.leader_id or self._previous_leader
+
+    async def _use(self, uplink: Uplink, leadership: Leadership) -> None:
+        if leadership.is_leader:
+            self._period_from_leader = None
+            self.leader_alive()
+        self._uplink = uplink
+        for session in self._sessions.values():
+            uplink.session_started(session, resumed=True)
+            uplink.programmed(session.node_id, session.programmed(self.mirrors.index))
+        if self.statuses:
+            uplink.statuses_queued()
+        await uplink.run()

@@ -1,0 +1,172 @@
+"""The one verdict on nodes that send heartbeats, but whose disk takes no synced write or whose tunnels carry no TCP.
+
+An unfit node counts as down (`nodes`), so the scheduler, endpoints and leases need no rules of their own. Its proxy fails the
+health path, which floating addresses, DNS records and outer load balancers follow.
+
+Agents report only their own faults, so a node can get no other one out of service. A report may be stale, and a neighbour that
+does not answer may only lack CPU time. So it must outlast a few rounds of heartbeats, from the node and from two such
+neighbours. The busier the hosts are, the longer that takes.
+
+Pure. Verdicts are in the store, and a new leader only begins the counts again.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from swarm.basics.clock import seconds_of, timestamp
+from swarm.rules.feature_levels import has_defaults, level_of_node
+from swarm.rules.task_causes import cannot_run_proxy, is_out_of_service
+from swarm.v1.types_pb2 import NODE_STATE_READY, HostFault, Node, Unfitness
+
+from orchestrator.core.queries.addresses import lost_address
+from orchestrator.core.queries.floating import exclusion_of
+from orchestrator.core.queries.proxies import proxy_nodes
+from orchestrator.core.queries.tunnels import SETTLED, has_ipv6_tunnel, has_keys
+from orchestrator.core.store import Snapshot, features
+
+LEVEL = 8  # from it, agents answer TCP probes, and managers know verdicts
+ROUNDS = 3
+SHORTEST_ROUND = 1.0  # seconds, because heartbeats that were held up arrive together
+WITNESSES = 2  # with fewer, nobody knows which end of a tunnel is broken
+RECOVERY = 30.0  # seconds without a fault, after which a node is fit again
+RELAPSE_RECOVERY, RELAPSE_WINDOW = 120.0, 300.0  # the same, if it was fit for less than the window
+MAX_JUDGED = 100  # nodes at a time; this bounds the leader's work if a fault hits thousands
+
+
+@dataclass
+class _Suspicion:
+    round_began: float
+    rounds: int = 0
+
+
+class Fitness:
+    """Decides on the leader which nodes are unfit. `steady` is the monotonic time, and `now` the wall-clock time."""
+
+    def __init__(self) -> None:
+        self._table: object = None  # of nodes, from which `_concerned` is derived
+        self._concerned: list[Node] = []  # those with a fault or a verdict
+        self._last_proxies: set[str] | None = None  # all of them if none is fit; found once in a step
+        self._heard_at: dict[str, float] = {}
+        self._suspicions: dict[str, _Suspicion] = {}
+        self._good_since: dict[str, float] = {}
+        self._recovered_at: dict[str, float] = {}  # wall clock
+
+    def heard(self, node_id: str, steady: float) -> None:
+        if self._suspicions:
+            self._heard_at[node_id] = steady
+
+    def out_of_service(self) -> list[str]:
+        return [node.id for node in self._concerned[:MAX_JUDGED] if is_out_of_service(node)]
+
+    def step(self, snapshot: Snapshot, now: float, steady: float) -> dict[str, Unfitness | None]:
+        """The verdicts that differ from the store's, by node id. None means that the node is fit again."""
+        if features.level_of(snapshot.cluster) < LEVEL:
+            return {}
+        self._follow(snapshot)
+        changed: dict[str, Unfitness | None] = {}
+        for node in self._concerned[:MAX_JUDGED]:
+            old = node.status.unfit if node.status.HasField("unfit") else None
+            new = self._confirmed(snapshot, node, now, steady) if old is None else self._lasting(node, now, steady)
+            if new is not None:
+                new.spared = self._spared(snapshot, node, now)
+            if new != old:
+                changed[node.id] = new
+        return changed
+
+    def _follow(self, snapshot: Snapshot) -> None:
+        self._last_proxies = None
+        if self._table is snapshot.nodes:
+            return
+        self._table = snapshot.nodes
+        self._concerned = [node for node in snapshot.nodes if _is_concerned(node) and _has_heartbeat(node)]
+        self._concerned.sort(key=lambda node: (not is_out_of_service(node), not node.status.HasField("unfit"), node.id))
+        suspects = {node.id for node in self._concerned if not node.status.HasField("unfit")}
+        recovering = {node.id for node in self._concerned if not node.description.HasField("fault")}
+        self._suspicions = {id_: each for id_, each in self._suspicions.items() if id_ in suspects}
+        self._good_since = {id_: at for id_, at in self._good_since.items() if id_ in recovering}
+        self._recovered_at = {id_: at for id_, at in self._recovered_at.items() if id_ in snapshot.nodes}
+        if not suspects:
+            self._heard_at.clear()
+
+    def _confirmed(self, snapshot: Snapshot, node: Node, now: float, steady: float) -> Unfitness | None:
+        fault, suspicion = node.description.fault, self._suspicions.setdefault(node.id, _Suspicion(steady))
+
+        def was_heard(each: Node) -> bool:
+            return self._heard_at.get(each.id, -math.inf) > suspicion.round_began
+
+        is_complete = steady >= suspicion.round_began + SHORTEST_ROUND and was_heard(node)
+        if is_complete and fault.kind == HostFault.KIND_TUNNELS:
+            witnesses = _witnesses(snapshot, node, now)
+            is_complete = sum(map(was_heard, witnesses)) >= min(WITNESSES, len(witnesses)) > 0
+        if is_complete:
+            suspicion.rounds, suspicion.round_began = suspicion.rounds + 1, steady
+        return Unfitness(fault=fault, since=timestamp(now)) if suspicion.rounds >= ROUNDS else None
+
+    def _lasting(self, node: Node, now: float, steady: float) -> Unfitness | None:
+        old = node.status.unfit
+        if node.description.HasField("fault"):
+            return Unfitness(fault=node.description.fault, since=old.since)
+        if old.spared:  # nothing would move back and forth
+            return None
+        is_relapse = 0 < seconds_of(old.since) - self._recovered_at.get(node.id, -math.inf) < RELAPSE_WINDOW
+        if steady < self._good_since.setdefault(node.id, steady) + (RELAPSE_RECOVERY if is_relapse else RECOVERY):
+            return Unfitness(fault=old.fault, since=old.since)
+        self._recovered_at[node.id] = now
+        return None
+
+    def _spared(self, snapshot: Snapshot, node: Node, now: float) -> Unfitness.Spared.ValueType:
+        if not has_defaults(snapshot.cluster, LEVEL):
+            return Unfitness.SPARED_OLD_DEFAULTS
+        if self._last_proxies is None:
+            proxies = proxy_nodes(snapshot)
+            self._last_proxies = set() if any(map(_can_take_clients, proxies)) else {each.id for each in proxies}
+        if node.id in self._last_proxies:
+            return Unfitness.SPARED_LAST_PROXY
+        return Unfitness.SPARED_TOO_MANY if self._is_one_too_many(snapshot, node, now) else Unfitness.SPARED_UNSPECIFIED
+
+    def _is_one_too_many(self, snapshot: Snapshot, node: Node, now: float) -> bool:
+        """Whether the node must stay in service despite its fault.
+
+        If more than a third of the live nodes report a fault, it has a common cause, and no further node is taken out."""
+        taken_out = self.out_of_service()
+        if node.id in taken_out:
+            return taken_out.index(node.id) >= len(snapshot.nodes) // 3
+        if 3 * len(self._concerned) > len(snapshot.nodes.ids_in(NODE_STATE_READY)) + len(taken_out):
+            return True
+        if node.description.fault.kind != HostFault.KIND_TUNNELS:
+            return False
+        return sum(not _is_concerned(each) for each in _witnesses(snapshot, node, now)) < WITNESSES
+
+
+def _is_concerned(node: Node) -> bool:
+    return node.description.HasField("fault") or node.status.HasField("unfit")
+
+
+def _has_heartbeat(node: Node) -> bool:
+    return node.status.state == NODE_STATE_READY or is_out_of_service(node)
+
+
+def _can_take_clients(proxy: Node) -> bool:
+    is_ready = proxy.status.state == NODE_STATE_READY and not proxy.description.shutting_down
+    return is_ready and not (_is_concerned(proxy) or cannot_run_proxy(proxy) or exclusion_of(proxy))
+
+
+def _witnesses(snapshot: Snapshot, node: Node, now: float) -> Sequence[Node]:
+    """The silent neighbours that should have answered. Tunnels get time after a node's return, and after encryption changed."""
+    ingress = snapshot.networks.ingress()
+    if ingress is None or now < seconds_of(ingress.meta.updated_at) + SETTLED:
+        return ()
+
+    def has_tunnels(each: Node) -> bool:
+        is_settled = each.status.state == NODE_STATE_READY and now >= seconds_of(each.status.since) + SETTLED
+        is_able = has_keys(each) if ingress.encrypted else not has_ipv6_tunnel(each)
+        return is_settled and is_able and level_of_node(each.description) >= LEVEL
+
+    if not has_tunnels(node):
+        return ()
+    silent = filter(None, map(snapshot.nodes.get, node.description.fault.silent_node_ids))
+    able = (each for each in silent if has_tunnels(each) and not lost_address(each))
+    return [each for each in able if not (each.behind_nat and node.behind_nat)]

@@ -1,0 +1,423 @@
+"""The leader's side of the dispatcher. It tracks all nodes, including those with sessions at other managers.
+
+It decides which session of a node is the active one, which nodes are alive, and which reports are written to the store. It also
+decides up to which index all live nodes have programmed the endpoint table. Pure modules make these decisions
+(`registry`, `liveness`, `fitness`, `statuses`, `nodes`, `watermark`). This module feeds them and carries out the results.
+
+Each term that this manager leads has its own instance. A new leader inherits no knowledge from the previous one: the
+managers announce their sessions to it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Sequence
+from functools import partial
+from typing import Protocol
+from weakref import WeakValueDictionary
+
+from swarm.basics.errors import Conflict, SwarmError
+from swarm.basics.names import NODE_LEFT
+from swarm.rpc.pacing import Pace
+from swarm.rules.task_causes import is_out_of_service
+from swarm.v1 import dispatcher_pb2 as dispatcher
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.core.dispatcher.assignments.mirror_diff import MirrorDiff
+from orchestrator.core.dispatcher.dispatcher import Dispatcher
+from orchestrator.core.dispatcher.leader.fitness import Fitness
+from orchestrator.core.dispatcher.leader.leases import LeaseGranter, Reply
+from orchestrator.core.dispatcher.leader.nodes import Cloned, Down, Judged, NodeIntent, NodeIntents, Ready
+from orchestrator.core.dispatcher.leader.registry import Claim, SessionRegistry
+from orchestrator.core.dispatcher.leader.slow_nodes import SlowNodes
+from orchestrator.core.dispatcher.leader.watermark import AcknowledgementTable
+from orchestrator.core.dispatcher.liveness import LEADER_BEAT, TICK, Liveness
+from orchestrator.core.dispatcher.sessions.session import Session
+from orchestrator.core.dispatcher.sessions.settings import is_sparse
+from orchestrator.core.dispatcher.sessions.statuses import StatusBatch, status_changes
+from orchestrator.core.store import Change, Transactions
+
+log = logging.getLogger(__name__)
+
+STATUS_BATCH_DELAY = 0.03  # seconds between two log entries with statuses; a single status is written at once
+NODE_BATCH_DELAY = 0.015  # seconds to batch changes of nodes into one log entry, for each node in the entry before
+MAX_NODE_BATCH_DELAY = 0.25  # seconds
+WATERMARK_INTERVAL = 0.05  # seconds between two announcements, after a burst
+COMMIT_RETRY_DELAY = 0.2
+
+
+class RelayedManager(Protocol):
+    """A follower that relays its sessions to this leader."""
+
+    manager_id: str
+    number: int  # unique for each connection within this process
+
+    def acknowledge(self, sequence: int) -> None: ...
+
+    def watermark(self, index: int) -> None: ...
+
+    def supersede(self, node_id: str, session_id: str, end: dispatcher.SessionEnd) -> None: ...
+
+    def alive(self, period: float, now: float) -> None: ...
+
+    def grant(self, session_id: str, leases: dispatcher.Leases) -> None: ...
+
+    def close(self) -> None:
+        """Ends the connection. The follower then opens another one."""
+
+
+class LeaderSide:
+    """The leader's `Uplink`. It also receives the reports that followers relay."""
+
+    def __init__(
+        self, hub: Dispatcher, transactions: Transactions, slow_nodes: SlowNodes, *, previous_leader: str = ""
+    ) -> None:
+        now = hub.clock.monotonic()
+        self._hub = hub
+        self._transactions = transactions
+        self._slow_nodes = slow_nodes
+        self._previous_leader = previous_leader
+        self._registry = SessionRegistry()
+        self._liveness = Liveness(hub.fitting_period(), now)
+        self._fitness = Fitness()
+        self._acknowledgements = AcknowledgementTable()
+        self._applied_index = hub.mirrors.index
+        self._intents = NodeIntents()
+        self._leases = LeaseGranter(lambda timeout: transactions.barrier(timeout=timeout), hub.store_snapshot)
+        self._down: set[str] = set()  # nodes that this leader declared down
+        self._leaving: set[str] = set()  # nodes that announced in their current session that they leave
+        self._relays: dict[str, RelayedManager] = {}
+        self._expected: dict[str, float] = {}  # node → time until which the watermark waits for its first session
+        self._statuses_waiting = asyncio.Event()
+        self._intents_waiting = asyncio.Event()
+        self._intents_written = asyncio.Event()  # set after the attempt to write those that wait now
+        self._is_writing_nodes = False
+        self._descriptions_written = WeakValueDictionary[str, asyncio.Event]()  # by node id
+        self._watermark_stale = asyncio.Event()
+        self._expect_nodes(now)
+
+    def _expect_nodes(self, now: float) -> None:
+        """Gives the nodes that were alive before this term time to reach the new leader."""
+        ready = [node.id for node in self._hub.snapshot.nodes if node.status.state == types.NODE_STATE_READY]
+        suspects = {self._previous_leader} - {self._hub.node_id}
+        unfit = [node.id for node in self._hub.snapshot.nodes if is_out_of_service(node)]
+        self._liveness.expect(ready + unfit, suspects=suspects)
+        self._down = set(self._hub.snapshot.nodes.ids_in(types.NODE_STATE_DOWN)).difference(unfit)
+        for node_id in ready:
+            self._acknowledgements.expect(node_id, self._hub.mirrors.index)
+            self._expected[node_id] = now + self._liveness.period
+
+    @property
+    def period(self) -> float:
+        """The current heartbeat period in seconds."""
+        return self._liveness.period
+
+    def has_heard_all(self) -> bool:
+        return self._liveness.has_heard_all()
+
+    # ------------------------------------------------------------------------------------------ this manager's sessions
+
+    def session_started(self, session: Session, *, resumed: bool) -> None:
+        self.register_session(session.node_id, session.session_id, session.hello, via="", resumed=resumed)
+        if session.leaving:
+            self.leaving(session)
+
+    def session_ended(self, session: Session) -> None:
+        self.unregister_session(session.node_id, session.session_id)
+
+    def leaving(self, session: Session) -> None:
+        self.node_left(session.node_id, session.session_id)
+
+    def description_changed(self, session: Session) -> None:
+        self.update_description(session.node_id, session.session_id, session.hello.description)
+
+    def alive(self, node_id: str) -> None:
+        self.heard(node_id)
+
+    def lease_requested(self, session: Session, request: int) -> None:
+        reply = partial(self._hub.grant, session.session_id)
+        self.request_lease(session.node_id, session.session_id, request, reply)
+
+    def programmed(self, node_id: str, index: int) -> None:
+        self._acknowledgements.acknowledged(node_id, index)
+        self._watermark_stale.set()
+
+    def mirrors_changed(self, diff: MirrorDiff | None) -> None:
+        snapshot = self._hub.snapshot
+        index = self._hub.mirrors.index
+        concerned = None if diff is None else diff.programming()
+        node_ids = snapshot.nodes.ids() if concerned is None else concerned
+        self._acknowledgements.changed(node_ids, index, max(1, index - self._applied_index))
+        self._applied_index = index
+        self._watermark_stale.set()
+
+    def statuses_queued(self) -> None:
+        self._statuses_waiting.set()
+
+    # --------------------------------------------------------------------------------------- sessions at any manager
+
+    def register_session(
+        self, node_id: str, session_id: str, hello: dispatcher.SessionHello, *, via: str, resumed: bool
+    ) -> None:
+        """Accepts or ends a node's session that began at the manager `via`. An empty `via` means this manager."""
+        claim = Claim(node_id, session_id, hello.boot_id, hello.boot_counter, via, resumed)
+        verdict = self._registry.claim(claim)
+        if verdict.loser is not None:
+            end = dispatcher.SessionEnd(reason=verdict.reason, message=verdict.message)
+            self._end(verdict.loser, end)
+            if verdict.reason == dispatcher.SESSION_END_REASON_CLONED:
+                log.warning("node %s: %s", node_id, verdict.message)
+                self._intend(node_id, Cloned(verdict.message))
+        if not verdict.accepted:
+            return
+        self._liveness.heard(node_id, self._hub.clock.monotonic(), via)
+        self._expected.pop(node_id, None)
+        self._acknowledgements.expect(node_id, self._hub.mirrors.index)
+        self._down.discard(node_id)
+        self._leaving.discard(node_id)
+        self._intend(node_id, Ready(hello.boot_id, hello.description))
+
+    def unregister_session(self, node_id: str, session_id: str) -> None:
+        """Records that a session has ended. The node still counts as alive until it has been silent for too long."""
+        if self._registry.end(node_id, session_id):
+            self._liveness.disconnected(node_id, self._hub.clock.monotonic())
+            self._acknowledgements.drop(node_id)
+            self._watermark_stale.set()
+
+    def node_left(self, node_id: str, session_id: str) -> None:
+        """Records that the node of this session leaves the swarm.
+
+        The node is down from now on, even if the session still sends heartbeats. Its tasks are replaced at once, and
+        the watermark no longer waits for it."""
+        holder = self._registry.holder(node_id)
+        if holder is None or holder.session_id != session_id:
+            return
+        log.info("node %s leaves the swarm", node_id)
+        self._leaving.add(node_id)
+        self._liveness.forget(node_id)
+        self._acknowledgements.drop(node_id)
+        self._watermark_stale.set()
+        self._intend(node_id, Down(NODE_LEFT, types.NODE_CAUSE_LEFT))
+
+    def update_description(self, node_id: str, session_id: str, description: types.NodeDescription) -> None:
+        """Queues the changed description of this session's node for the store."""
+        holder = self._registry.holder(node_id)
+        if holder is not None and holder.session_id == session_id and node_id not in self._leaving:
+            self.heard(node_id, holder.via)
+            self._intend(node_id, Ready(holder.boot_id, description))
+            self._descriptions_written[node_id] = self._intents_written
+
+    def request_lease(self, node_id: str, session_id: str, request: int, reply: Reply) -> None:
+        """Queues the lease request of this session's node. A host that only has a copy of its state directory gets none."""
+        holder = self._registry.holder(node_id)
+        if holder is not None and holder.session_id == session_id:
+            self._leases.ask(node_id, request, reply)
+
+    def heard(self, node_id: str, via: str = "") -> None:
+        """Records a heartbeat from a node whose session is at `via`."""
+        holder = self._registry.holder(node_id)
+        if holder is None or holder.via != via or node_id in self._leaving:
+            return
+        self._liveness.heard(node_id, self._hub.clock.monotonic(), via)
+        self._fitness.heard(node_id, self._hub.clock.monotonic())
+        if node_id in self._down:  # the node was only slow
+            self._down.discard(node_id)
+            self._acknowledgements.expect(node_id, self._hub.mirrors.index)
+            node = self._hub.snapshot.nodes.get(node_id)
+            if node is not None:
+                self._intend(node_id, Ready(holder.boot_id, node.description))
+
+    def relay_opened(self, relay: RelayedManager) -> None:
+        """Registers the connection of a follower. This replaces an older connection of the same follower."""
+        self._relays[relay.manager_id] = relay
+        relay.alive(self.period, self._hub.clock.wall())
+        relay.watermark(self._acknowledgements.watermark(self._hub.catch_up()))
+
+    def relay_silent(self, manager_id: str) -> None:
+        """Gives the nodes of a follower that has been silent for a while time to find another manager."""
+        self._liveness.manager_lost(manager_id, self._hub.clock.monotonic())
+
+    def relay_closed(self, relay: RelayedManager) -> None:
+        """Deactivates the sessions of a follower whose connection has ended.
+
+        The follower announces them again when it reconnects."""
+        if self._relays.get(relay.manager_id) is not relay:
+            return
+        del self._relays[relay.manager_id]
+        self._liveness.manager_lost(relay.manager_id, self._hub.clock.monotonic())
+        for claim in self._registry.end_via(relay.manager_id):
+            self._acknowledgements.drop(claim.node_id)
+        self._watermark_stale.set()
+
+    def _intend(self, node_id: str, intent: NodeIntent) -> None:
+        self._intents.put(node_id, intent)
+        self._intents_waiting.set()
+
+    def _end(self, loser: Claim, end: dispatcher.SessionEnd) -> None:
+        if loser.via == "":
+            self._hub.end_session(loser.session_id, end)
+        elif loser.via in self._relays:
+            self._relays[loser.via].supersede(loser.node_id, loser.session_id, end)
+
+    # ---------------------------------------------------------------------------------------------------------- the loops
+
+    async def run(self) -> None:
+        """Runs the leader's loops until the leadership ends."""
+        try:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(self._check_liveness())
+                group.create_task(self._write_statuses())
+                group.create_task(self._write_nodes())
+                group.create_task(self._announce_watermark())
+                group.create_task(self._leases.run())
+        finally:
+            # If this manager leads again at once, its followers must reconnect now instead of waiting for a timeout.
+            for relay in self._relays.values():
+                relay.close()
+
+    async def _check_liveness(self) -> None:
+        nodes, next_beat = None, 0.0
+        while True:
+            now = self._hub.clock.monotonic()
+            self._follow_period(now)
+            if nodes is not self._hub.snapshot.nodes:
+                nodes = self._hub.snapshot.nodes
+                self._forget_removed()
+            silent = [self._hub.snapshot.nodes.get(node_id) for node_id in self._liveness.late(now)]
+            slow = self._slow_nodes.among((node for node in silent if node is not None), now, self.period)
+            gone = self._slow_nodes.gone if is_sparse(self._hub.snapshot) else set()
+            for node_id in self._liveness.expire(now, slow, gone):
+                why = (
+                    "its host does not answer" if node_id in gone else f"no heartbeat for {self._liveness.timeout:g} s"
+                )
+                log.warning("node %s: %s; it is down", node_id, why)
+                self._down.add(node_id)
+                self._acknowledgements.drop(node_id)
+                self._expected.pop(node_id, None)
+                self._intend(node_id, Down(why))
+            for node_id in [node_id for node_id, until in self._expected.items() if until <= now]:
+                del self._expected[node_id]
+                self._acknowledgements.drop(node_id)
+            self._judge(now)
+            if now >= next_beat or not self._hub.has_quiet_relays:
+                next_beat = now + LEADER_BEAT - TICK / 2
+                for relay in self._relays.values():
+                    relay.alive(self.period, self._hub.clock.wall())
+            self._watermark_stale.set()
+            await asyncio.sleep(TICK)
+
+    def _judge(self, now: float) -> None:
+        if not self._is_writing_nodes:  # or the store may still have reports that were withdrawn long ago
+            for node_id, unfit in self._fitness.step(self._hub.store_snapshot(), self._hub.clock.wall(), now).items():
+                self._intend(node_id, Judged(unfit))
+        for node_id in self._fitness.out_of_service():
+            self._acknowledgements.drop(node_id)
+
+    def _follow_period(self, now: float) -> None:
+        period = self._hub.fitting_period()
+        if period != self._liveness.period:
+            self._liveness.change_period(period, now)
+        self._hub.leader_alive(period)
+
+    def _forget_removed(self) -> None:
+        nodes = self._hub.snapshot.nodes
+        # Most removed nodes were already down, and `Liveness` forgets nodes that are down.
+        known = {*self._liveness.known(), *self._leaving, *self._down, *self._registry.known()}
+        for node_id in [node_id for node_id in known if node_id not in nodes]:
+            self._liveness.forget(node_id)
+            self._leaving.discard(node_id)
+            self._down.discard(node_id)
+            self._acknowledgements.drop(node_id)
+            self._registry.forget(node_id)
+            self._expected.pop(node_id, None)
+
+    async def _announce_watermark(self) -> None:
+        announced = 0
+        pace = Pace(WATERMARK_INTERVAL)
+        while True:
+            await self._watermark_stale.wait()
+            self._watermark_stale.clear()
+            watermark = self._acknowledgements.watermark(self._hub.catch_up())
+            if watermark <= announced:
+                continue
+            announced = watermark
+            self._hub.announce_watermark(watermark)
+            for relay in self._relays.values():
+                relay.watermark(watermark)
+            # Only stopping tasks and updates of routes wait for the watermark. Without this pause, each status of a starting
+            # service would cause an announcement.
+            await pace.pause()
+
+    async def _write_statuses(self) -> None:
+        queue = self._hub.statuses
+        now = self._hub.clock.monotonic
+        next_write_at = 0.0
+        while True:
+            await self._statuses_waiting.wait()
+            self._statuses_waiting.clear()
+            while queue:
+                await asyncio.sleep(max(0.0, next_write_at - now()))
+                batch = queue.take()
+                next_write_at = now() + STATUS_BATCH_DELAY
+                committed = False
+                try:
+                    await self._wait_for_descriptions(batch)
+                    committed = await self._commit(status_changes(self._hub.snapshot, batch))
+                finally:  # also if the leadership ends meanwhile
+                    if not committed:
+                        queue.requeue(batch)
+                if committed:
+                    self._acknowledge(batch)
+
+    async def _wait_for_descriptions(self, batch: StatusBatch) -> None:
+        """Waits until the descriptions are written of the nodes whose tasks have ended in this batch.
+
+        A description may say why a task failed, such as a dead plugin. The scheduler needs it to place the successor."""
+        nodes = {node_id for (_, node_id), status in batch.statuses.items() if status.state > types.TASK_STATE_RUNNING}
+        for written in set(filter(None, map(self._descriptions_written.get, nodes))):
+            await written.wait()
+
+    async def _commit(self, changes: Sequence[Change]) -> bool:
+        """Whether all changes were written. Writing a status twice does no harm."""
+        try:
+            await self._transactions.commit_in_parts(changes)
+        except SwarmError as error:
+            log.warning("cannot write task statuses, retrying: %s", error)
+            await asyncio.sleep(COMMIT_RETRY_DELAY)
+            return False
+        return True
+
+    def _acknowledge(self, batch: StatusBatch) -> None:
+        self._hub.acknowledge(batch.sequences)
+        for relay in self._relays.values():
+            sequence = batch.sequences.get(relay_reporter(relay))
+            if sequence is not None:
+                relay.acknowledge(sequence)
+
+    async def _write_nodes(self) -> None:
+        now, next_write_at = self._hub.clock.monotonic, 0.0
+        while True:
+            await self._intents_waiting.wait()
+            self._intents_waiting.clear()
+            await asyncio.sleep(max(NODE_BATCH_DELAY, next_write_at - now()))
+            intents = self._intents.take()
+            written, self._intents_written = self._intents_written, asyncio.Event()
+            changes = intents.changes(self._hub.store_snapshot(), self._hub.clock.wall())
+            next_write_at = now() + min(MAX_NODE_BATCH_DELAY, NODE_BATCH_DELAY * len(changes))
+            self._is_writing_nodes = True
+            try:
+                await self._transactions.commit_in_parts(changes)
+            except SwarmError as error:
+                self._intents.requeue(intents)
+                self._intents_waiting.set()
+                if not isinstance(error, Conflict):  # on a conflict, decide again at once
+                    log.warning("cannot write the state of nodes, retrying: %s", error)
+                    await asyncio.sleep(COMMIT_RETRY_DELAY)
+            self._is_writing_nodes = False
+            written.set()
+
+
+def relay_reporter(relay: RelayedManager) -> str:
+    """The reporter name under which the status queue acknowledges statuses that a follower relayed."""
+    return f"relay/{relay.manager_id}/{relay.number}"

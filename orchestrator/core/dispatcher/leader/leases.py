@@ -1,0 +1,73 @@
+"""Grants nodes the leases for their volumes and singletons (`swarm.specs.scheduling.leases` has the rules).
+
+Only the leader grants them. It first makes sure that it still leads and knows all that was committed. One such check serves all
+requests that arrived before it began.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+
+from swarm.basics.errors import SwarmError
+from swarm.v1 import dispatcher_pb2 as dispatcher
+
+from orchestrator.core.queries.singletons import gets_lease
+from orchestrator.core.store import Snapshot, kinds
+
+BARRIER_TIMEOUT = 5.0  # seconds
+RETRY_DELAY = 0.2  # seconds after a failed check
+
+log = logging.getLogger(__name__)
+
+Reply = Callable[[dispatcher.Leases], None]
+
+
+def leased_volumes(snapshot: Snapshot, node_id: str) -> Sequence[str]:
+    """The ids of the volumes that containers of the node may use, if they need a lease for that."""
+    return sorted(
+        volume.id
+        for volume in snapshot.table(kinds.VOLUME)
+        if volume.home.node_id == node_id
+        and volume.spec.copies.HasField("failover")
+        and (volume.home.keeps_lease or not volume.home.HasField("leaving_since"))
+    )
+
+
+def leased_tasks(snapshot: Snapshot, node_id: str) -> Sequence[str]:
+    """The ids of the node's tasks that may run, if they need a lease for that."""
+    return sorted(task.id for task in snapshot.tasks.on_node(node_id) if gets_lease(snapshot, task))
+
+
+class LeaseGranter:
+    """Handles the nodes' lease requests. Only the newest request of each node counts.
+
+    `barrier` makes the next read of the store linearizable, within a timeout in seconds. It raises SwarmError."""
+
+    def __init__(self, barrier: Callable[[float], Awaitable[object]], snapshot: Callable[[], Snapshot]) -> None:
+        self._barrier = barrier
+        self._snapshot = snapshot
+        self._requests: dict[str, tuple[int, Reply]] = {}  # by node
+        self._waiting = asyncio.Event()
+
+    def ask(self, node_id: str, request: int, reply: Reply) -> None:
+        self._requests[node_id] = request, reply
+        self._waiting.set()
+
+    async def run(self) -> None:
+        """Answers the lease requests until it is cancelled."""
+        while True:
+            await self._waiting.wait()
+            self._waiting.clear()
+            requests, self._requests = self._requests, {}
+            try:
+                await self._barrier(BARRIER_TIMEOUT)
+            except SwarmError as error:
+                log.warning("no leases were granted: %s", error)
+                await asyncio.sleep(RETRY_DELAY)  # the nodes ask again with their next heartbeats
+                continue
+            snapshot = self._snapshot()
+            for node_id, (request, reply) in requests.items():
+                volume_ids, task_ids = leased_volumes(snapshot, node_id), leased_tasks(snapshot, node_id)
+                reply(dispatcher.Leases(request=request, volume_ids=volume_ids, task_ids=task_ids))

@@ -1,0 +1,163 @@
+"""Collects what the dispatcher wants to write about nodes: ready, down, unfit, or a cloned state directory.
+
+The newest intent for each node wins. It becomes an update only if the store holds something else. Pure.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import cache, partial
+
+from swarm.basics.clock import timestamp
+from swarm.basics.names import HOST_SHUT_DOWN
+from swarm.rules.task_causes import is_out_of_service, why_unfit
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.core.identity.membership import use_mesh_address
+from orchestrator.core.scheduler.volumes.given import after_report
+from orchestrator.core.store import Snapshot, Update, copy_of
+from orchestrator.core.store.features import MOVES, VOLUME_ROOM, level_of, writes_causes
+
+
+@dataclass(frozen=True)
+class Ready:
+    """The node's agent has a session."""
+
+    boot_id: str
+    description: types.NodeDescription
+
+
+@dataclass(frozen=True)
+class Down:
+    """The node was silent for too long, or left the swarm."""
+
+    message: str
+    cause: types.NodeCause.ValueType = types.NODE_CAUSE_UNSPECIFIED
+
+
+@dataclass(frozen=True)
+class Cloned:
+    """Two hosts claim to be this node."""
+
+    message: str
+    cause: types.NodeCause.ValueType = types.NODE_CAUSE_UNSPECIFIED
+
+
+@dataclass(frozen=True)
+class Judged:
+    """The node is unfit, or fit again (None)."""
+
+    unfit: types.Unfitness | None
+
+
+NodeIntent = Ready | Down | Cloned | Judged
+
+
+class NodeIntents:
+    """Pending changes by node: the newer one of READY and DOWN, and separately the report of a clone and the verdict."""
+
+    def __init__(self) -> None:
+        self._states: dict[str, Ready | Down] = {}
+        self._clones: dict[str, Cloned] = {}
+        self._verdicts: dict[str, Judged] = {}
+
+    def put(self, node_id: str, intent: NodeIntent) -> None:
+        if isinstance(intent, Cloned):
+            self._clones[node_id] = intent
+        elif isinstance(intent, Judged):
+            self._verdicts[node_id] = intent
+        else:
+            self._states[node_id] = intent
+
+    def take(self) -> NodeIntents:
+        """Removes all intents and returns them."""
+        taken = NodeIntents()
+        taken._states, self._states = self._states, {}
+        taken._clones, self._clones = self._clones, {}
+        taken._verdicts, self._verdicts = self._verdicts, {}
+        return taken
+
+    def requeue(self, other: NodeIntents) -> None:
+        """Returns intents that could not be written. Newer ones stay. Verdicts are decided again instead."""
+        self._states = {**other._states, **self._states}
+        self._clones = {**other._clones, **self._clones}
+
+    def changes(self, snapshot: Snapshot, now: float) -> list[Update]:
+        """The updates that bring the store in line with the intents. `now` is in seconds since the epoch."""
+        changes = []
+        holders = cache(partial(_key_holders, snapshot))  # most reports have no new key
+        for node_id in sorted({*self._states, *self._clones, *self._verdicts}):
+            node = snapshot.nodes.get(node_id)
+            if node is not None:
+                wanted = self._wanted(node, now, snapshot.cluster or types.Cluster())
+                if _mesh_keys(wanted) - _mesh_keys(node):
+                    _drop_keys_of_others(wanted, holders())
+                if (given := after_report(snapshot, node, wanted)) is not None:
+                    wanted.given.CopyFrom(given)
+                if wanted != node:
+                    changes.append(Update(wanted))
+        return changes
+
+    def _wanted(self, node: types.Node, now: float, cluster: types.Cluster) -> types.Node:
+        wanted = copy_of(node)
+        match self._states.get(node.id):
+            case Ready(boot_id, description):
+                if node.status.state != types.NODE_STATE_READY or node.status.boot_id != boot_id:
+                    wanted.status.message, wanted.status.cause = "", types.NODE_CAUSE_UNSPECIFIED
+                wanted.status.state = types.NODE_STATE_READY
+                wanted.status.boot_id, wanted.status.epoch = boot_id, cluster.restored_epoch
+                wanted.description.CopyFrom(description)
+                if not wanted.description.address:
+                    wanted.description.address = node.description.address
+                if level_of(cluster) < VOLUME_ROOM:
+                    wanted.description.ClearField("volume_room")
+                use_mesh_address(wanted)
+                if node.description.address not in ("", wanted.description.address) and level_of(cluster) >= MOVES:
+                    wanted.status.moved_at.CopyFrom(timestamp(now))
+            case Down(message, cause):
+                if cause == types.NODE_CAUSE_LEFT:  # its standalone containers are detached from the swarm's networks
+                    wanted.description.ClearField("attachments")
+                wanted.status.state = types.NODE_STATE_DOWN
+                if node.description.shutting_down:
+                    message, cause = HOST_SHUT_DOWN, types.NODE_CAUSE_SHUT_DOWN
+                wanted.status.message = message
+                wanted.status.cause = cause if writes_causes(cluster) else types.NODE_CAUSE_UNSPECIFIED
+        if (judged := self._verdicts.get(node.id)) is not None:
+            wanted.status.ClearField("unfit")
+            if judged.unfit is not None:
+                wanted.status.unfit.CopyFrom(judged.unfit)
+        _follow_verdict(wanted)
+        if node.id in self._clones:
+            wanted.status.message = self._clones[node.id].message
+        if wanted.status.state != node.status.state:
+            wanted.status.since.CopyFrom(timestamp(now))
+        return wanted
+
+
+def _mesh_keys(node: types.Node) -> set[bytes]:
+    return {key.public_key for key in node.description.mesh.peer.keys}
+
+
+def _key_holders(snapshot: Snapshot) -> dict[bytes, str]:
+    return {key: node.id for node in snapshot.nodes for key in _mesh_keys(node)}
+
+
+def _drop_keys_of_others(node: types.Node, holders: dict[bytes, str]) -> None:
+    """Removes the node's mesh keys that another node holds, and adds its new keys to `holders`.
+
+    WireGuard has one peer for each key, so a second holder would cut the first one off."""
+    keys = node.description.mesh.peer.keys
+    for index in reversed(range(len(keys))):
+        if holders.setdefault(keys[index].public_key, node.id) != node.id:
+            del keys[index]
+
+
+def _follow_verdict(node: types.Node) -> None:
+    """Sets the node's state from the verdict on its fitness.
+
+    An unfit node counts as down unless it is spared. A silent one keeps its verdict for its return."""
+    status = node.status
+    if is_out_of_service(node):
+        status.state, status.cause, status.message = types.NODE_STATE_READY, types.NODE_CAUSE_UNSPECIFIED, ""
+    if status.state == types.NODE_STATE_READY and status.HasField("unfit") and not status.unfit.spared:
+        status.state, status.cause, status.message = types.NODE_STATE_DOWN, types.NODE_CAUSE_UNFIT, why_unfit(node)

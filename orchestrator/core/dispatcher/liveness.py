@@ -1,0 +1,218 @@
+"""Decides which nodes are alive, from the heartbeats that the leader receives.
+
+Each node sends one heartbeat per period, to the leader or to the manager that holds its session. A node that has been
+silent for `MISSED_PERIODS` periods is down. Silence counts only while the leader could have heard the node:
+
+* A new leader waits the full timeout before it declares a node down, plus a grace period in which nodes find another
+  manager. The previous leader's own node gets no grace period, because its silence is expected.
+* If the connection to a manager breaks, the nodes behind it get the same grace period. They get it only once until they are
+  heard again.
+* If the kernel of a silent node still accepts connections for its agent, the agent only gets too little CPU time.
+  Its tasks keep running, so the node gets SLOW_FACTOR times the usual time.
+* If this process itself did not run for a while, that time does not count as silence.
+* If many nodes are silent at once, the managers probably are the cause. Nodes whose agents are alive then get
+  MASS_SILENCE_FACTOR times the usual time. The others get one more grace period, in which they may connect again.
+* If almost all nodes are silent, they are declared down together. So the controllers see that before they replace a task.
+
+In a large swarm the period is long. There a node is also down if its connection has broken and its host answers no probe. The
+kernel of its manager notices a dead host within 3 s (`swarm.rpc.keepalive`).
+
+This is a pure state machine. The caller passes times as monotonic seconds.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass, field
+
+from orchestrator.core.controllers.losses import is_almost_everybody
+
+MINIMUM_PERIOD = 1.0  # seconds
+MAXIMUM_PERIOD = 60.0
+MAXIMUM_BEATS_PER_SECOND = 200.0  # all nodes together
+MISSED_PERIODS = 3
+SLOW_FACTOR = 5
+# Between two keepalives to an agent. It leaves a manager that misses three, well before it is down as a slow node.
+KEEPALIVE_PERIODS = 3
+MASS_SILENCE_FACTOR = 50
+MASS_SILENCE_NODES = 10  # silent nodes, at least, that count as many
+SLOW_SHARE = 1 / 20  # of all nodes: so many whose agents are alive count as many
+LOST_SHARE = 1 / 3  # the same for the others
+MAX_SPREAD = 1.5  # seconds by which the last heartbeats of nodes differ if they fall silent together
+TICK = 0.25  # seconds between two checks
+LEADER_BEAT = 1.0  # seconds between two heartbeats of the leader to a follower's relay
+RELAY_BEAT = 4  # relay intervals after which a follower sends a heartbeat, even if it has heard no node
+# Seconds in which an agent notices a silent manager (its next heartbeat is not delivered) and opens a session with another one.
+RECONNECT_GRACE = 5.0
+# If `expire` is called later than this many ticks, this process was not running and may have missed heartbeats.
+LATE_TICKS = 3.0
+
+
+def heartbeat_period(nodes: int, configured: float = 0.0) -> float:
+    """The heartbeat period in seconds for a cluster of `nodes` nodes. `configured` may only lengthen it.
+
+    The minimum for the cluster's size is rounded up to half a second, so that it seldom changes.
+    """
+    needed = math.ceil(nodes / MAXIMUM_BEATS_PER_SECOND * 2) / 2
+    return min(MAXIMUM_PERIOD, max(MINIMUM_PERIOD, configured, needed))
+
+
+def relay_interval(period: float) -> float:
+    """Seconds for which a follower collects heartbeats before it relays them. At most 1 s."""
+    return min(period, 4.0) / 4
+
+
+@dataclass
+class Liveness:
+    """When the leader last heard each node."""
+
+    period: float
+    started: float  # when this leader's term began
+    _deadlines: dict[str, float] = field(default_factory=dict)
+    _via: dict[str, str] = field(default_factory=dict)
+    _in_grace: set[str] = field(default_factory=set)  # nodes that got a grace period and were not heard since
+    _broken: dict[str, float] = field(default_factory=dict)  # when the connection broke, if not heard since
+    _many_slow: float = -math.inf  # when many nodes whose agents are alive were last silent
+    _many_lost: float = -math.inf  # the same for all silent nodes
+    _earliest: float = -math.inf  # no deadline is earlier, so most ticks look at none
+    _checked_at: float | None = None
+
+    @property
+    def timeout(self) -> float:
+        return MISSED_PERIODS * self.period
+
+    def expect(self, node_ids: Iterable[str], *, suspects: Collection[str] = ()) -> None:
+        """Starts a leadership. `node_ids` are the nodes that the store shows as alive. `suspects` get no grace period."""
+        self._earliest = -math.inf
+        for node_id in node_ids:
+            grace = 0.0 if node_id in suspects else RECONNECT_GRACE
+            self._deadlines.setdefault(node_id, self.started + self.timeout + grace)
+        for node_id in suspects:
+            self.disconnected(node_id, self.started)
+
+    def heard(self, node_id: str, now: float, via: str = "") -> None:
+        """Records a heartbeat from `node_id` through the manager `via`. An empty `via` means this manager."""
+        self._deadlines[node_id] = now + self.timeout
+        self._earliest = min(self._earliest, now + self.timeout)
+        self._via[node_id] = via
+        self._in_grace.discard(node_id)
+        self._broken.pop(node_id, None)
+
+    def disconnected(self, node_id: str, now: float) -> None:
+        """Records that the connection with the node has ended."""
+        if node_id in self._deadlines:
+            self._broken.setdefault(node_id, now)
+
+    def manager_lost(self, manager_id: str, now: float) -> None:
+        """Gives the nodes of a follower whose connection broke time to find another manager.
+
+        The follower's own node gets no grace period, because its silence is expected."""
+        self.disconnected(manager_id, now)
+        for node_id, via in self._via.items():
+            if (
+                via != manager_id
+                or node_id == manager_id
+                or node_id in self._in_grace
+                or node_id not in self._deadlines
+            ):
+                continue
+            self._in_grace.add(node_id)
+            self._deadlines[node_id] = max(self._deadlines[node_id], now + self.timeout + RECONNECT_GRACE)
+
+    def known(self) -> list[str]:
+        """The nodes that `expire` watches."""
+        return list(self._deadlines)
+
+    def has_heard_all(self) -> bool:
+        """Whether each node has been heard in this term, or is down."""
+        return self._deadlines.keys() <= self._via.keys()
+
+    def forget(self, node_id: str) -> None:
+        """Stops watching the node."""
+        self._deadlines.pop(node_id, None)
+        self._via.pop(node_id, None)
+        self._broken.pop(node_id, None)
+        self._in_grace.discard(node_id)
+
+    def change_period(self, period: float, now: float) -> None:
+        """Sets a new heartbeat period. Nodes that still use the old one are not declared down for it."""
+        longer = MISSED_PERIODS * max(period, self.period)
+        self.period = period
+        for node_id, deadline in self._deadlines.items():
+            self._deadlines[node_id] = max(deadline, now + longer)
+
+    def late(self, now: float) -> list[str]:
+        """The nodes to probe: those that have been silent for half of the timeout, and those without a connection."""
+        limit = now + self.timeout / 2
+        if limit < self._earliest:
+            return list(self._broken)
+        self._earliest = min(self._deadlines.values(), default=-math.inf)
+        late = [node_id for node_id, deadline in self._deadlines.items() if deadline <= limit]
+        return late + [node_id for node_id in self._broken if self._deadlines[node_id] > limit]
+
+    def expire(self, now: float, slow: Collection[str] = (), gone: Collection[str] = ()) -> list[str]:
+        """The nodes that have been silent for too long. Each is returned once, until it is heard again.
+
+        `slow` are silent nodes whose agents are alive. `gone` are those whose hosts answer no probe.
+        """
+        if self._checked_at is not None:
+            absence = now - self._checked_at - LATE_TICKS * relay_interval(self.period)
+            if absence > 0:
+                self._deadlines = {node_id: at + absence for node_id, at in self._deadlines.items()}
+                self._broken = {node_id: at + absence for node_id, at in self._broken.items()}
+        self._checked_at = now
+        late, nodes = self.late(now), len(self._deadlines)
+        if len(slow) >= max(MASS_SILENCE_NODES, SLOW_SHARE * nodes):
+            self._many_slow = now
+        if len(late) >= max(MASS_SILENCE_NODES, LOST_SHARE * nodes):
+            self._many_lost = now
+        grace = RECONNECT_GRACE if now < self._many_lost + RECONNECT_GRACE else 0.0
+
+        def due(node_id: str) -> float:
+            if node_id in slow:
+                deadline = self._deadlines[node_id]
+                usual = max(deadline, self._many_slow) + (SLOW_FACTOR - 1) * self.timeout
+                return min(usual, deadline + (MASS_SILENCE_FACTOR - 1) * self.timeout)
+            if node_id in gone and node_id in self._broken:
+                return min(self._deadlines[node_id], self._broken[node_id] + MINIMUM_PERIOD) + grace
+            return self._deadlines[node_id] + grace
+
+        times = sorted(map(due, late))
+        together = [at for at in times if at <= times[0] + MAX_SPREAD]
+        if is_almost_everybody(len(together), nodes) and now < together[-1]:
+            return []
+        down = [node_id for node_id in late if due(node_id) <= now]
+        for node_id in down:
+            self.forget(node_id)
+        return sorted(down)
+
+
+LEADERLESS_PERIODS = 2.0  # by which the leader's heartbeat may be late, before a manager counts as cut off
+LEADERLESS_CHECKS = 2  # checks in each period
+
+
+@dataclass
+class LeaderContact:
+    """When a follower last heard its leader, and whether that is too long ago."""
+
+    _heard: float = -math.inf
+    _checked: float | None = None
+
+    def heard(self, now: float) -> None:
+        self._heard = max(self._heard, now)
+
+    def is_fresh(self, now: float, period: float) -> bool:
+        """Whether the leader's next heartbeat is at most two periods late."""
+        return now - self._heard <= LEADER_BEAT + LEADERLESS_PERIODS * period
+
+    def check(self, now: float, period: float) -> bool:
+        """Does the same as `is_fresh`, but ignores time in which this process did not run.
+
+        Call it LEADERLESS_CHECKS times in each period. If a call is late, the process was paused and heard nothing.
+        """
+        tick = period / LEADERLESS_CHECKS
+        if self._checked is not None and now - self._checked > LATE_TICKS * tick:
+            self._heard += now - self._checked - tick
+        self._checked = now
+        return self.is_fresh(now, period)

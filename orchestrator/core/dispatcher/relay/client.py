@@ -1,0 +1,281 @@
+"""Connects the dispatcher of a follower to that of the leader.
+
+`RelayClient` is a follower's `Uplink`. It keeps one stream to the leader open and sends:
+
+* the sessions that began and ended;
+* the nodes that were heard, up to four times per heartbeat period. An empty list is the follower's own heartbeat;
+* the index that each agent has programmed;
+* statuses in batches, with a few batches in flight at a time.
+
+The leader sends acknowledgements, the watermark, sessions that must end, and its own heartbeats. If the stream
+breaks, the follower announces everything again on the next one. `server` is the leader's end of the stream.
+
+A busy manager reads only a few messages of a stream each second. So queued messages are bundled.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from collections.abc import AsyncIterator, Callable
+from typing import Any
+
+import grpc
+from swarm.basics.clock import seconds_of
+from swarm.basics.errors import NodeRemoved, PermissionDenied, Unavailable, from_rpc
+from swarm.concurrency.cancellation import raise_if_cancelled
+from swarm.concurrency.retry import Backoff
+from swarm.rpc.pacing import Pace
+from swarm.rpc.streams import start_call
+from swarm.v1 import dispatcher_pb2 as dispatcher
+from swarm.v1.dispatcher_pb2_grpc import DispatcherRelayStub
+
+from orchestrator.core.dispatcher.assignments.mirror_diff import MirrorDiff
+from orchestrator.core.dispatcher.dispatcher import Dispatcher
+from orchestrator.core.dispatcher.liveness import LEADER_BEAT, RELAY_BEAT, relay_interval
+from orchestrator.core.dispatcher.sessions.session import Session
+from orchestrator.core.dispatcher.sessions.statuses import StatusBatch
+
+log = logging.getLogger(__name__)
+
+STATUS_BATCH_DELAY = 0.002  # seconds in which a follower batches statuses; the leader batches them again
+ACK_INTERVAL = 0.02  # seconds between two messages with programmed indexes, after a burst
+MAX_IN_FLIGHT = 3  # unacknowledged batches of statuses
+SILENCE_TIMEOUT = 3.0  # seconds by which the leader's heartbeat may be late, before the stream is reopened
+SILENCE_ELECTIONS = 3.0  # the same in election timeouts; the longer time applies, and at least a heartbeat period
+MAXIMUM_QUEUE = 10_000  # messages that wait for a slow peer
+BUNDLE_BYTES = 64 << 10  # queued messages are bundled up to this size
+_BACKOFF = Backoff(first=0.05, maximum=1.0)
+
+
+class RelayClient:
+    """A follower's `Uplink`, which relays the reports of its sessions to the leader.
+
+    `open_channel` opens a channel to the leader."""
+
+    def __init__(self, hub: Dispatcher, open_channel: Callable[[], grpc.aio.Channel], *, rng: random.Random) -> None:
+        self._hub = hub
+        self._open_channel = open_channel
+        self._rng = rng
+        self._queue: asyncio.Queue[dispatcher.RelayUp] | None = None
+        self._heard: set[str] = set()
+        self._programmed: dict[str, int] = {}
+        self._watermark = 0
+        self._responded = asyncio.Event()
+        self._takes_more = False  # whether the leader accepts bundles
+        self._programmed_waiting = asyncio.Event()
+        self._statuses_waiting = asyncio.Event()
+        self._batches: list[StatusBatch] = []  # sent but not acknowledged, in order
+        self._batch_done = asyncio.Event()
+
+    # ----------------------------------------------------------------------------------------------------- the sessions
+
+    def session_started(self, session: Session, *, resumed: bool) -> None:
+        if not resumed:  # `_relay` announces the earlier sessions
+            self._send(self._session_message(session, resumed=False))
+
+    def session_ended(self, session: Session) -> None:
+        self._heard.discard(session.node_id)
+        relayed = dispatcher.RelaySession(node_id=session.node_id, session_id=session.session_id, ended=True)
+        self._send(dispatcher.RelayUp(session=relayed))
+
+    def leaving(self, session: Session) -> None:
+        self._send(self._session_message(session, resumed=True))
+
+    def description_changed(self, session: Session) -> None:
+        relayed = dispatcher.RelayDescription(
+            node_id=session.node_id, session_id=session.session_id, description=session.hello.description
+        )
+        self._send(dispatcher.RelayUp(description=relayed))
+
+    def alive(self, node_id: str) -> None:
+        self._heard.add(node_id)
+
+    def lease_requested(self, session: Session, request: int) -> None:
+        relayed = dispatcher.RelayLeaseRequest(node_id=session.node_id, session_id=session.session_id, request=request)
+        self._send(dispatcher.RelayUp(lease_request=relayed))
+
+    def programmed(self, node_id: str, index: int) -> None:
+        self._programmed[node_id] = index
+        self._programmed_waiting.set()
+
+    def mirrors_changed(self, diff: MirrorDiff | None) -> None:
+        pass  # the leader has its own mirrors
+
+    def statuses_queued(self) -> None:
+        self._statuses_waiting.set()
+
+    def _send(self, message: dispatcher.RelayUp) -> None:
+        if self._queue is None:
+            return
+        if self._queue.qsize() >= MAXIMUM_QUEUE:
+            self._queue = None  # the stream is too slow: reopen it and announce everything again
+            return
+        self._queue.put_nowait(message)
+
+    @staticmethod
+    def _session_message(session: Session, *, resumed: bool) -> dispatcher.RelayUp:
+        return dispatcher.RelayUp(
+            session=dispatcher.RelaySession(
+                node_id=session.node_id,
+                session_id=session.session_id,
+                hello=session.hello,
+                resumed=resumed,
+                leaving=session.leaving,
+            )
+        )
+
+    # ------------------------------------------------------------------------------------------------------- the stream
+
+    async def run(self) -> None:
+        """Keeps a stream to the leader open until cancelled."""
+        delays = _BACKOFF.delays(self._rng)
+        while True:
+            began = self._hub.clock.monotonic()
+            try:
+                await self._relay()
+            except Unavailable as error:
+                raise_if_cancelled()
+                log.info("the relay to the leader broke, reconnecting: %s", error)
+            if self._hub.clock.monotonic() - began > silence_timeout(self._hub):
+                delays = _BACKOFF.delays(self._rng)
+            await asyncio.sleep(next(delays))
+
+    async def _relay(self) -> None:
+        """Runs one stream until it breaks. Raises Unavailable."""
+        queue: asyncio.Queue[dispatcher.RelayUp] = asyncio.Queue()
+        self._queue, self._responded = queue, asyncio.Event()
+        self._send(dispatcher.RelayUp(hello=dispatcher.RelayHello(manager_id=self._hub.node_id, takes_more=True)))
+        for session in self._hub.sessions():
+            self._send(self._session_message(session, resumed=True))
+            self._programmed[session.node_id] = session.programmed(self._hub.mirrors.index)
+            self._heard.add(session.node_id)
+        self._programmed_waiting.set()
+        try:
+            async with self._open_channel() as channel:
+                call = start_call(DispatcherRelayStub(channel).Relay, self._outgoing(queue))
+                await self._exchange(call)
+        finally:
+            self._queue = None
+            for batch in reversed(self._batches):  # newest first, so that newer statuses win
+                self._hub.statuses.requeue(batch)
+            self._batches.clear()
+
+    async def _outgoing(self, queue: asyncio.Queue[dispatcher.RelayUp]) -> AsyncIterator[dispatcher.RelayUp]:
+        yield await queue.get()  # the hello
+        await self._responded.wait()
+        while True:
+            message = await queue.get()
+            size = message.ByteSize()
+            while self._takes_more and size < BUNDLE_BYTES and not queue.empty():
+                message.more.append(queue.get_nowait())
+                size += message.more[-1].ByteSize()
+            yield message
+
+    async def _exchange(self, call: Any) -> None:
+        """Sends and receives until the stream breaks. Raises Unavailable."""
+        try:
+            async with asyncio.TaskGroup() as group:
+                senders = [
+                    group.create_task(coroutine)
+                    for coroutine in (self._send_alive(), self._send_programmed(), self._send_statuses())
+                ]
+                reason = await self._receive(call)
+                for sender in senders:
+                    sender.cancel()
+        finally:
+            call.cancel()
+        raise Unavailable(reason)
+
+    async def _receive(self, call: Any) -> str:
+        """Handles the leader's messages. Returns why the stream ended."""
+        timeout = silence_timeout(self._hub)
+        try:
+            while self._queue is not None:
+                timeout = silence_timeout(self._hub)
+                async with asyncio.timeout(timeout):
+                    message = await call.read()
+                if message is grpc.aio.EOF:
+                    return "the leader ended the relay"
+                self._takes_more = message.takes_more
+                self._responded.set()
+                for each in (message, *message.more):
+                    self._take(each)
+        except TimeoutError:
+            return f"the leader was silent for {timeout:g} s"
+        except grpc.aio.AioRpcError as error:
+            refusal = from_rpc(error, "leader")
+            if isinstance(refusal, PermissionDenied | NodeRemoved):
+                self._hub.dismiss()
+            return str(refusal)
+        return "the leader did not read the relay for too long"
+
+    def _take(self, message: dispatcher.RelayDown) -> None:
+        match message.WhichOneof("message"):
+            case "status_ack":
+                while self._batches and self._batches[0].number <= message.status_ack.sequence:
+                    self._hub.acknowledge(self._batches.pop(0).sequences)
+                self._batch_done.set()
+            case "watermark":
+                self._watermark = message.watermark.index
+                self._hub.announce_watermark(message.watermark.index)
+            case "leases":
+                self._hub.grant(message.leases.session_id, message.leases.leases)
+            case "supersede":
+                self._hub.end_session(message.supersede.session_id, message.supersede.end)
+            case "heartbeat_period":
+                self._hub.leader_alive(seconds_of(message.heartbeat_period))
+            case "leader_alive":
+                self._hub.leader_alive()
+            case _:
+                pass  # a message of a newer version
+
+    async def _send_alive(self) -> None:
+        silent = RELAY_BEAT  # intervals
+        while True:
+            if self._heard or silent >= RELAY_BEAT or not self._hub.has_quiet_relays:
+                self._send(dispatcher.RelayUp(alive=dispatcher.RelayAlive(node_ids=sorted(self._heard))))
+                self._heard.clear()
+                silent = 0
+            silent += 1
+            before = self._hub.catch_up()
+            await asyncio.sleep(relay_interval(self._hub.period))
+            if self._watermark < before:
+                # The leader may expect a later index of a node than the one that this manager sent it. Indexes that change
+                # nothing for a node count as programmed, too.
+                index = self._hub.catch_up()
+                for session in self._hub.sessions():
+                    if session.acknowledged:
+                        self.programmed(session.node_id, session.programmed(index))
+
+    async def _send_programmed(self) -> None:
+        pace = Pace(ACK_INTERVAL)
+        while True:
+            await self._programmed_waiting.wait()
+            self._programmed_waiting.clear()
+            acks = [dispatcher.RelayAcks.Ack(node_id=id_, index=index) for id_, index in self._programmed.items()]
+            self._programmed.clear()
+            if acks:
+                self._send(dispatcher.RelayUp(acks=dispatcher.RelayAcks(acks=acks)))
+                await pace.pause()
+
+    async def _send_statuses(self) -> None:
+        self._statuses_waiting.set()
+        while True:
+            await self._statuses_waiting.wait()
+            self._statuses_waiting.clear()
+            while self._hub.statuses:
+                await asyncio.sleep(STATUS_BATCH_DELAY)
+                batch = self._hub.statuses.take()
+                self._batches.append(batch)
+                self._batch_done.clear()
+                relayed = dispatcher.RelayStatuses(sequence=batch.number, nodes=batch.by_node())
+                self._send(dispatcher.RelayUp(statuses=relayed))
+                while len(self._batches) >= MAX_IN_FLIGHT:
+                    await self._batch_done.wait()
+                    self._batch_done.clear()
+
+
+def silence_timeout(hub: Dispatcher) -> float:
+    return LEADER_BEAT + max(SILENCE_TIMEOUT, SILENCE_ELECTIONS * hub.election_timeout(), hub.period)

@@ -1,0 +1,182 @@
+"""The leader's end of the streams on which followers relay their sessions (see `client`)."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import logging
+from collections.abc import AsyncIterator, Callable
+from functools import partial
+from typing import Any
+
+import grpc
+from swarm.basics.clock import duration, timestamp
+from swarm.basics.errors import (
+    InvalidArgument,
+    NotLeader,
+    PermissionDenied,
+    ResourceExhausted,
+)
+from swarm.concurrency.cancellation import cancel_and_wait
+from swarm.rpc.servers import current_peer
+from swarm.v1 import dispatcher_pb2 as dispatcher
+from swarm.v1.dispatcher_pb2_grpc import DispatcherRelayServicer
+
+from orchestrator.core.dispatcher.dispatcher import Dispatcher
+from orchestrator.core.dispatcher.leader.hub import LeaderSide, relay_reporter
+from orchestrator.core.dispatcher.liveness import RELAY_BEAT, relay_interval
+from orchestrator.core.dispatcher.relay.client import MAXIMUM_QUEUE, silence_timeout
+
+log = logging.getLogger(__name__)
+
+SILENT_TICKS = RELAY_BEAT + 2  # relay intervals without a message, after which a follower counts as silent
+
+
+class RelayConnection:
+    """The leader's end of one follower's stream. `number` is unique for each connection within this process."""
+
+    def __init__(self, manager_id: str, number: int) -> None:
+        self.manager_id = manager_id
+        self.number = number
+        self.queue: asyncio.Queue[dispatcher.RelayDown | None] = asyncio.Queue()
+        self._period = 0.0
+
+    def acknowledge(self, sequence: int) -> None:
+        self._put(dispatcher.RelayDown(status_ack=dispatcher.StatusAck(sequence=sequence)))
+
+    def watermark(self, index: int) -> None:
+        self._put(dispatcher.RelayDown(watermark=dispatcher.Watermark(index=index)))
+
+    def supersede(self, node_id: str, session_id: str, end: dispatcher.SessionEnd) -> None:
+        superseded = dispatcher.RelaySupersede(node_id=node_id, session_id=session_id, end=end)
+        self._put(dispatcher.RelayDown(supersede=superseded))
+
+    def grant(self, session_id: str, leases: dispatcher.Leases) -> None:
+        self._put(dispatcher.RelayDown(leases=dispatcher.RelayLeases(session_id=session_id, leases=leases)))
+
+    def alive(self, period: float, now: float) -> None:
+        if period != self._period:
+            self._period = period
+            self._put(dispatcher.RelayDown(heartbeat_period=duration(period)))
+        else:
+            self._put(dispatcher.RelayDown(leader_alive=timestamp(now)))
+
+    def _put(self, message: dispatcher.RelayDown) -> None:
+        if self.queue.qsize() < MAXIMUM_QUEUE:
+            self.queue.put_nowait(message)
+        else:
+            self.close()  # the follower opens another stream and gets the current state there
+
+    def waiting(self) -> list[dispatcher.RelayDown]:
+        """Takes the messages out of the queue, but not its end."""
+        found = [self.queue.get_nowait() for _ in range(self.queue.qsize())]
+        if None in found:
+            self.close()
+        return [message for message in found if message is not None]
+
+    def close(self) -> None:
+        self.queue.put_nowait(None)
+
+
+class RelayServicer(DispatcherRelayServicer):
+    """The gRPC service `DispatcherRelay`. `leader` returns the leader's side, or None if this manager does not lead."""
+
+    def __init__(self, hub: Dispatcher, leader: Callable[[], LeaderSide | None]) -> None:
+        self._hub = hub
+        self._leader = leader
+        self._numbers = itertools.count(1)
+
+    async def Relay(
+        self, requests: AsyncIterator[dispatcher.RelayUp], context: grpc.aio.ServicerContext[Any, Any]
+    ) -> AsyncIterator[dispatcher.RelayDown]:
+        leader = self._leader()
+        if leader is None:
+            raise NotLeader("this manager does not lead; relay to the leader")
+        try:
+            async with asyncio.timeout(silence_timeout(self._hub)):
+                first = await anext(requests)
+        except (TimeoutError, StopAsyncIteration) as error:
+            raise InvalidArgument("the relay began without a hello") from error
+        manager_id = current_peer().name
+        if first.WhichOneof("message") != "hello":
+            raise InvalidArgument("a relay begins with a hello")
+        if first.hello.manager_id != manager_id:
+            raise PermissionDenied(f"manager {manager_id} may not relay as {first.hello.manager_id}")
+        connection = RelayConnection(manager_id, next(self._numbers))
+        leader.relay_opened(connection)
+        reader = asyncio.create_task(self._read(leader, connection, requests))
+        try:
+            while (message := await connection.queue.get()) is not None and self._leader() is leader:
+                message.takes_more = True
+                if first.hello.takes_more:
+                    message.more.extend(connection.waiting())
+                yield message
+            raise NotLeader("this relay ended; open another one")
+        finally:
+            leader.relay_closed(connection)
+            await cancel_and_wait(reader)
+
+    async def _read(
+        self, leader: LeaderSide, connection: RelayConnection, requests: AsyncIterator[dispatcher.RelayUp]
+    ) -> None:
+        messages = aiter(requests)
+        try:
+            while True:
+                following = asyncio.ensure_future(anext(messages))
+                try:
+                    while True:
+                        done, _ = await asyncio.wait({following}, timeout=SILENT_TICKS * relay_interval(leader.period))
+                        if done:
+                            break
+                        leader.relay_silent(connection.manager_id)
+                    message = following.result()
+                finally:
+                    following.cancel()
+                for each in (message, *message.more):
+                    self._take(leader, connection, each)
+        except StopAsyncIteration:
+            pass
+        except ResourceExhausted as error:
+            log.warning("the relay of manager %s ends: %s", connection.manager_id, error)
+        except Exception:
+            log.exception("cannot handle a message that manager %s relayed", connection.manager_id)
+            raise
+        finally:
+            connection.close()
+
+    def _take(self, leader: LeaderSide, connection: RelayConnection, message: dispatcher.RelayUp) -> None:
+        manager_id = connection.manager_id
+        match message.WhichOneof("message"):
+            case "session" if message.session.ended:
+                leader.unregister_session(message.session.node_id, message.session.session_id)
+            case "session":
+                relayed = message.session
+                leader.register_session(
+                    relayed.node_id, relayed.session_id, relayed.hello, via=manager_id, resumed=relayed.resumed
+                )
+                if relayed.leaving:
+                    leader.node_left(relayed.node_id, relayed.session_id)
+            case "description":
+                changed = message.description
+                leader.update_description(changed.node_id, changed.session_id, changed.description)
+            case "lease_request":
+                wanted = message.lease_request
+                reply = partial(connection.grant, wanted.session_id)
+                leader.request_lease(wanted.node_id, wanted.session_id, wanted.request, reply)
+            case "alive":
+                for node_id in message.alive.node_ids:
+                    leader.heard(node_id, manager_id)
+            case "acks":
+                for ack in message.acks.acks:
+                    leader.programmed(ack.node_id, ack.index)
+            case "statuses":
+                self._offer(relay_reporter(connection), message.statuses)
+                leader.statuses_queued()
+            case _:
+                pass  # a message of a newer version
+
+    def _offer(self, reporter: str, statuses: dispatcher.RelayStatuses) -> None:
+        for part in statuses.nodes:
+            self._hub.statuses.offer(reporter, statuses.sequence, part.node_id, part.updates)
+        if not statuses.nodes:
+            self._hub.statuses.offer(reporter, statuses.sequence, "", ())

@@ -1,0 +1,248 @@
+"""The gRPC service for the agents' sessions with this manager.
+
+An agent opens a stream and sends a hello. The manager admits it under these conditions:
+
+* The certificate is that of a node of this cluster.
+* This manager has contact with a leader.
+* This manager's replica is at least as new as the state that the agent has seen.
+
+The agent then gets its settings and its complete mirror, and after that only changes. The dispatcher passes the agent's
+reports to the `Uplink`, so this module does not know whether this manager leads.
+
+A node may start only a limited number of sessions and send a limited number of messages. A node that exceeds its limit
+must wait, and other nodes are not affected.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+import grpc
+from swarm.basics.clock import seconds_of
+from swarm.basics.errors import InvalidArgument, ResourceExhausted, SwarmError, Unauthenticated, Unavailable
+from swarm.concurrency.cancellation import cancel_and_wait
+from swarm.rpc.limits import RateLimit
+from swarm.rpc.servers import caller_address, current_peer
+from swarm.v1 import dispatcher_pb2 as dispatcher
+
+from orchestrator.core.dispatcher.dispatcher import Dispatcher
+from orchestrator.core.dispatcher.sessions.reports import check_description, check_hello
+from orchestrator.core.dispatcher.sessions.session import NO_MANAGER, Session
+from orchestrator.core.identity.membership import check_move
+from orchestrator.core.objects.volumes import volume_users
+from orchestrator.core.store.threads import in_thread
+
+log = logging.getLogger(__name__)
+
+HELLO_TIMEOUT = 10.0  # seconds in which an agent must send its hello
+LEADER_TIMEOUT = 2.0  # seconds that an agent waits here for a leader to be known
+CATCH_UP_TIMEOUT = 1.5  # seconds that an agent waits until this replica has caught up
+MAXIMUM_SESSIONS = 4_000
+MESSAGE_BYTES = 16 << 10  # bytes that count as one message
+STATUS_BATCH_LIMIT = 10_000  # status updates in one message
+
+
+@dataclass(frozen=True)
+class NodeRates:
+    """What one node may do: the average per second, and the burst."""
+
+    sessions: tuple[float, float] = (1 / 2, 20)
+    messages: tuple[float, float] = (100, 1_000)  # a large message counts as several
+
+
+@dataclass(frozen=True)
+class Refusal:
+    """Why this manager refuses a session."""
+
+    reason: dispatcher.SessionEndReason.ValueType
+    message: str
+
+
+async def _next_messages(session: Session) -> list[bytes]:
+    try:
+        async with asyncio.timeout(seconds_of(session.settings.keepalive_period)):
+            return await session.outbox.next()
+    except TimeoutError:
+        return [dispatcher.ManagerMessage(keepalive=dispatcher.Keepalive()).SerializeToString()]
+
+
+async def _write_all(context: grpc.aio.ServicerContext[Any, Any], messages: list[bytes]) -> bool:
+    """Writes the messages. Returns False if the stream is closed."""
+    try:
+        for message in messages:
+            await context.write(message)
+    except (grpc.aio.InternalError, grpc.aio.UsageError):
+        return False
+    return True
+
+
+class SessionServicer:
+    """The gRPC service `Dispatcher`. Its responses are already serialized, so `add_to` registers the handlers itself."""
+
+    def __init__(self, hub: Dispatcher, rates: NodeRates) -> None:
+        self._hub = hub
+        self._session_rate = RateLimit(*rates.sessions)
+        self._message_rate = RateLimit(*rates.messages)
+        self._closed: Refusal | None = None
+
+    def shut_down(self) -> None:
+        """Ends all sessions and refuses new ones, so that the agents move to other managers."""
+        self._closed = Refusal(dispatcher.SESSION_END_REASON_SHUTTING_DOWN, "this manager shuts down; try another one")
+        self._hub.end_all(self._closed.reason, self._closed.message)
+
+    def add_to(self, server: grpc.aio.Server) -> None:
+        handler = grpc.stream_stream_rpc_method_handler(
+            self.session,
+            request_deserializer=dispatcher.AgentMessage.FromString,
+            response_serializer=bytes,
+        )
+        users = grpc.unary_unary_rpc_method_handler(
+            self.volume_users,
+            request_deserializer=dispatcher.VolumeUsersRequest.FromString,
+            response_serializer=dispatcher.VolumeUsers.SerializeToString,
+        )
+        handlers: dict[str, Any] = {"Session": handler, "ListVolumeUsers": users}
+        server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler("swarm.v1.Dispatcher", handlers),))
+
+    async def volume_users(self, request: dispatcher.VolumeUsersRequest, context: Any) -> dispatcher.VolumeUsers:
+        """The services that use these volumes, also stopped ones. Raises Unavailable if this replica may be outdated."""
+        if not self._hub.has_leader:
+            raise Unavailable("this manager has no leader")
+        users = partial(volume_users, node_id=current_peer().name, names=request.volumes)
+        return await in_thread(self._hub.store_snapshot(), users)
+
+    async def session(
+        self,
+        requests: AsyncIterator[dispatcher.AgentMessage],
+        context: grpc.aio.ServicerContext[Any, Any],
+        check_caller: Callable[[], None],
+    ) -> None:
+        node_id = current_peer().name
+        hello = await self._hello(requests)
+        refusal = self._closed or await self._refusal(node_id, hello) or self._closed
+        if refusal is not None:
+            end = dispatcher.SessionEnd(reason=refusal.reason, message=refusal.message)
+            await _write_all(context, [dispatcher.ManagerMessage(end=end).SerializeToString()])
+            return
+        source = caller_address(context)
+        check_move(self._hub.snapshot, node_id, hello.description.address, source)
+        wait = self._session_rate.take(node_id, self._hub.clock.monotonic())
+        if wait:
+            raise ResourceExhausted(f"node {node_id} began too many sessions; it may begin another in {wait:.0f} s")
+        session = self._hub.begin(node_id, hello)
+        del hello  # the session has a smaller one
+        reader = asyncio.create_task(self._read(session, source, requests, check_caller))
+        try:
+            while messages := await _next_messages(session):
+                check_caller()
+                if not await _write_all(context, messages):
+                    return
+                messages.clear()  # a complete set is large, and the next message may be far off
+        finally:
+            self._hub.finish(session)
+            await cancel_and_wait(reader)
+
+    @staticmethod
+    async def _hello(requests: AsyncIterator[dispatcher.AgentMessage]) -> dispatcher.SessionHello:
+        try:
+            async with asyncio.timeout(HELLO_TIMEOUT):
+                first = await anext(requests)
+        except (TimeoutError, StopAsyncIteration) as error:
+            raise InvalidArgument("the session began without a hello") from error
+        if first.WhichOneof("message") != "hello":
+            raise InvalidArgument("a session begins with a hello that names the agent's boot")
+        check_hello(first.hello)
+        return first.hello
+
+    async def _refusal(self, node_id: str, hello: dispatcher.SessionHello) -> Refusal | None:
+        hub = self._hub
+        if hub.dismissed:
+            return Refusal(dispatcher.SESSION_END_REASON_NO_LEADER, NO_MANAGER)
+        if not await hub.pulse.wait_until(lambda: hub.has_leader, LEADER_TIMEOUT):
+            return Refusal(dispatcher.SESSION_END_REASON_NO_LEADER, "this manager knows no leader; try another one")
+        cluster = hub.snapshot.cluster
+        if cluster is not None and hello.cluster_id and hello.cluster_id != cluster.id:
+            raise Unauthenticated(f"node {node_id} belongs to cluster {hello.cluster_id}, this is cluster {cluster.id}")
+        if hub.session_count >= MAXIMUM_SESSIONS:
+            raise ResourceExhausted(f"this manager holds {MAXIMUM_SESSIONS} sessions; try another one")
+        seen = (hello.seen_epoch, hello.seen_index)
+        if not await hub.pulse.wait_until(lambda: hub.position >= seen, CATCH_UP_TIMEOUT):
+            return Refusal(
+                dispatcher.SESSION_END_REASON_STALE,
+                f"this manager is at {hub.position}, the node has seen {seen}; try another one",
+            )
+        if await hub.pulse.wait_until(lambda: hub.snapshot.nodes.get(node_id) is not None, CATCH_UP_TIMEOUT):
+            return None
+        if hub.was_removed(node_id):
+            return Refusal(dispatcher.SESSION_END_REASON_REMOVED, f"node {node_id} was removed from the swarm")
+        return Refusal(
+            dispatcher.SESSION_END_REASON_STALE, f"this manager does not know node {node_id} yet; try another one"
+        )
+
+    async def _read(
+        self,
+        session: Session,
+        source: str,
+        requests: AsyncIterator[dispatcher.AgentMessage],
+        check_caller: Callable[[], None],
+    ) -> None:
+        """Handles the agent's messages until the stream ends or fails, then ends the session."""
+        outbox = session.outbox
+        try:
+            async for message in requests:
+                check_caller()
+                self._hub.alive(session)
+                await self._throttle(session.node_id, 1 + message.ByteSize() / MESSAGE_BYTES)
+                self._handle(session, source, message)
+        except ResourceExhausted as error:
+            outbox.end(dispatcher.SESSION_END_REASON_OVERLOADED, str(error))
+        except SwarmError as error:
+            log.warning("the session of node %s ends: %s", session.node_id, error)
+            outbox.end(dispatcher.SESSION_END_REASON_UNSPECIFIED, str(error))
+        except Exception:
+            log.exception("cannot handle a message of node %s", session.node_id)
+            raise
+        finally:
+            outbox.end(dispatcher.SESSION_END_REASON_UNSPECIFIED, "the agent's stream ended")
+
+    async def _throttle(self, node_id: str, cost: float) -> None:
+        """Waits while the node exceeds its message rate. Meanwhile gRPC stops reading from its stream."""
+        while True:
+            wait = self._message_rate.take(node_id, self._hub.clock.monotonic(), cost)
+            if not wait:
+                return
+            await asyncio.sleep(wait)
+
+    def _handle(self, session: Session, source: str, message: dispatcher.AgentMessage) -> None:
+        """Handles one message of an agent. `source` is the IP address from which the node calls."""
+        match message.WhichOneof("message"):
+            case "statuses":
+                if len(message.statuses.updates) > STATUS_BATCH_LIMIT:
+                    raise InvalidArgument(f"a batch of statuses holds at most {STATUS_BATCH_LIMIT}")
+                self._hub.report(session, message.statuses)
+            case "network_ack":
+                self._hub.programmed(session, message.network_ack.index)
+            case "heartbeat":
+                if message.heartbeat.lease_request:
+                    self._hub.lease_requested(session, message.heartbeat.lease_request)
+            case "interest":
+                self._hub.interested(session, message.interest)
+            case "read_result":
+                session.take_result(message.read_result)
+            case "volume_report":
+                session.take_volume_report(message.volume_report)
+            case "leaving":
+                self._hub.leaving(session)
+            case "description":
+                check_description(message.description)
+                check_move(self._hub.snapshot, session.node_id, message.description.address, source)
+                self._hub.description_changed(session, message.description)
+            case "hello":
+                raise InvalidArgument("an agent says hello once in a session")
+            case _:
+                pass  # a message of a newer version

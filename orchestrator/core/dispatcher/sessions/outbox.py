@@ -1,0 +1,180 @@
+"""Collects and merges the messages for one agent.
+
+Its size is bounded:
+
+* Only the newest acknowledgement, watermark, leases and settings are kept.
+* A read that is cancelled before it was sent is dropped.
+* Changes of the mirror are kept by key, so a key that changed twice is sent once.
+* If more than `LIMIT_BYTES` of changes wait for a slow agent, they are dropped. The agent gets its complete mirror
+  instead, which is built when it can be sent.
+
+`take` returns the messages in a safe order. The start comes first and the end last, and a watermark follows the
+assignments that it refers to.
+
+The `SendQueue` decides when an outbox may send. Only reads, and the start and the end of a session, bypass it: nothing can be
+merged with them, and users or a manager that shuts down cannot wait.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator, Sequence
+
+from swarm.v1 import dispatcher_pb2 as dispatcher
+
+from orchestrator.core.dispatcher.assignments import wire
+from orchestrator.core.dispatcher.assignments.wire import Fragments
+
+LIMIT_BYTES = 4 << 20
+
+CompleteMirror = Callable[[], tuple[int, int, Sequence[bytes]]]  # → (epoch, index, fragments)
+
+
+class Outbox:
+    """Collects and merges the messages for one agent.
+
+    `complete` builds the agent's complete mirror from the current state. `enqueue(outbox, urgent)` asks for a call of
+    `release`. `terse`: the agent knows `Assignments.status_ack` and `same_endpoints`."""
+
+    def __init__(
+        self,
+        start: dispatcher.SessionStart,
+        complete: CompleteMirror,
+        enqueue: Callable[[Outbox, bool], None],
+        *,
+        terse: bool = False,
+    ) -> None:
+        self._terse = terse
+        self._enqueue = enqueue
+        self._same_endpoints = True
+        self._make_complete = complete
+        self._start: dispatcher.SessionStart | None = start
+        self._complete = True
+        self._changes: Fragments = {}
+        self._size = 0
+        self._position = (0, 0)
+        self._acknowledged = 0
+        self._watermark = 0
+        self._sent_watermark = 0
+        self._leases: dispatcher.Leases | None = None
+        self._settings: dispatcher.SessionSettings | None = None
+        self._reads: dict[int, dispatcher.AgentRead] = {}  # by id
+        self._end: dispatcher.SessionEnd | None = None
+        self._ended = False
+        self._released = asyncio.Event()
+        self._released.set()
+
+    def release(self) -> None:
+        """Lets `next` return all that has been collected."""
+        self._released.set()
+
+    def resynchronise(self) -> None:
+        """Sends the complete mirror next."""
+        self._complete = True
+        self._changes, self._size = {}, 0
+        self._enqueue(self, True)
+
+    def add(
+        self, epoch: int, index: int, changes: Fragments, *, urgent: bool = True, same_endpoints: bool = False
+    ) -> None:
+        """Adds changes of the mirror up to `index`. Call this in the order of the indexes."""
+        if self._complete:
+            return  # the complete mirror will include these changes
+        self._position = (epoch, index)
+        self._same_endpoints &= same_endpoints
+        self._changes.update(changes)
+        self._size += sum(map(len, changes.values()))
+        self._enqueue(self, urgent)
+        if self._size > LIMIT_BYTES:
+            self.resynchronise()
+
+    def acknowledge(self, sequence: int, *, urgent: bool = True) -> None:
+        """Notifies the agent that its statuses up to `sequence` are committed."""
+        self._acknowledged = max(self._acknowledged, sequence)
+        self._enqueue(self, urgent)
+
+    def watermark(self, index: int, *, urgent: bool = True) -> None:
+        """Queues a watermark, unless the agent needs no further one.
+
+        The agent waits for the index of a change that it got. So after a watermark for all of them it needs no other."""
+        if self._complete or self._sent_watermark < self._position[1]:
+            self._watermark = max(self._watermark, index)
+            self._enqueue(self, urgent)
+
+    def leases(self, leases: dispatcher.Leases) -> None:
+        self._leases = leases
+        self._enqueue(self, True)
+
+    def settings(self, settings: dispatcher.SessionSettings) -> None:
+        if self._start is not None:
+            self._start.settings.CopyFrom(settings)
+        else:
+            self._settings = settings
+            self._enqueue(self, True)
+
+    def read(self, read: dispatcher.AgentRead) -> None:
+        if read.cancel and read.id in self._reads:
+            del self._reads[read.id]
+        else:
+            self._reads[read.id] = read
+            self.release()
+
+    def end(self, reason: dispatcher.SessionEndReason.ValueType, message: str) -> None:
+        """Ends the session. The end replaces all queued messages, and the first reason given is kept."""
+        if self._end is None:
+            self._end = dispatcher.SessionEnd(reason=reason, message=message)
+        self.release()
+
+    def close(self) -> None:
+        """Drops `complete`, whose reference cycle would keep the session in memory. Call this when the stream has ended."""
+        del self._make_complete
+
+    async def next(self) -> list[bytes]:
+        """Waits until there are messages that may be sent. Returns an empty list after the end was sent."""
+        while not self._ended:
+            await self._released.wait()
+            messages = list(self.take())
+            if messages:
+                return messages
+        return []
+
+    def take(self) -> Iterator[bytes]:
+        """Removes and returns all messages, serialized."""
+        self._released.clear()
+        if self._start is not None and self._end is None:
+            yield dispatcher.ManagerMessage(start=self._start).SerializeToString()
+            self._start = None
+        if self._end is not None:
+            self._ended = True
+            yield dispatcher.ManagerMessage(end=self._end).SerializeToString()
+            return
+        if self._settings is not None:
+            yield dispatcher.ManagerMessage(settings=self._settings).SerializeToString()
+            self._settings = None
+        if self._leases is not None:
+            yield dispatcher.ManagerMessage(leases=self._leases).SerializeToString()
+            self._leases = None
+        yield from self._assignments()
+        if self._acknowledged:
+            ack = dispatcher.StatusAck(sequence=self._acknowledged)
+            self._acknowledged = 0
+            yield dispatcher.ManagerMessage(status_ack=ack).SerializeToString()
+        if self._watermark:
+            watermark = dispatcher.Watermark(index=self._watermark)
+            self._sent_watermark, self._watermark = self._watermark, 0
+            yield dispatcher.ManagerMessage(watermark=watermark).SerializeToString()
+        for id_ in list(self._reads):
+            yield dispatcher.ManagerMessage(read=self._reads.pop(id_)).SerializeToString()
+
+    def _assignments(self) -> Iterator[bytes]:
+        if self._complete:
+            epoch, index, fragments = self._make_complete()  # includes changes that arrive meanwhile
+            self._complete, self._position, self._sent_watermark = False, (epoch, index), 0
+            yield from wire.messages(fragments, epoch=epoch, index=index, complete=True)
+        elif self._changes:
+            (epoch, index), fragments = self._position, list(self._changes.values())
+            if self._terse:
+                extras = dispatcher.Assignments(status_ack=self._acknowledged, same_endpoints=self._same_endpoints)
+                fragments, self._acknowledged = [*fragments, extras.SerializeToString()], 0
+            self._changes, self._size, self._same_endpoints = {}, 0, True
+            yield from wire.messages(fragments, epoch=epoch, index=index, complete=False)

@@ -1,0 +1,88 @@
+"""Checks the form and size of an agent's reports before they enter the log.
+
+A node's certificate proves its identity, not that its reports make sense. Reports are replicated to all managers and
+sent to other nodes. Without limits, one broken or hostile agent could fill the log. It could also block all other
+statuses with one that is too large for a log entry.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+from swarm.basics.errors import InvalidArgument
+from swarm.basics.names import is_node_address
+from swarm.rules.reports import MAX_DESCRIPTION_BYTES, MAX_STATUS_BYTES, fit_description, fit_status
+from swarm.text.escaping import is_word
+from swarm.v1 import dispatcher_pb2 as dispatcher
+from swarm.v1 import types_pb2 as types
+
+MAX_WORD = 256  # characters of a hostname or a boot id
+_CONTAINER_ID = re.compile("[0-9a-f]{64}")
+
+
+def check_hello(hello: dispatcher.SessionHello) -> None:
+    """Raises InvalidArgument if the hello is malformed or too large."""
+    if not 0 < len(hello.boot_id) <= MAX_WORD:
+        raise InvalidArgument("a session begins with a hello that names the agent's boot")
+    check_description(hello.description)
+
+
+def check_description(description: types.NodeDescription) -> None:
+    """Fits the description of an older agent in place. Raises InvalidArgument if it is malformed or still too large."""
+    description.CopyFrom(fit_description(description))
+    if description.ByteSize() > MAX_DESCRIPTION_BYTES:
+        raise InvalidArgument(
+            f"the node's description is {description.ByteSize()} bytes large, {MAX_DESCRIPTION_BYTES} are allowed; give the "
+            "node fewer or shorter labels"
+        )
+    if len(description.hostname) > MAX_WORD:
+        raise InvalidArgument(f"the host's name must have at most {MAX_WORD} characters")
+    for address in (description.address, description.data_path_address):
+        if address and not is_node_address(address):
+            raise InvalidArgument(
+                f"the node's address {address[:MAX_WORD]!r} is no IP address that other nodes could reach"
+            )
+    for request in description.attachments:
+        if not _CONTAINER_ID.fullmatch(request.container_id):  # others must not take it for a task or a service
+            raise InvalidArgument(f"{request.container_id[:MAX_WORD]!r} is not the id of a standalone container")
+    for title, text in _words(description):
+        if not is_word(text):
+            raise InvalidArgument(f"the node's {title} {text[:MAX_WORD]!r} contains control characters; remove them")
+
+
+def _words(description: types.NodeDescription) -> Iterator[tuple[str, str]]:
+    """The texts of a description that commands show and other programs read."""
+    yield "host name", description.hostname
+    yield "system", f"{description.os} {description.architecture}"
+    yield "kernel version", description.kernel
+    yield "version", description.engine_version
+    yield "repair", description.last_repair.reason
+    yield "fault", description.fault.detail
+    for driver in description.volume_drivers:
+        yield "volume driver", f"{driver.name} {driver.error}"
+    for path in description.closed_paths:
+        yield "closed path", path.error
+    for task in description.closed_tasks:
+        yield "listening address", " ".join(each.address for each in task.listeners)
+    for report in description.limit_reports:
+        yield "limit", f"{report.refused} {report.volume}"
+    for key, value in description.engine_labels.items():
+        yield "label", f"{key}={value}"
+    for request in description.attachments:
+        yield "container", " ".join((request.container_id, request.network, *request.names))
+    for resource in description.resources.generic:
+        yield "resource", " ".join((resource.kind, *resource.ids, *resource.aliases))
+
+
+def bounded(status: types.TaskStatus) -> types.TaskStatus:
+    """Returns the status, shortened if it is too large.
+
+    Raises InvalidArgument if it is still too large after that.
+    """
+    short = fit_status(status)
+    if short.ByteSize() > MAX_STATUS_BYTES:
+        raise InvalidArgument(
+            f"a task's status of {short.ByteSize()} bytes is larger than the {MAX_STATUS_BYTES} allowed"
+        )
+    return short

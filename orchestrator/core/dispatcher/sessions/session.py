@@ -1,0 +1,72 @@
+"""The state of one agent's session, shared by all parts of the dispatcher."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from itertools import islice
+
+from swarm.basics.errors import InvalidArgument
+from swarm.rpc.reads import MAX_RESULT_BYTES, MAX_VOLUME_REPORT_BYTES
+from swarm.rules.assignment_digests import MAX_SECTIONS, MAX_WANTED
+from swarm.v1 import dispatcher_pb2 as dispatcher
+
+from orchestrator.core.dispatcher.assignments.samples import Reader
+from orchestrator.core.dispatcher.assignments.sections import Digests
+from orchestrator.core.dispatcher.sessions.outbox import Outbox
+
+NO_MANAGER = "this node is no manager any more; try another one"
+MAX_NAME = 200  # characters of a section's name or bytes of its digest; longer ones cannot match
+
+
+def wanted_of(interest: dispatcher.Interest) -> set[str]:
+    return {name[:MAX_NAME] for name in interest.services[:MAX_WANTED]}
+
+
+@dataclass
+class Session:
+    """One agent's stream, for as long as it is open."""
+
+    node_id: str
+    session_id: str
+    hello: dispatcher.SessionHello
+    outbox: Outbox
+    held: Digests | None = None  # the sections that the agent holds; None if it does not know sections
+    acknowledged: int = 0  # the last index that the agent acknowledged
+    to_program: int = 0  # the last sent index that changed its endpoint table
+    settings: dispatcher.SessionSettings = field(default_factory=dispatcher.SessionSettings)
+    leaving: bool = False  # the node leaves the swarm, but still reports how its tasks end
+    reads: dict[int, Callable[[dispatcher.ReadResult], None]] = field(default_factory=dict)  # who waits for each
+    volumes: bytes | None = None  # see `VolumeReport`
+
+    def __post_init__(self) -> None:
+        self.take_volume_report(self.hello.volume_report)
+        self.hello.ClearField("volume_report")
+        holdings = self.hello.holdings
+        self.reader = Reader(self.node_id, wanted_of(holdings.interest) if holdings.HasField("interest") else None)
+        if self.hello.HasField("holdings"):
+            sections = holdings.sections
+            self.held = {name[:MAX_NAME]: sections[name][:MAX_NAME] for name in islice(sections, MAX_SECTIONS)}
+            self.hello.ClearField("holdings")  # the leader gets the hello, and does not need them
+            self.hello = copy.deepcopy(self.hello)  # only a new message frees their memory
+
+    @property
+    def reporter(self) -> str:
+        """The name under which the status queue acknowledges this session's statuses."""
+        return f"session/{self.session_id}"
+
+    def take_volume_report(self, report: dispatcher.VolumeReport) -> None:
+        is_usable = report.HasField("listed") and len(report.listed) <= MAX_VOLUME_REPORT_BYTES
+        self.volumes = report.listed if is_usable else None
+
+    def take_result(self, result: dispatcher.ReadResult) -> None:
+        """Passes on a result, unless nobody waits for it. Raises InvalidArgument."""
+        if result.ByteSize() > 2 * MAX_RESULT_BYTES:
+            raise InvalidArgument(f"the result of a read has at most {MAX_RESULT_BYTES} bytes")
+        if take := self.reads.get(result.id):
+            take(result)
+
+    def programmed(self, index: int) -> int:
+        """The index up to which the agent has applied all changes. `index` is the current index of the mirrors."""
+        return index if self.acknowledged >= self.to_program else self.acknowledged

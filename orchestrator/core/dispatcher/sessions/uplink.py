@@ -1,0 +1,73 @@
+"""An uplink takes the reports of a manager's sessions. The dispatcher replaces it if the leader changes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from typing import Any, Protocol
+
+from swarm.concurrency.cancellation import cancel_and_wait
+
+from orchestrator.core.consensus import Leadership
+from orchestrator.core.dispatcher.assignments.mirror_diff import MirrorDiff
+from orchestrator.core.dispatcher.sessions.session import Session
+
+RETRY = 0.5  # seconds to wait after an uplink failed
+
+
+class Uplink(Protocol):
+    """Receives what this manager's sessions report."""
+
+    async def run(self) -> None:
+        """Passes on the reports until it is cancelled."""
+
+    def session_started(self, session: Session, *, resumed: bool) -> None:
+        """A session began. `resumed` is set if it began before this uplink existed."""
+
+    def session_ended(self, session: Session) -> None: ...
+
+    def leaving(self, session: Session) -> None:
+        """The node announced in this session that it leaves the swarm."""
+
+    def description_changed(self, session: Session) -> None:
+        """The node's description changed during the session."""
+
+    def alive(self, node_id: str) -> None: ...
+
+    def lease_requested(self, session: Session, request: int) -> None:
+        """The node asks for the leases of its volumes and singletons."""
+
+    def programmed(self, node_id: str, index: int) -> None:
+        """The node has applied every change up to `index`."""
+
+    def mirrors_changed(self, diff: MirrorDiff | None) -> None:
+        """The mirrors changed. `diff` is None if they were rebuilt."""
+
+    def statuses_queued(self) -> None:
+        """The status queue is not empty."""
+
+
+async def for_leadership(
+    known: Leadership, work: Coroutine[Any, Any, None] | None, current: Callable[[], Leadership], changed: asyncio.Event
+) -> None:
+    """Runs `work` until the leadership differs from `known`. Raises its error, or returns after a delay if it returns."""
+    another = asyncio.create_task(_leadership_change(known, current, changed))
+    running = [asyncio.create_task(work)] if work is not None else []
+    try:
+        await asyncio.wait({another, *running}, return_when=asyncio.FIRST_COMPLETED)
+        if not another.done():
+            running[0].result()
+            await asyncio.wait({another}, timeout=RETRY)
+    finally:
+        await cancel_and_wait(another, *running)
+
+
+async def _leadership_change(known: Leadership, current: Callable[[], Leadership], changed: asyncio.Event) -> None:
+    while True:
+        now = current()
+        if (now.leader_id, now.is_leader and now.ready) != (known.leader_id, known.is_leader and known.ready):
+            return
+        if now.is_leader and now.term != known.term:
+            return
+        await changed.wait()
+        changed.clear()

@@ -1,0 +1,88 @@
+"""Decides whether a host can join with the addresses that it has. Pure."""
+
+from __future__ import annotations
+
+from swarm.basics.errors import FailedPrecondition
+from swarm.basics.names import some_of
+from swarm.rules.feature_levels import DATA_PATH, level_of_node
+from swarm.v1 import types_pb2 as types
+from swarm.v1.enrolment_pb2 import JoinRequest
+
+from orchestrator.core.allocator.hosts import network_around
+from orchestrator.core.identity.membership import (
+    check_reachable,
+    other_subnet_advice,
+    require_cluster,
+    split_advertised,
+)
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.tables import node_name
+
+
+def check_join(snapshot: Snapshot, request: JoinRequest, role: types.NodeRole.ValueType) -> None:
+    """Raises FailedPrecondition or InvalidArgument if other nodes could not work with the host."""
+    address = request.address or request.own_address
+    if request.behind_nat:
+        _check_behind_nat(snapshot, request.hostname, split_advertised(address)[0], role)
+        return
+    check_reachable(snapshot, request.hostname, address)
+    if request.local_address:
+        _check_translated(snapshot, request.hostname, split_advertised(address)[0])
+        _check_router(snapshot, request.hostname, request.local_address)
+    if request.data_path_address:
+        check_data_path(snapshot, request.hostname, request.data_path_address)
+    if request.feature_level < DATA_PATH and any(node.description.data_path_address for node in snapshot.nodes):
+        raise FailedPrecondition(
+            f'host "{request.hostname}" runs a version that cannot reach nodes with --data-path-addr; update it first'
+        )
+
+
+def check_data_path(snapshot: Snapshot, hostname: str, address: str) -> None:
+    """Raises FailedPrecondition or InvalidArgument if the tunnels of other nodes could not end at this address."""
+    check_reachable(snapshot, hostname, address, flag="--data-path-addr")
+    if ":" in address and not require_cluster(snapshot).spec.encryption.enabled:
+        raise FailedPrecondition(
+            "--data-path-addr: only encrypted tunnels can use IPv6; give an IPv4 address, or run `swarmctl swarm update "
+            "--encrypted` on a manager"
+        )
+    # A node that has not connected yet has not reported its version.
+    connected = (node for node in snapshot.nodes if node.description.engine_version)
+    if older := sorted(node_name(node) for node in connected if level_of_node(node.description) < DATA_PATH):
+        raise FailedPrecondition(
+            f"--data-path-addr cannot be used yet: the version on {some_of(older)} does not know it; "
+            "upgrade or remove these nodes first"
+        )
+
+
+def _check_behind_nat(snapshot: Snapshot, hostname: str, address: str, role: types.NodeRole.ValueType) -> None:
+    if role == types.NODE_ROLE_MANAGER:
+        raise FailedPrecondition(
+            f'host "{hostname}" cannot be a manager behind NAT, because all nodes must reach managers; join with the '
+            "token of `swarmctl swarm join-token worker`"
+        )
+    if not require_cluster(snapshot).spec.encryption.enabled:
+        raise FailedPrecondition(
+            f'host "{hostname}" can join from behind NAT only if the swarm is encrypted; run `swarmctl swarm update '
+            "--encrypted` on a manager and repeat"
+        )
+    _check_router(snapshot, hostname, address)
+
+
+def _check_translated(snapshot: Snapshot, hostname: str, address: str) -> None:
+    """A host cannot check an address that is on none of its interfaces."""
+    for node in snapshot.nodes:
+        is_other = node.status.state == types.NODE_STATE_READY and node.description.hostname != hostname
+        if is_other and node.description.address == address:
+            raise FailedPrecondition(
+                f'host "{hostname}" advertises {address}, which node "{node_name(node)}" has; give --advertise-addr the '
+                "host's own public address"
+            )
+
+
+def _check_router(snapshot: Snapshot, hostname: str, address: str) -> None:
+    if (network := network_around(address, snapshot.networks)) is not None:
+        raise FailedPrecondition(
+            f'host "{hostname}" has the address {address}, which is inside {network.subnet or network.spec.subnet}, the '
+            f'subnet of network "{network.spec.name}": it would lose its way to its router; give the router another '
+            f"address range, or {other_subnet_advice(network)}"
+        )

@@ -1,0 +1,44 @@
+"""Creates and discards the credentials of the managers' monitoring port."""
+
+from __future__ import annotations
+
+import secrets
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509.oid import NameOID
+from swarm.basics.names import MONITORING_SERVER_NAME
+from swarm.v1.types_pb2 import MonitoringKeys
+
+from orchestrator.core.identity.authority import CA_VALIDITY, begin_certificate, key_pem
+from orchestrator.core.identity.membership import require_cluster
+from orchestrator.core.store import Change, Snapshot, Update, copy_of, features
+
+
+def set_monitoring(snapshot: Snapshot, *, enabled: bool, now: float) -> list[Change]:
+    """Raises FailedPrecondition during an upgrade."""
+    cluster = copy_of(require_cluster(snapshot))
+    if cluster.HasField("monitoring") == enabled:
+        return []
+    if enabled:
+        features.check_writable(features.MONITORING, features.level_of(cluster), "the token for monitoring")
+        cluster.monitoring.CopyFrom(_new_keys(now))
+    else:
+        cluster.ClearField("monitoring")
+    return [Update(cluster)]
+
+
+def _new_keys(now: float) -> MonitoringKeys:
+    key = ec.generate_private_key(ec.SECP256R1())
+    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, MONITORING_SERVER_NAME)])
+    certificate = (
+        begin_certificate(name, name, key.public_key(), now, now + CA_VALIDITY, is_ca=False)
+        .add_extension(x509.SubjectAlternativeName([x509.DNSName(MONITORING_SERVER_NAME)]), critical=False)
+        .sign(key, hashes.SHA256())
+    )
+    return MonitoringKeys(
+        token=secrets.token_hex(),
+        certificate_pem=certificate.public_bytes(serialization.Encoding.PEM),
+        key_pem=key_pem(key),
+    )

@@ -1,0 +1,75 @@
+"""Remembers which nodes the host names in the proxies' constraints mean. Pure.
+
+Proxies get the keys of all sites, and a host chooses its own name. So a name is looked up once: when its constraint is stored,
+or when the swarm reaches the feature level. After that, no node gains or loses anything by a new name.
+
+A host that joins under the name has shown a token. It becomes the proxy if the name means no node, or as soon as an
+administrator has removed the nodes that it meant.
+
+Each function changes `cluster`, a copy that the caller's transaction writes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+
+from swarm.basics.errors import InvalidArgument
+from swarm.basics.names import some_of
+from swarm.rules.task_causes import has_left
+from swarm.specs.https.proxies import remembered
+from swarm.specs.scheduling.constraints import HOST_NAME, parse_constraint
+from swarm.v1.types_pb2 import Cluster, NamedNodes, Node
+
+from orchestrator.core.store import Snapshot, features
+
+
+def remember_names(cluster: Cluster, nodes: Collection[Node]) -> list[NamedNodes]:
+    """Looks up the names of new constraints, and forgets those of removed ones. Returns the new entries."""
+    if features.level_of(cluster) < features.NAMED_PROXIES:
+        return []
+    constraints = [each for each in map(parse_constraint, cluster.spec.proxy.constraints) if each.key == HOST_NAME]
+    wanted = {each.normalized: each for each in constraints}
+    for gone in [each for each in cluster.named_proxies if each.constraint not in wanted]:
+        cluster.named_proxies.remove(gone)
+    new = [
+        NamedNodes(
+            constraint=text, node_ids=sorted(node.id for node in nodes if each.has_value(node) and not has_left(node))
+        )
+        for text, each in wanted.items()
+        if remembered(cluster, each) is None
+    ]
+    cluster.named_proxies.extend(new)
+    return new
+
+
+def check_unambiguous(named: NamedNodes) -> None:
+    """Raises InvalidArgument if a new constraint selects several nodes. One of them may have taken the other's name."""
+    if len(named.node_ids) > 1 and parse_constraint(named.constraint).equal:
+        raise InvalidArgument(
+            f"proxy.constraints: {named.constraint} is ambiguous, because the nodes {some_of(named.node_ids)} have "
+            "that name; write node.id==ID, or label the nodes and write node.labels.KEY==VALUE"
+        )
+
+
+def note_join(cluster: Cluster, snapshot: Snapshot, new: Node) -> None:
+    """Adds a node that joins to the entries for its name."""
+    for named in cluster.named_proxies:
+        if (constraint := parse_constraint(named.constraint)).has_value(new):
+            (named.successor_ids if constraint.equal else named.node_ids).append(new.id)
+    _hand_over(cluster, lambda id_: new if id_ == new.id else snapshot.nodes.get(id_))
+
+
+def note_removal(cluster: Cluster, snapshot: Snapshot, node_id: str) -> None:
+    """Forgets a node that an administrator removes."""
+    _hand_over(cluster, lambda id_: None if id_ == node_id else snapshot.nodes.get(id_))
+
+
+def _hand_over(cluster: Cluster, find: Callable[[str], Node | None]) -> None:
+    """Drops the nodes that are gone. A name without a node goes to its successor, if there is only one."""
+    for named in cluster.named_proxies:
+        constraint = parse_constraint(named.constraint)
+        ids = [id_ for id_ in named.node_ids if find(id_)]
+        successors = [node.id for node in map(find, named.successor_ids) if node and constraint.has_value(node)]
+        if not ids and len(successors) == 1:
+            ids, successors = successors, []
+        named.node_ids[:], named.successor_ids[:] = ids, successors

@@ -1,0 +1,89 @@
+"""Checks whether a peer with a valid certificate is still a member. All servers of a manager use these checks.
+
+A node is a member as long as the store contains it. A follower's replica may not know a new node yet. So an unknown
+node is accepted for a short time after its certificate was issued. A removed node is never accepted: it stays on the
+list of revoked nodes until all its certificates have expired.
+
+A demoted manager counts as a worker. Its old certificate would otherwise still let it act for other nodes and take part
+in the log.
+"""
+
+from __future__ import annotations
+
+from swarm.basics.clock import seconds_of
+from swarm.basics.errors import HistoryCut
+from swarm.identity.peers import JOINING_GRACE, Peer, Role
+from swarm.v1 import types_pb2
+
+from orchestrator.core.identity.authority import NODE_VALIDITY
+from orchestrator.core.store import Snapshot
+
+
+def is_revoked(snapshot: Snapshot, peer: Peer, now: float) -> bool:
+    """Whether `peer` must be refused. `now` is in seconds since the epoch."""
+    if peer.role in (Role.LOCAL, Role.ANONYMOUS):
+        return False
+    cluster = snapshot.cluster
+    if cluster is None:  # nothing is replicated yet, so accept every certificate from our CA
+        return False
+    if peer.cluster_id != cluster.id:
+        return True
+    if not peer.is_node or peer.name in snapshot.nodes:
+        return False
+    if any(revoked.node_id == peer.name for revoked in cluster.revoked_nodes):
+        return True
+    return peer.issued_at + JOINING_GRACE < now
+
+
+def check_history(snapshot: Snapshot, peer: Peer) -> None:
+    """Raises HistoryCut if `peer` is a manager that a recovery or a restored snapshot removed."""
+    cluster = snapshot.cluster
+    if cluster is None or peer.name in snapshot.nodes:
+        return
+    for revoked in cluster.revoked_nodes:
+        if revoked.node_id == peer.name and revoked.epoch:
+            raise HistoryCut(
+                f"the swarm was recovered or restored without manager {peer.name} (epoch {revoked.epoch}); "
+                "let this host leave (`swarmctl swarm leave --force`) and join again"
+            )
+
+
+def is_demoted(snapshot: Snapshot, peer: Peer, now: float, *, leading: bool = False) -> bool:
+    """Whether `peer` has a manager's certificate although its node is a worker.
+
+    The peer is then treated as a worker, so that it can still renew its certificate. This also holds if the node was
+    promoted again: its agent may still stop the old manager, which must not return to the log before. The node
+    becomes a manager when its agent renews the certificate.
+
+    A replica may not know a recent promotion yet, so new certificates are trusted for a while. The leader (`leading`)
+    knows every promotion.
+    """
+    node = snapshot.nodes.get(peer.name)
+    return (
+        peer.role is Role.MANAGER
+        and node is not None
+        and node.role == types_pb2.NODE_ROLE_WORKER
+        and (leading or peer.issued_at + JOINING_GRACE < now)
+    )
+
+
+def revoke(cluster: types_pb2.Cluster, node_id: str, now: float, *, epoch: int = 0) -> None:
+    """Adds a node to the revoked nodes of `cluster`, and removes nodes whose certificates have expired.
+
+    `cluster` must be a copy, because it is modified. `epoch` is the new epoch if a recovery or restore removes it.
+    """
+    validity = longest_validity(cluster)
+    kept = [
+        revoked
+        for revoked in cluster.revoked_nodes
+        if revoked.node_id != node_id and seconds_of(revoked.at) + validity > now
+    ]
+    entry = types_pb2.RevokedNode(node_id=node_id, epoch=epoch)
+    entry.at.FromSeconds(int(now))
+    del cluster.revoked_nodes[:]
+    cluster.revoked_nodes.extend([*kept, entry])
+
+
+def longest_validity(cluster: types_pb2.Cluster) -> float:
+    """Seconds after which a node's certificate issued now has certainly expired, even if the setting changes."""
+    return max(NODE_VALIDITY, seconds_of(cluster.spec.node_certificate_validity))

@@ -1,0 +1,147 @@
+"""Rotates the cluster's CA without an interruption.
+
+`swarm ca --rotate` replaces the CA in the cluster object. Then:
+
+1. The new CA signs all new certificates. Each comes with a cross-signed certificate, in which the former CA confirms
+the new one. So members that do not know about the rotation accept them. Members that renew trust both CAs.
+
+2. The managers send every agent the CA certificates to trust. An agent with other ones renews its certificate and opens
+a new session, which shows the managers which CA signed it.
+
+3. When all nodes have renewed, the leader removes the former CA and creates new join secrets. The nodes renew again.
+
+A node that is down delays the last step until it returns, is removed, or its certificate has expired. Pure except for
+`RotationKeeper`.
+
+Distributing the new CA first would take two rounds, and lock out nodes that miss the first.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from dataclasses import KW_ONLY, dataclass
+
+from swarm.basics.clock import Clock, seconds_of
+from swarm.basics.errors import FailedPrecondition, SwarmError
+from swarm.basics.names import some_of
+from swarm.concurrency.cancellation import raise_if_cancelled
+from swarm.identity.keys import ders_of, pem_of
+from swarm.identity.peers import authorities
+from swarm.v1 import control_pb2, types_pb2
+
+from orchestrator.core.identity.revocation import longest_validity
+from orchestrator.core.identity.users.rights import has_users
+from orchestrator.core.store import Decision, Snapshot, Store, Transactions, Update, copy_of, features, kinds
+
+log = logging.getLogger(__name__)
+
+MAX_NAMED = 10  # nodes that are named as waiting
+MAX_SUCCESSIONS = 5
+RETRY = 1.0  # seconds to wait after a failed write
+
+
+def rotating(cluster: types_pb2.Cluster) -> bool:
+    return bool(cluster.ca.cross_signed_pem)
+
+
+def waiting_for(snapshot: Snapshot) -> list[types_pb2.Node]:
+    """The nodes that have not yet reported a certificate from the new CA."""
+    assert snapshot.cluster is not None
+    current = authorities(snapshot.cluster.ca.certificate_pem)[0]
+    waiting = (node for node in snapshot.nodes if node.description.certificate_authority != current)
+    return sorted(waiting, key=lambda node: node.number)
+
+
+def progress(snapshot: Snapshot) -> control_pb2.RotationProgress | None:
+    """The progress of the rotation, or None if there is no rotation."""
+    if snapshot.cluster is None or not rotating(snapshot.cluster):
+        return None
+    waiting = waiting_for(snapshot)
+    names = [node.spec.name or node.description.hostname or node.id for node in waiting[:MAX_NAMED]]
+    return control_pb2.RotationProgress(
+        nodes=len(snapshot.nodes), renewed=len(snapshot.nodes) - len(waiting), waiting_for=names
+    )
+
+
+def check_may_rotate(snapshot: Snapshot) -> None:
+    """Raises FailedPrecondition if no rotation may start now.
+
+    During a rotation, a second one cannot start, because members can trust two CAs but not three. It also cannot start
+    while a manager runs a version that does not send the cross-signed certificate.
+    """
+    features.check_writable(features.CA_ROTATION, features.level_of(snapshot.cluster), "a rotation of the CA")
+    in_progress = progress(snapshot)
+    if in_progress is not None:
+        raise FailedPrecondition(
+            f"the CA is being rotated: {in_progress.renewed} of {in_progress.nodes} nodes have renewed their certificates; "
+            f"wait for {some_of(in_progress.waiting_for) or 'the rest'}, or remove nodes that will not come back"
+        )
+
+
+def install(snapshot: Snapshot, cluster: types_pb2.Cluster, ca: types_pb2.CertificateAuthorityState) -> None:
+    """Begins a rotation. `cluster` must be a copy, because it is modified. Users do not delay a rotation: they verify the
+    new CA later, by its succession."""
+    latest = types_pb2.Succession(
+        former_pem=cluster.ca.certificate_pem,
+        cross_signed_pem=ca.cross_signed_pem,
+        successor_pem=pem_of(ders_of(ca.certificate_pem)[0]),
+    )
+    successions = [*cluster.ca.successions, latest][-MAX_SUCCESSIONS:] if has_users(snapshot) else []
+    state = types_pb2.CertificateAuthorityState(successions=successions)
+    state.MergeFrom(ca)
+    cluster.ca.CopyFrom(state)
+
+
+def step(snapshot: Snapshot, now: float, new_secret: Callable[[], str]) -> Decision:
+    """Ends the rotation when no node needs the former CA any more. `now` is the wall clock."""
+    cluster = snapshot.cluster
+    if cluster is None or not rotating(cluster):
+        return Decision((), None)
+    expired_at = seconds_of(cluster.ca.rotated_at) + longest_validity(cluster)
+    if now < expired_at and waiting_for(snapshot):
+        return Decision((), expired_at)
+    ended = copy_of(cluster)
+    ended.ca.certificate_pem = pem_of(ders_of(cluster.ca.certificate_pem)[0])
+    ended.ca.ClearField("cross_signed_pem")
+    ended.ca.ClearField("rotated_at")
+    ended.join_secrets.worker, ended.join_secrets.manager = new_secret(), new_secret()
+    # Certificates from the former CA are no longer valid.
+    kept = [
+        each for each in cluster.certificates if each.issued_at.ToNanoseconds() >= cluster.ca.rotated_at.ToNanoseconds()
+    ]
+    del ended.certificates[:]
+    ended.certificates.extend(kept)
+    return Decision((Update(ended),), None)
+
+
+@dataclass(eq=False)
+class RotationKeeper:
+    """Runs `step` on the leader."""
+
+    store: Store
+    transactions: Transactions
+    _: KW_ONLY
+    clock: Clock
+    new_secret: Callable[[], str]
+
+    async def run(self) -> None:
+        """Runs until cancelled."""
+        with self.store.changes(kinds.CLUSTER, kinds.NODE) as watch:
+            while True:
+                now = self.clock.wall()
+                decision = step(self.store.snapshot(), now, self.new_secret)
+                if decision.changes:
+                    await self._end(decision)
+                    continue
+                await watch.next_within(None if decision.wake_at is None else decision.wake_at - now)
+
+    async def _end(self, decision: Decision) -> None:
+        try:
+            await self.transactions.commit(decision.changes)
+            log.info("the rotation of the CA is complete: the former one is not trusted any more")
+        except SwarmError as error:
+            raise_if_cancelled()
+            log.info("the rotation of the CA cannot end yet; retrying: %s", error)
+            await asyncio.sleep(RETRY)

@@ -1,0 +1,89 @@
+"""Signs certificates on a thread, so that many joining hosts do not block the manager's event loop.
+
+A process for each signature would save some memory, but would make joining slow.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+from functools import lru_cache
+
+from swarm.basics.clock import timestamp
+from swarm.basics.errors import InvalidArgument
+from swarm.host.operations import Values, main
+from swarm.identity.peers import Role
+from swarm.v1 import types_pb2
+
+from orchestrator.core.identity.authority import MAX_CA_BYTES, VALIDITY, RootAuthority, Subject, successor
+
+# Not asyncio's shared threads: other work must not queue behind the renewals of all nodes.
+_SIGNER = ThreadPoolExecutor(max_workers=1, thread_name_prefix="signer")
+_load = lru_cache(maxsize=1)(RootAuthority)  # loading an RSA key takes far longer than signing with it
+
+
+async def sign(
+    cluster: types_pb2.Cluster,
+    csr_pem: bytes,
+    subject: Subject,
+    *,
+    now: float,
+    validity: float = VALIDITY,
+) -> bytes:
+    """Issues a certificate with the cluster's CA. See `RootAuthority.issue`.
+
+    Raises InvalidArgument if the request or the subject is refused.
+    """
+    return await asyncio.get_running_loop().run_in_executor(
+        _SIGNER, lambda: _authority(cluster).issue(csr_pem, subject, now=now, validity=validity)
+    )
+
+
+async def new_authority(
+    cluster: types_pb2.Cluster, certificate_pem: bytes, private_key_pem: bytes, *, now: float
+) -> types_pb2.CertificateAuthorityState:
+    """Creates the successor of the cluster's CA. See `authority.successor`.
+
+    Raises InvalidArgument if the user's own CA is refused.
+    """
+    if len(certificate_pem) + len(private_key_pem) > MAX_CA_BYTES:
+        raise InvalidArgument(
+            f"the CA certificate and its key are larger than {MAX_CA_BYTES} bytes; give only the CA's own certificate and key"
+        )
+    private_key_pem = private_key_pem.decode(errors="replace").encode()  # released versions read it as text
+    state = await asyncio.get_running_loop().run_in_executor(
+        _SIGNER, lambda: successor(_authority(cluster), certificate_pem, private_key_pem, now).state()
+    )
+    state.rotated_at.CopyFrom(timestamp(now))
+    return state
+
+
+def _authority(cluster: types_pb2.Cluster) -> RootAuthority:
+    return _load(cluster.id, cluster.ca.certificate_pem, cluster.ca.private_key_pem, cluster.ca.cross_signed_pem)
+
+
+# The rest is only for upgrades. A running manager of feature level 3 or 4 starts this module from the new files, as
+# `python -m orchestrator.core.identity.signing OPERATION`.
+
+
+def _given(values: Values) -> RootAuthority:
+    return RootAuthority(values["cluster"], *(values[name].encode() for name in ("ca", "key", "cross_signed")))
+
+
+def _issue(values: Values) -> Values:
+    subject = Subject(values["name"], Role(values["role"]), tuple(values["addresses"]))
+    chain = _given(values).issue(values["csr"].encode(), subject, now=values["now"], validity=values["validity"])
+    return {"chain": chain.decode()}
+
+
+def _succeed(values: Values) -> Values:
+    ca = successor(_given(values), values["own_ca"].encode(), values["own_key"].encode(), values["now"]).state()
+    return {
+        "ca": ca.certificate_pem.decode(),
+        "key": ca.private_key_pem.decode(),
+        "cross_signed": ca.cross_signed_pem.decode(),
+    }
+
+
+if __name__ == "__main__":
+    main({"issue": _issue, "succeed": _succeed})

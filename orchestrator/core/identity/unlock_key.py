@@ -1,0 +1,44 @@
+"""The unlock key of a swarm with autolock, as text in Docker Swarm's format: `SWMKEY-1-…`."""
+
+from __future__ import annotations
+
+import base64
+import os
+
+from swarm.basics.errors import InvalidArgument
+from swarm.v1 import types_pb2
+
+PREFIX = "SWMKEY-1-"
+KEY_BYTES = 32
+
+
+def text_of(key: bytes) -> str:
+    """The key as text. Empty if there is no key."""
+    return PREFIX + base64.b64encode(key).decode().rstrip("=") if key else ""
+
+
+def parse(text: str) -> bytes:
+    """The key from its text form. Raises InvalidArgument if the text is not an unlock key."""
+    word = text.strip()
+    try:
+        key = base64.b64decode(word.removeprefix(PREFIX) + "=", validate=True)
+    except ValueError:
+        key = b""
+    if not word.startswith(PREFIX) or len(key) != KEY_BYTES:
+        raise InvalidArgument(
+            f"this is no unlock key: one begins with {PREFIX} and has {len(text_of(bytes(KEY_BYTES)))} characters; "
+            "`swarmctl swarm unlock-key` on another manager prints it"
+        )
+    return key
+
+
+def renewed(cluster: types_pb2.Cluster, *, rotate: bool = False) -> types_pb2.Cluster:
+    """Sets the unlock key of `cluster` as its spec demands. `cluster` must be a copy, because it is modified.
+
+    `rotate` replaces an existing key.
+    """
+    if not cluster.spec.autolock:
+        cluster.unlock_key = b""
+    elif rotate or not cluster.unlock_key:
+        cluster.unlock_key = os.urandom(KEY_BYTES)
+    return cluster

@@ -1,0 +1,153 @@
+"""Creates, finds and ends credentials: invitations, sessions and tokens. Pure.
+
+A token is the id of its credential, followed by a secret. Each new credential removes those that have become useless,
+except the ones that tell a user's last login and what expired last.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+from collections.abc import Iterator, Sequence
+
+from swarm.basics.clock import seconds_of, timestamp
+from swarm.basics.errors import Unauthenticated
+from swarm.basics.ids import ID_LENGTH
+from swarm.identity.peers import LOG_IN_AGAIN
+from swarm.v1.users_pb2 import Access, Credential, User
+
+from orchestrator.core.store import Change, Create, Remove, Snapshot, Update, copy_of, features, kinds
+
+HOUR = 3600.0
+DAY = 24 * HOUR
+INVITATION_VALIDITY = 3 * DAY
+LINK_VALIDITY = 300.0
+TOKEN_VALIDITY = 90 * DAY
+JOB_VALIDITY = HOUR
+IDLE_TIMEOUT = 30 * DAY  # of a session
+MAX_PER_TYPE = 100  # for one user; a further credential ends the one that would expire first
+USE_PRECISION = 60.0  # seconds; CI may log in many times a second
+MAX_SWEPT = 500  # in one transaction
+
+
+def new_credential(
+    token: str, user: User, type_: Credential.Type.ValueType, expires_at: float, ends_at: float = 0.0
+) -> Credential:
+    """`ends_at` is 0 if a session may last as long as it is used."""
+    return Credential(
+        id=token[:ID_LENGTH],
+        user_id=user.id,
+        type=type_,
+        secret_hash=_hash(token),
+        expires_at=timestamp(min(expires_at, ends_at or expires_at)),
+        ends_at=timestamp(ends_at) if ends_at else None,
+    )
+
+
+def _hash(token: str) -> bytes:
+    return hashlib.sha256(token.encode()).digest()
+
+
+def owner(snapshot: Snapshot, credential: Credential | None, now: float) -> User | None:
+    """The credential's user. None if it has expired, or the user was removed."""
+    if credential is None or seconds_of(credential.expires_at) <= now:
+        return None
+    return snapshot.table(kinds.USER).get(credential.user_id)
+
+
+def proven_by(snapshot: Snapshot, token: str, now: float) -> tuple[User, Credential]:
+    """Raises Unauthenticated."""
+    credential = snapshot.table(kinds.CREDENTIAL).get(token[:ID_LENGTH])
+    user = owner(snapshot, credential, now)
+    if credential is None or user is None or not hmac.compare_digest(credential.secret_hash, _hash(token)):
+        raise Unauthenticated(
+            "the invitation or token was used already, has expired or was revoked; ask an administrator for a new one"
+        )
+    return user, credential
+
+
+def valid_credentials(snapshot: Snapshot, now: float) -> list[Credential]:
+    """Those that expire first come first."""
+    valid = (each for each in snapshot.table(kinds.CREDENTIAL) if owner(snapshot, each, now))
+    return sorted(valid, key=lambda each: (seconds_of(each.expires_at), each.id))
+
+
+def add(snapshot: Snapshot, new: Credential, now: float) -> list[Change]:
+    telling = {each.id for _, own in _by_user(snapshot) for each in (_newest(own), max(own, key=_login_time))}
+    useless = [
+        Remove(kinds.CREDENTIAL, each.id)
+        for each in snapshot.table(kinds.CREDENTIAL)
+        if not owner(snapshot, each, now) and seconds_of(each.kept_until) <= now and each.id not in telling
+    ]
+    alike = [each for each in valid_credentials(snapshot, now) if (each.user_id, each.type) == (new.user_id, new.type)]
+    return [*useless[:MAX_SWEPT], *map(end, alike[: 1 - MAX_PER_TYPE]), Create(new)]
+
+
+def end(credential: Credential) -> Change:
+    """The transaction fails if another one has changed or ended the credential meanwhile. A removal would not."""
+    ended = copy_of(credential)
+    ended.ClearField("expires_at")
+    return Update(ended)
+
+
+def hold(snapshot: Snapshot, session_id: str, now: float) -> Change:
+    """Conflicts with a simultaneous `end` of the session, so that no link escapes a revocation. Raises Unauthenticated."""
+    session = snapshot.table(kinds.CREDENTIAL).get(session_id)
+    if session is None or not owner(snapshot, session, now):
+        raise Unauthenticated(f"your session has ended; {LOG_IN_AGAIN}")
+    return Update(copy_of(session))
+
+
+def after_use(snapshot: Snapshot, credential: Credential, now: float) -> Credential:
+    """The same object if the use changes nothing."""
+    if credential.type != Credential.TOKEN:
+        return extended(credential, now)
+    if (
+        features.level_of(snapshot.cluster) < features.LAST_LOGINS
+        or now < seconds_of(credential.used_at) + USE_PRECISION
+    ):
+        return credential
+    used = copy_of(credential)
+    used.used_at.CopyFrom(timestamp(now))
+    return used
+
+
+def extended(credential: Credential, now: float) -> Credential:
+    """A session after a use. It changes at most once a day."""
+    until = min(now + IDLE_TIMEOUT, seconds_of(credential.ends_at) or float("inf"))
+    if credential.type != Credential.SESSION or until < seconds_of(credential.expires_at) + DAY:
+        return credential
+    longer = copy_of(credential)
+    longer.expires_at.CopyFrom(timestamp(until))
+    return longer
+
+
+def access_of_users(snapshot: Snapshot, now: float) -> dict[str, Access]:
+    """By user id. Leaves out users without credentials."""
+    found = {}
+    for user_id, own in _by_user(snapshot):
+        newest, last_login = _newest(own), max(map(_login_time, own))
+        found[user_id] = Access(
+            valid=sorted({each.type for each in own if seconds_of(each.expires_at) > now}),
+            expired=newest.type if 0 < seconds_of(newest.expires_at) <= now else Credential.TYPE_UNSPECIFIED,
+            last_login_at=timestamp(last_login) if last_login else None,
+        )
+    return found
+
+
+def _by_user(snapshot: Snapshot) -> Iterator[tuple[str, list[Credential]]]:
+    """The id of each user that exists, with the user's credentials."""
+    found: dict[str, list[Credential]] = {}
+    for each in snapshot.table(kinds.CREDENTIAL):
+        found.setdefault(each.user_id, []).append(each)
+    return (pair for pair in found.items() if pair[0] in snapshot.table(kinds.USER))
+
+
+def _newest(own: Sequence[Credential]) -> Credential:
+    return max(own, key=lambda each: (each.meta.created_index, each.id))
+
+
+def _login_time(credential: Credential) -> float:
+    """0 if nobody has logged in with it."""
+    is_session = credential.type in (Credential.SESSION, Credential.JOB)
+    return seconds_of(credential.meta.created_at if is_session else credential.used_at)

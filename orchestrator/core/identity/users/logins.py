@@ -1,0 +1,204 @@
+"""Decides whom a proof logs in, and what the store must record. The claims of tokens are verified already. Pure.
+
+`token` is always a fresh token, for the session that the login may begin.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import re
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from fnmatch import fnmatchcase
+from typing import Any, NamedTuple
+
+from swarm.basics.clock import seconds_of, timestamp
+from swarm.basics.errors import InvalidArgument, PermissionDenied, Unauthenticated
+from swarm.basics.ids import ID_LENGTH, format_id
+from swarm.basics.names import some_of
+from swarm.v1.users_pb2 import Credential, IdentityProvider, JobTrust, ProviderAccount, User, UserSpec
+
+from orchestrator.core.identity.users import credentials
+from orchestrator.core.identity.users.credentials import DAY, HOUR, IDLE_TIMEOUT, JOB_VALIDITY, new_credential
+from orchestrator.core.identity.users.rights import granted, users_of
+from orchestrator.core.identity.users.specs import NAME_CHARACTERS, check_user_name
+from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of, kinds
+
+Claims = Mapping[str, Any]
+MAX_JOB_TOKEN_VALIDITY = 31 * DAY  # the store remembers a token until it expires
+MAX_QUOTED = 100  # characters of a claim in a message
+
+
+class Login(NamedTuple):
+    user: User
+    session: Credential
+    token: str
+    changes: Sequence[Change]
+    how: str  # for the audit log; empty for a renewal
+
+
+def by_token(snapshot: Snapshot, shown: str, token: str, now: float) -> Login:
+    """Raises Unauthenticated."""
+    user, credential = credentials.proven_by(snapshot, shown, now)
+    if credential.type == Credential.INVITATION:
+        session = new_credential(token, user, Credential.SESSION, now + IDLE_TIMEOUT, seconds_of(credential.ends_at))
+        changes = [credentials.end(credential), *credentials.add(snapshot, session, now)]
+        return Login(user, session, token, changes, "invitation")
+    session = credentials.after_use(snapshot, credential, now)
+    how = "token" if session.type == Credential.TOKEN else ""
+    return Login(user, session, shown, [] if session is credential else [Update(session)], how)
+
+
+def groups_claim(provider: IdentityProvider) -> str:
+    return provider.spec.groups_claim or "groups"
+
+
+def needed_claims(provider: IdentityProvider) -> set[str]:
+    """The claims that decide a user's rights."""
+    claim = groups_claim(provider)
+    return {claim, "email_verified"} if claim == "email" else {claim}
+
+
+def _has_unverified_group(provider: IdentityProvider, claims: Claims) -> bool:
+    """Users may type any address at the provider. Some providers never send the claim, and some send it as text."""
+    return groups_claim(provider) == "email" and claims.get("email_verified", True) not in (True, "true")
+
+
+def _groups(provider: IdentityProvider, claims: Claims) -> list[Any]:
+    claimed = claims.get(groups_claim(provider))
+    if not claimed or _has_unverified_group(provider, claims):
+        return []
+    return claimed if isinstance(claimed, list) else [claimed]
+
+
+def _account(provider: IdentityProvider, claims: Claims) -> ProviderAccount:
+    """Keeps only the groups that are mapped: a user may be in thousands."""
+    groups = _groups(provider, claims)
+    mapped = sorted(group for group in provider.spec.groups if group in groups)
+    return ProviderAccount(provider_id=provider.id, subject=claims["sub"], groups=mapped)
+
+
+def _known_user(snapshot: Snapshot, provider: IdentityProvider, claims: Claims) -> User | None:
+    return next((user for user in users_of(snapshot, provider) if user.account.subject == claims["sub"]), None)
+
+
+def update_groups(snapshot: Snapshot, provider: IdentityProvider, claims: Claims) -> list[Change]:
+    """A transaction of its own: earlier sessions lose a group even if this login is refused for that reason."""
+    user, account = _known_user(snapshot, provider, claims), _account(provider, claims)
+    if user is None or user.account == account:
+        return []
+    changed = copy_of(user)
+    changed.account.CopyFrom(account)
+    return [Update(changed)]
+
+
+def by_provider(snapshot: Snapshot, provider: IdentityProvider, claims: Claims, token: str, now: float) -> Login:
+    """Creates the user at the first login. Raises PermissionDenied if the user would have no rights."""
+    user = _known_user(snapshot, provider, claims)
+    created = []
+    if user is None:
+        name = _free_name(snapshot, provider, claims)
+        user = User(id=_id_from(token), spec=UserSpec(name=name), account=_account(provider, claims))
+        created.append(Create(user))
+    if not any(each.admin or each.teams for each in granted(snapshot, user)):
+        reason = _why_no_rights(provider, claims)
+        raise PermissionDenied(
+            f'{user.spec.name!r} {reason}; ask an administrator to check the groups of provider "{provider.spec.name}"'
+        )
+    ends_at = now + (seconds_of(provider.spec.session_duration) or DAY)
+    session = new_credential(token, user, Credential.SESSION, ends_at, ends_at)
+    return Login(user, session, token, [*created, *credentials.add(snapshot, session, now)], "oidc")
+
+
+def _why_no_rights(provider: IdentityProvider, claims: Claims) -> str:
+    """Shows users only what the provider said about themselves."""
+    claim = groups_claim(provider)
+    if claim not in claims:
+        return f'has no claim "{claim}", only {some_of([_quoted(name) for name in sorted(claims)], 30)}'
+    if _has_unverified_group(provider, claims):
+        return "has an email address that the provider has not verified"
+    groups = some_of([_quoted(group) for group in _groups(provider, claims)], 20)
+    return f"is in no group that has rights here (the provider sent {groups or 'none'})"
+
+
+def _quoted(value: object) -> str:
+    return repr(value)[:MAX_QUOTED]
+
+
+def _free_name(snapshot: Snapshot, provider: IdentityProvider, claims: Claims) -> str:
+    """Users may choose their names at the provider. So a name never leads to a user that exists."""
+    wanted = (claims.get(key) for key in (provider.spec.name_claim, "preferred_username", "email", "sub"))
+    claimed = next(each for each in wanted if each and isinstance(each, str))
+    name = re.sub(f"[^{NAME_CHARACTERS}]+", "-", claimed).strip("_.@+-")[:56] or "user"
+    with suppress(InvalidArgument):
+        check_user_name(name)
+        if snapshot.table(kinds.USER).by_name(name) is None:
+            return name
+    return f"{name}-{_id_from([provider.id, claims['sub']])[-6:]}"
+
+
+def trusting(snapshot: Snapshot, claims: Claims) -> User:
+    """The user that a CI job with these claims logs in as. Raises Unauthenticated."""
+    users = _all_trusting(snapshot, claims)
+    if not users:
+        raise Unauthenticated(
+            "no user trusts the issuer and the claims of this job's token; the leader's log says what differs"
+        )
+    if len(users) > 1:
+        raise Unauthenticated("several users trust this job's token; the leader's log names them")
+    return users[0]
+
+
+def _all_trusting(snapshot: Snapshot, claims: Claims) -> list[User]:
+    return [user for user in snapshot.table(kinds.USER) if not user.spec.disabled and _trusts(user.spec.jobs, claims)]
+
+
+def _trusts(trust: JobTrust, claims: Claims) -> bool:
+    return bool(trust.issuer) and claims.get("iss") == trust.issuer and not _differing(trust, claims)
+
+
+def _differing(trust: JobTrust, claims: Claims) -> list[str]:
+    return sorted(name for name in trust.claims if name not in claims or not _matches(claims[name], trust.claims[name]))
+
+
+def why_untrusted(snapshot: Snapshot, claims: Claims) -> str:
+    """Compares a job's claims with those of the closest user. Empty if exactly one user trusts them.
+
+    Only administrators may see the result, because anybody can send a token."""
+    if len(names := sorted(user.spec.name for user in _all_trusting(snapshot, claims))) > 1:
+        return f"several users trust it ({some_of(names)}); change their --job-claim so that each job matches only one"
+    issuer = claims.get("iss")
+    specs = [user.spec for user in snapshot.table(kinds.USER) if issuer and user.spec.jobs.issuer == issuer]
+    if not specs:
+        return f"no user has the --job-issuer {_quoted(issuer)}"
+    closest = min(specs, key=lambda spec: (len(_differing(spec.jobs, claims)), spec.disabled, spec.name))
+    differences = [
+        f"{name}={closest.jobs.claims[name]!r}, but the token has {_quoted(claims[name]) if name in claims else 'none'}"
+        for name in _differing(closest.jobs, claims)
+    ]
+    if differences:
+        return f"user {closest.name!r} needs {'; '.join(differences)}"
+    return f"user {closest.name!r} is disabled" if closest.disabled else ""
+
+
+def _matches(value: Any, pattern: str) -> bool:
+    """Only `*` is special."""
+    return fnmatchcase(value if isinstance(value, str) else json.dumps(value), re.sub(r"[?\[]", r"[\g<0>]", pattern))
+
+
+def by_job(snapshot: Snapshot, claims: Claims, token: str, now: float) -> Login:
+    """Raises Unauthenticated. The claims decide the session's id, so they log in only once, whatever their encoding."""
+    user, session_id = trusting(snapshot, claims), _id_from(claims)
+    if session_id in snapshot.table(kinds.CREDENTIAL):
+        raise Unauthenticated("the job's token was used already; request a new one for each login")
+    if not claims["exp"] < now + MAX_JOB_TOKEN_VALIDITY:
+        raise Unauthenticated("the job's token is valid for more than 31 days; request one that expires sooner")
+    token = session_id + token[ID_LENGTH:]
+    session = new_credential(token, user, Credential.JOB, now + JOB_VALIDITY)
+    session.kept_until.CopyFrom(timestamp(claims["exp"] + HOUR))  # clocks differ
+    return Login(user, session, token, credentials.add(snapshot, session, now), f"job {claims['sub'][:200]}")
+
+
+def _id_from(value: object) -> str:
+    return format_id(int.from_bytes(hashlib.sha256(json.dumps(value, sort_keys=True).encode()).digest()[:16]))

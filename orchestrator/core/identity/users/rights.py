@@ -1,0 +1,68 @@
+"""Looks up the rights of a user. A certificate names only a session, so a change of rights applies to the next call. Pure."""
+
+from __future__ import annotations
+
+from swarm.basics.errors import Unauthenticated, Unavailable
+from swarm.identity.peers import JOINING_GRACE, LOG_IN_AGAIN, Peer, Role
+from swarm.identity.users import holding, rights_of
+from swarm.v1.users_pb2 import Identity, IdentityProvider, Rights, User
+
+from orchestrator.core.identity.users.credentials import owner
+from orchestrator.core.store import Snapshot, kinds
+from orchestrator.core.teams.sources import USER_PREFIX, with_source_rights
+
+MAX_BEHIND = 10.0  # seconds; enough for an election
+
+
+def granted(snapshot: Snapshot, user: User) -> list[Rights]:
+    """The user's own rights, and those of the user's groups at the identity provider."""
+    provider = snapshot.table(kinds.PROVIDER).get(user.account.provider_id)
+    if provider is None:
+        return [user.spec.rights]
+    mapped = provider.spec.groups
+    return [user.spec.rights, *(mapped[group] for group in user.account.groups if group in mapped)]
+
+
+def with_rights(snapshot: Snapshot, peer: Peer, now: float) -> Peer:
+    """A user with the current role and teams. Any other peer is returned as it is.
+
+    Raises Unauthenticated if the session has ended, and Unavailable if it is newer than this replica."""
+    if peer.certified_role is not Role.USER:
+        return peer
+    if peer.name.startswith(USER_PREFIX):
+        return with_source_rights(snapshot, peer)
+    credential = snapshot.table(kinds.CREDENTIAL).get(peer.session)
+    if credential is None and snapshot.index < peer.session_index and now < peer.issued_at + JOINING_GRACE:
+        raise Unavailable("this manager has not received your login yet; try again")
+    user = owner(snapshot, credential, now)
+    if user is None or user.spec.disabled:
+        raise Unauthenticated(f"the session of {peer.name!r} has ended; {LOG_IN_AGAIN}")
+    return holding(peer, granted(snapshot, user))
+
+
+def check_rights_are_current(peer: Peer, seconds_behind: float) -> None:
+    """Raises Unavailable for a user if this manager has been without a leader for too long to know of removals."""
+    if peer.session and seconds_behind > MAX_BEHIND:
+        raise Unavailable(
+            "this manager has no leader, so it cannot confirm your rights; try again, or run `swarmctl status` on its host"
+        )
+
+
+def identity_of(snapshot: Snapshot, peer: Peer) -> Identity:
+    session = snapshot.table(kinds.CREDENTIAL).get(peer.session)
+    return Identity(
+        name=peer.name,
+        rights=rights_of(peer),
+        role=peer.role.name.lower(),
+        session_id=peer.session,
+        session_expires_at=session.expires_at if session else None,
+    )
+
+
+def users_of(snapshot: Snapshot, provider: IdentityProvider) -> list[User]:
+    return [user for user in snapshot.table(kinds.USER) if user.account.provider_id == provider.id]
+
+
+def has_users(snapshot: Snapshot) -> bool:
+    """Whether anybody can log in."""
+    return len(snapshot.table(kinds.USER)) + len(snapshot.table(kinds.PROVIDER)) > 0

@@ -1,0 +1,98 @@
+"""The cookies with which a session passes routes that have the option `login`. Pure.
+
+They are stored in the session, so they end with it. `orchestrator.console.access.site_login` describes the steps.
+"""
+
+from __future__ import annotations
+
+import re
+
+from swarm.basics.clock import seconds_of, timestamp
+from swarm.basics.errors import InvalidArgument, PermissionDenied, Unauthenticated
+from swarm.specs.https.console import SITE_COOKIE_SECONDS, cookie_digest
+from swarm.specs.https.routes import ADMINS
+from swarm.specs.networking.domains import WILDCARD
+from swarm.v1.console_pb2 import CreateSiteCodeRequest, RedeemSiteCodeRequest
+from swarm.v1.proxy_pb2 import ProxyLogin
+from swarm.v1.users_pb2 import Credential, SiteCookie
+
+from orchestrator.core.identity.users.rights import granted
+from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds
+
+CODE_SECONDS = 60
+MAX_COOKIES = 32  # of a session; a further one replaces the oldest
+
+
+def code_of(session_id: str, secret: str) -> str:
+    return f"{session_id}.{secret}"
+
+
+def add_code(snapshot: Snapshot, request: CreateSiteCodeRequest, code: str, now: float) -> list[Change]:
+    """Raises PermissionDenied unless a route of the host admits the user of the code's session."""
+    host = request.host
+    if not re.fullmatch(r"[a-z0-9._-]{1,253}", host):
+        raise InvalidArgument("the host is not a domain")
+    session = _session_of(snapshot, code)
+    teams, admitted = _login_of(snapshot, session).teams, _admitted_at(snapshot, host)
+    if not admitted or (ADMINS not in teams and admitted.isdisjoint(teams)):
+        raise PermissionDenied(f"your teams may not open {host}; ask an administrator")
+    cookies = [each for each in session.site_cookies if seconds_of(each.expires_at) > now]
+    digest = _code_digest(code, host, request.state)
+    cookies.append(SiteCookie(host=host, code_digest=digest, expires_at=timestamp(now + CODE_SECONDS)))
+    changed = copy_of(session)
+    del changed.site_cookies[:]
+    changed.site_cookies.extend(cookies[-MAX_COOKIES:])
+    return [Update(changed)]
+
+
+def redeem_code(snapshot: Snapshot, request: RedeemSiteCodeRequest, now: float) -> list[Change]:
+    """Raises Unauthenticated. A request may be repeated, but never with another cookie."""
+    if not re.fullmatch(r"[0-9A-F]{64}", request.digest):
+        raise InvalidArgument("digest: give the SHA-256 of the cookie, in hexadecimal capitals")
+    session = copy_of(_session_of(snapshot, request.code))
+    wanted = _code_digest(request.code, request.host, request.state)
+    for cookie in session.site_cookies:
+        if cookie.code_digest == wanted and seconds_of(cookie.expires_at) > now:
+            if cookie.digest == request.digest:
+                return []
+            if not cookie.digest:
+                cookie.digest = request.digest
+                cookie.expires_at.CopyFrom(timestamp(min(now + SITE_COOKIE_SECONDS, seconds_of(session.expires_at))))
+                return [Update(session)]
+    raise Unauthenticated("this login was used, has expired, or began in another browser; open the site again")
+
+
+def proxy_login(snapshot: Snapshot, session_id: str) -> ProxyLogin | None:
+    """What proxies must know about a session. None if it has no cookies or no rights. Proxies check the expiry."""
+    session = snapshot.table(kinds.CREDENTIAL).get(session_id)
+    if session is None or not session.site_cookies:
+        return None
+    login = _login_of(snapshot, session)
+    for cookie in session.site_cookies:
+        if cookie.digest and cookie.expires_at.seconds <= session.expires_at.seconds:  # else the session was ended
+            login.cookies.add(host=cookie.host, digest=cookie.digest, expires_at=cookie.expires_at)
+    return login if login.teams and login.cookies else None
+
+
+def _session_of(snapshot: Snapshot, code: str) -> Credential:
+    return snapshot.table(kinds.CREDENTIAL).get(code.partition(".")[0]) or Credential()
+
+
+def _login_of(snapshot: Snapshot, session: Credential) -> ProxyLogin:
+    user = snapshot.table(kinds.USER).get(session.user_id)
+    if user is None or user.spec.disabled:
+        return ProxyLogin()
+    rights = granted(snapshot, user)
+    teams = {ADMINS} if any(each.admin for each in rights) else {one.team for each in rights for one in each.teams}
+    return ProxyLogin(id=session.id, user=user.spec.name, teams=sorted(teams))
+
+
+def _admitted_at(snapshot: Snapshot, host: str) -> set[str]:
+    """The values of `login` in the routes that serve a host."""
+    domain = host if snapshot.services.with_domain(host) else WILDCARD + host.partition(".")[2]
+    routes = (route for service in snapshot.services.with_domain(domain) for route in service.spec.routes)
+    return {route.login for route in routes if route.login and route.domain == domain}
+
+
+def _code_digest(code: str, host: str, state: str) -> str:
+    return cookie_digest(f"{code} {host} {state}")

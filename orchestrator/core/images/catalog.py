@@ -1,0 +1,161 @@
+"""Looks up the swarm's own images. Pure.
+
+The id of an `Image` is the digest that services pin: the image id if it has one platform, else the digest of its index.
+
+There is one `Image` for each digest, not for each name, so an image that a revision pins outlives its tag.
+"""
+
+from __future__ import annotations
+
+from typing import cast
+
+from swarm.images.rights import repository_of
+from swarm.rules.feature_levels import level_of_node
+from swarm.specs.containers.task_parts import image_users
+from swarm.specs.images.references import swarm_name, tagged_name
+from swarm.v1.types_pb2 import NODE_STATE_READY, Image, ImageVariant, Node, Service, ServiceRevision
+
+from orchestrator.core.store import Snapshot, features, kinds
+from orchestrator.core.store.states import is_live
+from orchestrator.core.store.tables import ImageTable
+
+
+def table(snapshot: Snapshot) -> ImageTable:
+    return cast(ImageTable, snapshot.table(kinds.IMAGE))
+
+
+def takes_names(snapshot: Snapshot) -> bool:
+    """Whether names without a registry can mean the swarm's own images."""
+    cluster = snapshot.cluster
+    return cluster is not None and features.level_of(cluster) >= features.IMAGES and not cluster.spec.default_registry
+
+
+def by_name(snapshot: Snapshot, reference: str) -> Image | None:
+    """The image that was published as NAME[:TAG]. Raises InvalidArgument if the reference is malformed."""
+    return table(snapshot).by_name(swarm_name(reference))
+
+
+def similar_name(snapshot: Snapshot, reference: str) -> str:
+    """The published name that a mistyped NAME[:TAG] most likely means. Empty if none is close."""
+    from difflib import get_close_matches  # only errors need it
+
+    repository, _, tag = swarm_name(reference).rpartition(":")
+    tags: dict[str, list[str]] = {}
+    for name in (each.name for image in table(snapshot) for each in image.names):
+        tags.setdefault(name.rpartition(":")[0], []).append(name.rpartition(":")[2])
+    # Tags are compared separately, because a common `:latest` makes all short names look alike.
+    if near := get_close_matches(repository, tags, 1, 0.75):
+        return f"{near[0]}:{get_close_matches(tag, tags[near[0]], 1, 0)[0]}"
+    return ""
+
+
+def by_digest(snapshot: Snapshot, digest: str) -> Image | None:
+    """The image with this digest, or else one with a variant that has this image id."""
+    images = table(snapshot)
+    return images.get(digest) or next(iter(images.with_variant(digest)), None)
+
+
+def in_repository(snapshot: Snapshot, reference: str, digest: str) -> Image | None:
+    """Like `by_digest`, but the image must have a name in the repository of `reference`, or be used under one.
+
+    Teams get images only in this way, so knowing a digest gives them nothing."""
+    images, repository = table(snapshot), repository_of(reference, "")
+    for image in filter(None, (images.get(digest), *images.with_variant(digest))):
+        if any(repository_of(name, "") == repository for name in all_names(snapshot, image)):
+            return image
+    return None
+
+
+def index_document(snapshot: Snapshot, digest: str) -> bytes:
+    """The index with this digest. Empty if there is none."""
+    image = table(snapshot).get(digest)
+    return b"" if image is None else image.index
+
+
+def holders_of(snapshot: Snapshot, digest: str) -> list[Node]:
+    """The nodes that can send the image with this id now. For the digest of an index: any of its variants."""
+    found = {node.id: node for variant in _variants(snapshot, digest) for node in live_holders(snapshot, variant)}
+    return list(found.values())
+
+
+def may_fetch(snapshot: Snapshot, node_id: str, digest: str) -> bool:
+    """Whether the node was chosen to keep the image with this id or digest."""
+    return any(holder.node_id == node_id for variant in _variants(snapshot, digest) for holder in variant.holders)
+
+
+def live_holders(snapshot: Snapshot, variant: ImageVariant) -> list[Node]:
+    """The holders that confirmed their copy and can send it."""
+    nodes = (snapshot.nodes.get(holder.node_id) for holder in variant.holders if holder.confirmed)
+    return [node for node in nodes if node is not None and can_send(node)]
+
+
+def can_send(node: Node) -> bool:
+    return node.status.state == NODE_STATE_READY and level_of_node(node.description) >= features.IMAGES
+
+
+def digests_of(image: Image) -> set[str]:
+    """The digests by which a service can pin the image, or one of its variants."""
+    return {image.id, *(variant.image_id for variant in image.variants)}
+
+
+def revisions_of(snapshot: Snapshot, image: Image) -> list[ServiceRevision]:
+    """The revisions that use the image."""
+    return [revision for digest in sorted(digests_of(image)) for revision in snapshot.revisions.with_image(digest)]
+
+
+def is_used(snapshot: Snapshot, image: Image) -> bool:
+    """Whether a revision or the release of a stack has the image."""
+    return bool(revisions_of(snapshot, image)) or any(map(snapshot.releases.with_image, digests_of(image)))
+
+
+def derived_from(snapshot: Snapshot, base: Image) -> list[Image]:
+    """The images of revisions whose next build needs `base`. Builds find it by its name."""
+    return [image for image in table(snapshot).built_from(base.id) if image.used] if base.names else []
+
+
+def services_of(snapshot: Snapshot, image: Image) -> list[Service]:
+    """The services that run the image or can roll back to it, by name."""
+    found = map(snapshot.services.get, {revision.service_id for revision in revisions_of(snapshot, image)})
+    return sorted((each for each in found if each is not None and not each.removing), key=lambda each: each.spec.name)
+
+
+def runs(snapshot: Snapshot, service: Service, image: Image) -> bool:
+    """Whether the service's current spec or its canary uses the image."""
+    used = (each.image_digest for spec in snapshot.specs_of(service) for each in image_users(spec.task))
+    return not digests_of(image).isdisjoint(used)
+
+
+def is_only_for_rollbacks(snapshot: Snapshot, image: Image) -> bool:
+    """Whether services or stacks can roll back to the image, but neither their specs nor their tasks use it now."""
+    services, revisions = services_of(snapshot, image), {each.id for each in revisions_of(snapshot, image)}
+    is_released = any(map(snapshot.releases.with_image, digests_of(image)))
+    if not (services or is_released) or any(runs(snapshot, each, image) for each in services):
+        return False
+    tasks = (task for each in services for task in snapshot.tasks.of_service(each.id))
+    return not any(is_live(task) and task.revision_id in revisions for task in tasks)
+
+
+def used_as(snapshot: Snapshot, image: Image) -> str:
+    """The name under which a revision or a release uses the image. Empty if none does."""
+    return min((swarm_name(each) or tagged_name(each) for each in _references(snapshot, image)), default="")
+
+
+def all_names(snapshot: Snapshot, image: Image) -> list[str]:
+    """Its names, and those under which revisions and releases use it."""
+    return [*(each.name for each in image.names), *_references(snapshot, image)]
+
+
+def _references(snapshot: Snapshot, image: Image) -> list[str]:
+    containers = (each for revision in revisions_of(snapshot, image) for each in image_users(revision.spec.task))
+    references = [each.image for each in containers if each.image_in_swarm and each.image_digest in digests_of(image)]
+    for digest in digests_of(image):
+        released = (each for release in snapshot.releases.with_image(digest) for each in release.images)
+        references += [each.name for each in released if each.in_swarm and each.digest == digest]
+    return references
+
+
+def _variants(snapshot: Snapshot, digest: str) -> list[ImageVariant]:
+    images = table(snapshot)
+    if (image := images.get(digest)) is not None and image.index:
+        return list(image.variants)
+    return [each for image in images.with_variant(digest) for each in image.variants if each.image_id == digest]

@@ -1,0 +1,306 @@
+"""Chooses the nodes that keep the swarm's own images, and removes the images that nothing names. Pure.
+
+An image that is in use has `COPIES` holders, and so have its base images; one that only has a name has one. A new
+holder fetches the image and confirms it. A holder is released only when enough others have confirmed, so a lost, drained or
+full node keeps its copy until then.
+
+An image that only deployments named becomes expendable when nothing needs it any more. It keeps its names and its holder,
+but that removes it if its disk fills. Expendable images lose their names beyond a limit in number and age.
+
+A node reports an image only if its copy has arrived or is missing (`ImageReport`), so descriptions stay small. A change of a
+node touches only the images that it holds, and those that lack holders.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass, field
+from functools import cached_property
+from itertools import chain, islice
+
+from swarm.basics.clock import seconds_of, timestamp
+from swarm.basics.names import DISK_FULL
+from swarm.builds.limits import DEPLOY_TIMEOUT
+from swarm.rules.feature_levels import LIMITED_GARBAGE, has_defaults
+from swarm.specs.containers.task_parts import image_users
+from swarm.v1.stacks_pb2 import Release
+from swarm.v1.types_pb2 import (
+    AVAILABILITY_DRAIN,
+    TASK_STATE_RUNNING,
+    Cluster,
+    Image,
+    ImageHolder,
+    ImageVariant,
+    Node,
+    ServiceRevision,
+)
+
+from orchestrator.core.images import catalog
+from orchestrator.core.store import (
+    Change,
+    Decision,
+    ObjectChange,
+    Remove,
+    Snapshot,
+    Update,
+    copy_of,
+    earliest,
+    features,
+    kinds,
+)
+from orchestrator.core.store.tables import zone_of
+
+COPIES = 2
+MAX_HOLDERS = 12  # of one variant, including those that have not confirmed
+FETCH_TIMEOUT = 120.0  # seconds after which one more node is asked; the slow one continues
+SETTLE_DELAY = 20.0  # seconds in which a node that came back reports the images that it lost
+REMOVAL_DELAY = 60.0  # seconds that an image stays without a name, for requests that have just resolved it
+KEPT_EXPENDABLE, EXPENDABLE_AGE = 50, 7 * 86400.0  # images, and seconds
+KEPT_WITHOUT_DEFAULTS = 5_000  # in an upgraded swarm, so that deployments never reach `publishing.MAX_IMAGES`
+MAX_EXPIRING = 100  # images in one round
+CANDIDATES = 20  # of each kind, for one choice
+
+
+@dataclass
+class ImageHolders:
+    """The leader's memory of which images to look at. Notify it of every change (`touch`)."""
+
+    _touched: set[str] | None = None  # None: all images
+    _short: set[str] = field(default_factory=set)  # no further node could take them
+    _wakes: dict[str, float] = field(default_factory=dict)
+
+    def touch_all(self) -> None:
+        self._touched = None
+
+    def touch(self, snapshot: Snapshot, change: ObjectChange) -> None:
+        if self._touched is None:
+            return
+        images, obj = catalog.table(snapshot), change.old if change.new is None else change.new
+        if isinstance(obj, Image):
+            self._touched.update((obj.id,), obj.bases, change.old.bases if isinstance(change.old, Image) else ())
+        elif isinstance(obj, ServiceRevision | Release):
+            for digest in (*_digests(change.old), *_digests(change.new)):
+                self._touched.update(each.id for each in (images.get(digest), *images.with_variant(digest)) if each)
+        elif isinstance(obj, Node) and images:
+            if _traits(change.old) != _traits(change.new):
+                self._touched.update(self._short, (each.id for each in images.held_by(obj.id)))
+            elif isinstance(change.old, Node) and change.old.description.images != obj.description.images:
+                reported = (images.with_variant(report.image_id) for report in obj.description.images)
+                self._touched.update(each.id for found in reported for each in found)
+        elif isinstance(obj, Cluster) and _has_limits(obj) != _has_limits(change.old):
+            self._touched.update(each.id for each in images.expendable())
+
+    def wake_at(self) -> float | None:
+        return earliest(self._wakes.values())
+
+    def step(self, snapshot: Snapshot, now: float) -> list[Change]:
+        """`now` is the wall-clock time. Call `touch_all` if the changes are not committed."""
+        images = catalog.table(snapshot)
+        due = {*self._short, *self._wakes, *images.ids()} if self._touched is None else self._touched
+        due |= {id_ for id_, at in self._wakes.items() if at <= now}
+        self._touched = set()
+        nodes = _Nodes(snapshot)
+        changes: list[Change] = []
+        expired = _expired(snapshot, now) if due else set()
+        for id_ in sorted(due | expired):
+            self._short.discard(id_)
+            self._wakes.pop(id_, None)
+            if (image := images.get(id_)) is not None:
+                decision = _decide(nodes, image, now, is_expired=id_ in expired)
+                changes += decision.changes
+                if decision.wake_at is not None:
+                    self._wakes[id_] = decision.wake_at
+                if any(len(_good(snapshot, variant)) < _wanted(snapshot, image) for variant in image.variants):
+                    self._short.add(id_)
+        return changes
+
+
+def can_hold(node: Node | None) -> bool:
+    return (
+        node is not None
+        and catalog.can_send(node)
+        and node.spec.availability != AVAILABILITY_DRAIN
+        and not any(problem.kind == DISK_FULL for problem in node.description.problems)
+    )
+
+
+def missing_holders(snapshot: Snapshot, image: Image, variant: ImageVariant) -> int:
+    """How many more nodes should keep the variant, and could."""
+    if image.expendable or not (image.used or image.names):
+        return 0
+    able = list(islice(filter(can_hold, snapshot.nodes), _wanted(snapshot, image)))
+    return max(0, max(1, len(able)) - len(_good(snapshot, variant)))
+
+
+class _Nodes:
+    """Finds new holders during one round. It ranks the nodes at most once."""
+
+    def __init__(self, snapshot: Snapshot) -> None:
+        self.snapshot = snapshot
+
+    @cached_property
+    def _ranked(self) -> list[Node]:
+        images = catalog.table(self.snapshot)
+        return sorted(filter(can_hold, self.snapshot.nodes), key=lambda node: (images.count_held_by(node.id), node.id))
+
+    def likely(self, image: Image, without: Collection[str]) -> list[Node]:
+        """Nodes that may have the image already: those with its tasks, and the managers, where users build and restore."""
+        return self._some(chain(self._running(image), self.snapshot.nodes.managers()), without)
+
+    def best(self, image: Image, without: Collection[str], zones: Collection[str]) -> Node | None:
+        """Prefers other zones, then nodes with tasks of the image, then those that hold few images."""
+        candidates = [*self._some(self._running(image), without), *self._some(iter(self._ranked), without)]
+        best = min(candidates, key=lambda node: bool(zone_of(node)) and zone_of(node) in zones, default=None)
+        for place, node in enumerate(self._ranked[: CANDIDATES + len(without)]):
+            if node is best:
+                self._ranked.append(self._ranked.pop(place))  # so that the next image of this round goes elsewhere
+        return best
+
+    def _running(self, image: Image) -> Iterator[Node]:
+        revisions = catalog.revisions_of(self.snapshot, image)
+        ids = {revision.id for revision in revisions}
+        found = {
+            task.node_id
+            for service_id in {revision.service_id for revision in revisions}
+            for task in self.snapshot.tasks.of_service(service_id)
+            if task.revision_id in ids and task.status.state == TASK_STATE_RUNNING
+        }
+        return filter(None, map(self.snapshot.nodes.get, sorted(found)))
+
+    @staticmethod
+    def _some(nodes: Iterator[Node], without: Collection[str]) -> list[Node]:
+        fitting = (node for node in nodes if node.id not in without and can_hold(node))
+        return list({node.id: node for node in islice(fitting, CANDIDATES)}.values())
+
+
+def _decide(nodes: _Nodes, stored: Image, now: float, *, is_expired: bool) -> Decision:
+    image = copy_of(stored)
+    image.used = catalog.is_used(nodes.snapshot, image)
+    for variant in image.variants:
+        _set_holders(variant, list(_reported(nodes.snapshot, variant, now)))
+    if not image.used and not any(holder.confirmed for variant in image.variants for holder in variant.holders):
+        return Decision((Remove(kinds.IMAGE, image.id),))  # users removed the last copy, or its node
+    expendable_at = _expendable_at(nodes.snapshot, image, was_needed=stored.used or stored.expendable)
+    image.expendable = expendable_at is not None and expendable_at <= now
+    if image.expendable and is_expired:
+        image.expendable = False
+        del image.names[:]
+    if image.used or image.names:
+        wakes = [_arrange(nodes, image, variant, now) for variant in image.variants]
+        wake_at = earliest([*wakes, _expires_at(nodes.snapshot, image) if image.expendable else expendable_at])
+    else:
+        wake_at = seconds_of(image.meta.updated_at) + REMOVAL_DELAY
+        if wake_at <= now and image == stored:
+            return Decision((Remove(kinds.IMAGE, image.id),))
+    return Decision((Update(image),)) if image != stored else Decision((), wake_at)
+
+
+def _has_limits(obj: object) -> bool:
+    return isinstance(obj, Cluster) and has_defaults(obj, LIMITED_GARBAGE)
+
+
+def _expired(snapshot: Snapshot, now: float) -> set[str]:
+    """The oldest of the expendable images that exceed the limit in number or age."""
+    images = catalog.table(snapshot).expendable()
+    kept = KEPT_EXPENDABLE if _has_limits(snapshot.cluster) else KEPT_WITHOUT_DEFAULTS
+    if len(images) <= kept and not _has_limits(snapshot.cluster):
+        return set()
+    oldest = sorted(images, key=lambda image: (seconds_of(image.meta.updated_at), image.id))[:MAX_EXPIRING]
+    too_old = (each for each in oldest if (_expires_at(snapshot, each) or math.inf) <= now)
+    return {each.id for each in chain(oldest[: max(0, len(images) - kept)], too_old)}
+
+
+def _expires_at(snapshot: Snapshot, image: Image) -> float | None:
+    """For an expendable image. Its last change is usually that it became expendable."""
+    return seconds_of(image.meta.updated_at) + EXPENDABLE_AGE if _has_limits(snapshot.cluster) else None
+
+
+def _expendable_at(snapshot: Snapshot, image: Image, *, was_needed: bool) -> float | None:
+    """None if the image is needed, or if a user named it."""
+    is_deployed = bool(image.names) and all(name.HasField("last_build") for name in image.names)
+    if not is_deployed or image.used or catalog.derived_from(snapshot, image):
+        return None
+    if features.level_of(snapshot.cluster) < features.EXPENDABLE_IMAGES:
+        return None
+    return 0.0 if was_needed else max(seconds_of(name.published_at) for name in image.names) + DEPLOY_TIMEOUT
+
+
+def _reported(snapshot: Snapshot, variant: ImageVariant, now: float) -> Iterator[ImageHolder]:
+    """The holders that are still nodes, corrected by their reports. One that lost the image must fetch it again."""
+    for holder in variant.holders:
+        if (node := snapshot.nodes.get(holder.node_id)) is not None:
+            reports = node.description.images
+            report = next((r for r in reports if r.image_id == variant.image_id and r.since == holder.since), None)
+            if report is None or report.present == holder.confirmed:
+                yield holder
+            elif report.present:
+                yield ImageHolder(node_id=node.id, since=holder.since, confirmed=True)
+            else:
+                yield ImageHolder(node_id=node.id, since=timestamp(now))
+
+
+def _arrange(nodes: _Nodes, image: Image, variant: ImageVariant, now: float) -> float | None:
+    """Adds and releases holders of the variant. Returns when to look again."""
+    snapshot, wanted = nodes.snapshot, _wanted(nodes.snapshot, image)
+    good = _good(snapshot, variant)[:wanted]
+    if len(good) == wanted:
+        settled_at = max(seconds_of(snapshot.nodes[each.node_id].status.since) for each in good) + SETTLE_DELAY
+        if len(variant.holders) > wanted and now < settled_at:
+            return settled_at
+        _set_holders(variant, good)
+        return None
+    if image.expendable:  # a full node must not pass it on
+        _set_holders(variant, [each for each in variant.holders if each.confirmed])
+        return None
+    if not catalog.live_holders(snapshot, variant):
+        if image.used:
+            for node in nodes.likely(image, _ids(variant)):
+                if len(variant.holders) < MAX_HOLDERS:
+                    variant.holders.add(node_id=node.id, since=timestamp(now))
+        return None
+
+    def fetching() -> list[ImageHolder]:
+        waiting = (each for each in variant.holders if not each.confirmed and can_hold(snapshot.nodes[each.node_id]))
+        return [each for each in waiting if now < seconds_of(each.since) + FETCH_TIMEOUT]
+
+    for _ in range(wanted - len(good) - len(fetching())):
+        zones = {zone_of(snapshot.nodes[each.node_id]) for each in (*good, *fetching())}
+        if (best := nodes.best(image, _ids(variant), zones)) is None:
+            break
+        stalled = [each for each in variant.holders if not each.confirmed and each not in fetching()]
+        if stalled and len(variant.holders) >= MAX_HOLDERS:
+            variant.holders.remove(stalled[0])
+        variant.holders.add(node_id=best.id, since=timestamp(now))
+    return earliest(seconds_of(each.since) + FETCH_TIMEOUT for each in fetching())
+
+
+def _wanted(snapshot: Snapshot, image: Image) -> int:
+    return COPIES if image.used or catalog.derived_from(snapshot, image) else 1
+
+
+def _good(snapshot: Snapshot, variant: ImageVariant) -> list[ImageHolder]:
+    return [each for each in variant.holders if each.confirmed and can_hold(snapshot.nodes.get(each.node_id))]
+
+
+def _ids(variant: ImageVariant) -> set[str]:
+    return {holder.node_id for holder in variant.holders}
+
+
+def _set_holders(variant: ImageVariant, holders: Sequence[ImageHolder]) -> None:
+    kept = ImageVariant(holders=holders)
+    del variant.holders[:]
+    variant.MergeFrom(kept)
+
+
+def _digests(obj: object) -> list[str]:
+    if isinstance(obj, Release):
+        return [image.digest for image in obj.images]
+    return [each.image_digest for each in image_users(obj.spec.task)] if isinstance(obj, ServiceRevision) else []
+
+
+def _traits(obj: object) -> object:
+    """What can change a decision about all images of a node."""
+    if not isinstance(obj, Node):
+        return None
+    return can_hold(obj), catalog.can_send(obj), obj.role

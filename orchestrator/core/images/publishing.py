@@ -1,0 +1,192 @@
+"""Decides what changes when a name is given to one of the swarm's own images, or removed. Pure."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Sequence
+
+from swarm.basics.clock import timestamp
+from swarm.basics.errors import FailedPrecondition, InUse, InvalidArgument, NotFound, ResourceExhausted
+from swarm.basics.names import some_of
+from swarm.images.documents import CONFIG, INDEX, digest_of
+from swarm.rules.feature_levels import LIMITED_GARBAGE, has_defaults
+from swarm.specs.images.platforms import show_platform
+from swarm.specs.images.references import parse_image_reference, swarm_name
+from swarm.v1.types_pb2 import Image, ImageHolder, ImageVariant, LastBuild, Service
+
+from orchestrator.core.images import catalog
+from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of, features
+
+MAX_IMAGES = 10_000
+MAX_NAMES = 1_000  # of one image
+KEPT_NAMES, KEPT_NAMES_WITHOUT_DEFAULTS = 100, 500  # that deployments gave one image, which did not change
+MAX_VARIANTS = 16
+
+
+def checked_names(snapshot: Snapshot, references: Sequence[str]) -> list[str]:
+    """The references as NAME:TAG. Raises InvalidArgument, and FailedPrecondition if the swarm cannot publish them."""
+    features.check_writable(features.IMAGES, features.level_of(snapshot.cluster), "an image of the swarm")
+    if references and not catalog.takes_names(snapshot):
+        raise FailedPrecondition("names without a registry mean the swarm's default registry; push the image there")
+    for reference in references:
+        if not swarm_name(reference) or parse_image_reference(reference).digest:
+            raise InvalidArgument(
+                f'"{reference}" cannot name an image of the swarm; write NAME or NAME:TAG, without a registry'
+            )
+    return list(dict.fromkeys(map(swarm_name, references)))
+
+
+def image_of(variants: Sequence[ImageVariant]) -> Image:
+    """An image without names. The same variants always give the same digest. Raises InvalidArgument."""
+    by_platform = {show_platform(variant.platform): variant for variant in variants}
+    if len(by_platform) < len(variants):
+        platforms = ", ".join(show_platform(variant.platform) for variant in variants)
+        raise InvalidArgument(f"an image has one variant for each platform, and these are for {platforms}")
+    ordered = [by_platform[platform] for platform in sorted(by_platform)]
+    if len(ordered) == 1:
+        return Image(id=ordered[0].image_id, variants=ordered)
+    entries = [
+        {
+            "mediaType": CONFIG,
+            "digest": variant.image_id,
+            "platform": {"architecture": variant.platform.architecture, "os": variant.platform.os},
+        }
+        for variant in ordered
+    ]
+    index = json.dumps({"schemaVersion": 2, "mediaType": INDEX, "manifests": entries}).encode()
+    return Image(id=digest_of(index), index=index, variants=ordered)
+
+
+def own_bases(snapshot: Snapshot, image_ids: Collection[str]) -> list[str]:
+    """The digests of the swarm's images that have these variants, for `Image.bases`."""
+    if features.level_of(snapshot.cluster) < features.BUILD_INPUTS:
+        return []
+    return sorted({image.id for id_ in image_ids for image in catalog.table(snapshot).with_variant(id_)})
+
+
+def publish(
+    snapshot: Snapshot, offered: Image, names: Collection[str], now: float, build: LastBuild | None = None
+) -> list[Change]:
+    """Stores an image from `image_of`, whose holders are known to have it, and moves the names to it. It is the first change.
+
+    Raises ResourceExhausted."""
+    images = catalog.table(snapshot)
+    stored = images.get(offered.id)
+    if stored is None and len(images) >= MAX_IMAGES:
+        raise ResourceExhausted(
+            f"the swarm has {MAX_IMAGES} images, which is the limit; remove unused ones with `swarmctl image rm`"
+        )
+    image = _without(stored or offered, names)
+    image.expendable = False
+    if offered.bases:
+        image.bases[:] = offered.bases
+    for name in names:
+        image.names.add(name=name, published_at=timestamp(now), last_build=build)
+    image = _without(image, _surplus_names(snapshot, image) - set(names))
+    if len(image.names) > MAX_NAMES:
+        raise ResourceExhausted(f"an image has at most {MAX_NAMES} names; remove some with `swarmctl image rm`")
+    for variant, source in zip(image.variants, offered.variants, strict=True):
+        # The sources go first, because surplus holders are dropped from the end.
+        fresh = [ImageHolder(node_id=each.node_id, since=timestamp(now), confirmed=True) for each in source.holders]
+        others = [each for each in variant.holders if all(each.node_id != one.node_id for one in fresh)]
+        variant.CopyFrom(source)
+        del variant.holders[:]
+        variant.holders.extend([*fresh, *others])
+    earlier = {each.id: each for name in names for each in images.named(name) if each.id != image.id}
+    return [
+        Create(image) if stored is None else Update(image),
+        *(Update(_without(each, names)) for each in earlier.values()),
+    ]
+
+
+def _surplus_names(snapshot: Snapshot, image: Image) -> set[str]:
+    """The oldest names from deployments that no service uses."""
+    kept = KEPT_NAMES if has_defaults(snapshot.cluster, LIMITED_GARBAGE) else KEPT_NAMES_WITHOUT_DEFAULTS
+    deployed = [each.name for each in image.names if each.HasField("last_build")]
+    return {name for name in deployed[:-kept] if not users_of_name(snapshot, name)}
+
+
+def publish_build(snapshot: Snapshot, offered: Image, names: Sequence[str], inputs: str, now: float) -> list[Change]:
+    """Like `publish`, but keeps an available image that another node has built from the same `inputs`.
+
+    Each node has its own build cache. Without this, a deploy through another node would restart all services."""
+    if not inputs or not names or features.level_of(snapshot.cluster) < features.BUILD_INPUTS:
+        return publish(snapshot, offered, names, now)
+    build = LastBuild(inputs=inputs, node_id=offered.variants[0].holders[0].node_id, image_id=offered.id)
+    current = catalog.table(snapshot).by_name(names[0])
+    if (
+        current is not None
+        and current.id != offered.id
+        and not offered.index
+        and catalog.holders_of(snapshot, current.id)
+    ):
+        last = next(each.last_build for each in current.names if each.name == names[0])
+        is_rebuilt = last.node_id == build.node_id and last.image_id != build.image_id  # as after `--no-cache`
+        if last.inputs == inputs and not is_rebuilt:
+            offered = Image(id=current.id, variants=current.variants, bases=offered.bases)
+            del offered.variants[0].holders[:]  # it has no new ones
+    return publish(snapshot, offered, names, now, build)
+
+
+def hiding_warnings(snapshot: Snapshot, names: Collection[str]) -> list[str]:
+    """Warns of new names that services use for an image from Docker Hub."""
+    warnings = []
+    for name in names:
+        containers = {service.spec.name: service.spec.task.container for service in users_of_name(snapshot, name)}
+        outside = sorted(user for user, each in containers.items() if each.image_digest and not each.image_in_swarm)
+        if outside and catalog.by_name(snapshot, name) is None:
+            warnings.append(
+                f"{name} now hides the image of that name on Docker Hub, also for the next update of "
+                f"{some_of(outside)}; `swarmctl image rm {name}` undoes that"
+            )
+    return warnings
+
+
+def unpinned_warnings(snapshot: Snapshot, names: Collection[str]) -> list[str]:
+    """Warns of services that use the names without a digest. Nodes do not fetch the swarm's image for them."""
+    warnings = []
+    for name in names:
+        specs = (service.spec for service in users_of_name(snapshot, name))
+        if users := sorted(spec.name for spec in specs if not spec.task.container.image_digest):
+            several = len(users) > 1
+            warnings.append(
+                f"{name} is used without a digest by the service{'s' * several} {some_of(users)}, so other nodes do not "
+                f"get it until `swarmctl service update --image {name} {'SERVICE' if several else users[0]}`"
+            )
+    return warnings
+
+
+def named(snapshot: Snapshot, reference: str) -> Image:
+    """Raises NotFound, InvalidArgument."""
+    image = catalog.by_name(snapshot, reference)
+    if image is None:
+        raise NotFound(f'the swarm has no image "{reference}"; `swarmctl image ls --swarm` lists its images')
+    return image
+
+
+def unpublish(snapshot: Snapshot, reference: str, *, force: bool) -> list[Change]:
+    """Removes a name. Raises NotFound, and InUse if services use it, unless forced."""
+    image, name = named(snapshot, reference), swarm_name(reference)
+    users = sorted(each.spec.name for each in users_of_name(snapshot, name) if each.spec.task.container.image_in_swarm)
+    if users and not force:
+        raise InUse(
+            f'image "{name}" is used by the service{"s" * (len(users) > 1)} {some_of(users)}; remove or update '
+            f"{'them' if len(users) > 1 else 'it'} first, or use --force to remove only the name"
+        )
+    return [Update(_without(image, [name]))]
+
+
+def users_of_name(snapshot: Snapshot, name: str) -> list[Service]:
+    """The services whose image has the name NAME:TAG."""
+    return [
+        service
+        for service in snapshot.services
+        if not service.removing and swarm_name(service.spec.task.container.image) == name
+    ]
+
+
+def _without(image: Image, names: Collection[str]) -> Image:
+    changed = copy_of(image)
+    del changed.names[:]
+    changed.names.extend(each for each in image.names if each.name not in names)
+    return changed

@@ -1,0 +1,74 @@
+"""Decides which images a node may fetch from other nodes, and which nodes probably have an image. Pure.
+
+A relayed pull or build opens all of the swarm's own images to its node. Only the node parses the Dockerfile, so the manager
+does not know which ones it needs. An administrator who builds on a worker already trusts it with the sources and the
+build's secrets.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarm.specs.containers.task_parts import image_users
+from swarm.specs.images.platforms import architecture_of, runs_on
+from swarm.v1.types_pb2 import (
+    NODE_ROLE_MANAGER,
+    TASK_STATE_COMPLETE,
+    TASK_STATE_READY,
+    TASK_STATE_RUNNING,
+    ImageVariant,
+    Node,
+    Task,
+)
+
+from orchestrator.core.images import catalog
+from orchestrator.core.store import Snapshot
+
+
+def may_have(snapshot: Snapshot, node: Node, digest: str, *, permitted: bool) -> bool:
+    """A node may have the images of its tasks, and those that it was chosen to keep.
+
+    A manager may have all of the swarm's own images. So may a `permitted` worker, which works for an administrator."""
+    if catalog.by_digest(snapshot, digest) is not None and (permitted or node.role == NODE_ROLE_MANAGER):
+        return True
+    return catalog.may_fetch(snapshot, node.id, digest) or any(True for _ in _tasks_with(snapshot, node, digest))
+
+
+def likely_holders(snapshot: Snapshot, node: Node, digest: str) -> set[str]:
+    """The ids of the nodes of the same architecture that run the services for which `node` needs the image."""
+    found = {
+        task.node_id
+        for service_id in {task.service_id for task in _tasks_with(snapshot, node, digest)}
+        for task in snapshot.tasks.of_service(service_id)
+        if TASK_STATE_READY <= task.status.state <= TASK_STATE_RUNNING and digest in _pinned(snapshot, task)
+    }
+    return {each.id for each in map(snapshot.nodes.get, found) if each is not None and is_alike(each, node)}
+
+
+def is_alike(one: Node, other: Node) -> bool:
+    """Whether both nodes choose the same entry of an index."""
+    return one.description.architecture == other.description.architecture
+
+
+def variant_for(snapshot: Snapshot, node: Node, digest: str) -> ImageVariant | None:
+    """What the node gets for this digest of one of the swarm's own images. None if it is an index without its platform."""
+    image = catalog.by_digest(snapshot, digest)
+    variants = list(image.variants) if image is not None else []
+    native = architecture_of(node.description.architecture)
+    fitting = [each for each in variants if each.image_id == digest] or [
+        each for each in variants if runs_on([each.platform], node.description)
+    ]
+    return min(fitting, key=lambda each: each.platform.architecture != native, default=None)
+
+
+def _tasks_with(snapshot: Snapshot, node: Node, digest: str) -> Iterator[Task]:
+    """The node's unfinished tasks that are pinned to the digest, or to an index of the swarm that lists it."""
+    digests = {digest, *(image.id for image in catalog.table(snapshot).with_variant(digest))}
+    for task in snapshot.tasks.on_node(node.id):
+        if task.status.state < TASK_STATE_COMPLETE and _pinned(snapshot, task) & digests:
+            yield task
+
+
+def _pinned(snapshot: Snapshot, task: Task) -> set[str]:
+    revision = snapshot.revisions.get(task.revision_id)
+    return set() if revision is None else {each.image_digest for each in image_users(revision.spec.task)} - {""}

@@ -1,0 +1,130 @@
+"""Decides from the stored verifications whether an image may start to run. Pure, so it needs no registry.
+
+A rule applies to the images that a change adds to a service or plugin. What runs already may scale and fail over.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
+
+from swarm.specs.containers.task_parts import image_users
+from swarm.specs.images.trust import enforce, is_signed, repository_of, rule_for, signers_of
+from swarm.v1.plugins_pb2 import Plugin
+from swarm.v1.trust_pb2 import TrustRuleSpec, Verification
+from swarm.v1.types_pb2 import Service, ServiceRevision, ServiceSpec, TaskSpec
+
+from orchestrator.core.store import Change, Create, Snapshot, Update, kinds
+from orchestrator.core.store.states import is_live
+
+
+class ImageUse(NamedTuple):
+    image: str
+    digest: str = ""
+    in_swarm: bool = False
+    service_id: str = ""  # whose login opens the registry
+
+    @property
+    def is_verifiable(self) -> bool:
+        return bool(self.digest) and not self.in_swarm
+
+
+def has_rules(snapshot: Snapshot) -> bool:
+    return len(snapshot.table(kinds.TRUST_RULE)) > 0
+
+
+def default_registry(snapshot: Snapshot) -> str:
+    return snapshot.cluster.spec.default_registry if snapshot.cluster else ""
+
+
+def rule_of(snapshot: Snapshot, image: str) -> TrustRuleSpec | None:
+    return rule_for((rule.spec for rule in snapshot.table(kinds.TRUST_RULE)), image, default_registry(snapshot))
+
+
+def id_of(snapshot: Snapshot, use: ImageUse) -> str:
+    """The id of its `VerifiedImage`."""
+    return f"{repository_of(use.image, default_registry(snapshot))}@{use.digest}"
+
+
+def violations(snapshot: Snapshot, uses: Iterable[ImageUse]) -> Iterator[tuple[ImageUse, TrustRuleSpec, Verification]]:
+    """The images that are not known to satisfy their rule."""
+    if not has_rules(snapshot):
+        return
+    for use in dict.fromkeys(uses):
+        if (rule := rule_of(snapshot, use.image)) and not is_signed(known := _known(snapshot, use, rule)):
+            yield use, rule, known
+
+
+def _known(snapshot: Snapshot, use: ImageUse, rule: TrustRuleSpec) -> Verification:
+    if not use.is_verifiable:
+        return Verification(result=Verification.RESULT_OWN_IMAGE if use.in_swarm else Verification.RESULT_UNPINNED)
+    stored = snapshot.table(kinds.VERIFIED_IMAGE).get(id_of(snapshot, use))
+    if stored is None or (is_signed(stored.verification) and stored.verification.signer not in signers_of(rule)):
+        return Verification()
+    return stored.verification
+
+
+def check_trust(snapshot: Snapshot, changes: Iterable[Change]) -> None:
+    """Raises PermissionDenied if the changes would start an image against an enforced rule."""
+    for use, rule, known in violations(snapshot, added_by(snapshot, changes)):
+        enforce(rule, use.image, known)
+
+
+def uses_of(task: TaskSpec, service_id: str) -> list[ImageUse]:
+    return [ImageUse(each.image, each.image_digest, each.image_in_swarm, service_id) for each in image_users(task)]
+
+
+def added_to(service: Service | None, task: TaskSpec) -> list[ImageUse]:
+    """The images of `task` that are new to the service. A tag without a digest may mean another image at each update."""
+    service = service or Service()
+    if task == service.spec.task:
+        return []
+    present = uses_of(service.spec.task, service.id)
+    return [use for use in uses_of(task, service.id) if not use.digest or use not in present]
+
+
+def added_by_specs(snapshot: Snapshot, specs: Iterable[ServiceSpec]) -> list[ImageUse]:
+    """Like `added_to`, for the services with the names of these specs."""
+    stored = {each.spec.name: each for each in snapshot.services if not each.removing}
+    return [use for spec in specs for use in added_to(stored.get(spec.name), spec.task)]
+
+
+def added_by(snapshot: Snapshot, changes: Iterable[Change]) -> Iterator[ImageUse]:
+    for change in changes:
+        match change:
+            case Create(Service() as service) | Update(Service() as service):
+                yield from added_to(snapshot.services.get(service.id), service.spec.task)
+            case Create(ServiceRevision() as revision):  # a canary is not in its service's spec
+                yield from added_to(snapshot.services.get(revision.service_id), revision.spec.task)
+            case Create(Plugin() as plugin) | Update(Plugin() as plugin):
+                before = snapshot.get(kinds.PLUGIN, plugin.id) or Plugin()
+                if _of_plugin(plugin) != _of_plugin(before) or plugin.spec.enabled > before.spec.enabled:
+                    yield _of_plugin(plugin)
+
+
+def _of_plugin(plugin: Plugin) -> ImageUse:
+    return ImageUse(plugin.spec.image, plugin.spec.image_digest)
+
+
+def running(snapshot: Snapshot) -> Iterator[tuple[str, str, list[ImageUse]]]:
+    """Kind, name and images of everything that runs."""
+    for service in snapshot.services:
+        if not service.removing:
+            revisions = {task.revision_id for task in snapshot.tasks.of_service(service.id) if is_live(task)}
+            specs = (each.spec for each in snapshot.revisions.of_service(service.id) if each.id in revisions)
+            uses = [use for spec in (service.spec, *specs) for use in uses_of(spec.task, service.id)]
+            yield "service", service.spec.name, uses
+    for plugin in snapshot.table(kinds.PLUGIN):
+        if plugin.spec.enabled:
+            yield "plugin", plugin.spec.name, [_of_plugin(plugin)]
+
+
+def needed(snapshot: Snapshot) -> Iterator[ImageUse]:
+    """The images that run, and then those to which a rollback can return."""
+    for _, _, uses in running(snapshot):
+        yield from uses
+    for revision in snapshot.revisions:
+        yield from uses_of(revision.spec.task, revision.service_id)
+    for release in snapshot.releases:
+        for spec in release.contents.services:
+            yield from uses_of(spec.task, (snapshot.services.by_name(spec.name) or Service()).id)

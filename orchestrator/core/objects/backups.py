@@ -1,0 +1,95 @@
+"""Checks the plans of backups against the swarm's secrets, and takes requests for backups outside the schedule."""
+
+from __future__ import annotations
+
+from swarm.basics.errors import FailedPrecondition, InUse, InvalidArgument, PermissionDenied
+from swarm.identity.authorization import Action, ActionTarget, allowed
+from swarm.identity.peers import Peer
+from swarm.specs.storage.backups import WRONG_PASSWORD, check_plan, credentials
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.core.controllers.volumes.backup_sets import has_sets
+from orchestrator.core.controllers.volumes.backups import Subject, obstacle, repository, subjects
+from orchestrator.core.queries.standby import is_on_standby
+from orchestrator.core.scheduler.volumes.placement import is_lost
+from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds
+from orchestrator.core.store.tables import node_name
+
+
+def check_secret(snapshot: Snapshot, plan: types.BackupPlan) -> None:
+    """Raises NotFound or InvalidArgument unless the plan's secret has all that its target needs."""
+    if plan.target:
+        credentials(plan, repository(snapshot, plan).secret)
+
+
+def check_swarm_plan(snapshot: Snapshot, old: types.ClusterSpec, new: types.ClusterSpec, peer: Peer) -> None:
+    """Only a caller who may save snapshots may say where they go. Raises PermissionDenied, NotFound, InvalidArgument."""
+    if new.HasField("backups") and new.backups != old.backups:
+        if not allowed(peer, Action.EXPORT_CA_KEY, ActionTarget("cluster", old)):
+            raise PermissionDenied("backups: a snapshot holds the key of the swarm's CA; run this on a manager's host")
+        check_plan(new.backups)
+        check_secret(snapshot, new.backups)
+
+
+def check_secret_removal(snapshot: Snapshot, secret: types.Secret) -> None:
+    """Raises InUse if backups need the secret."""
+    for subject in subjects(snapshot):
+        if subject.spec.backups.secret == secret.spec.name:
+            raise InUse(
+                f'secret "{secret.spec.name}" is used by backups; end them first: {_update(subject)} --backup-to none'
+            )
+
+
+def check_secret_update(snapshot: Snapshot, old: types.FileSpec, new: types.FileSpec) -> None:
+    """Refuses content that would lock the swarm out of its backups. Raises InvalidArgument, FailedPrecondition."""
+    for subject in subjects(snapshot):
+        plan, status = subject.spec.backups, subject.backup
+        if plan.secret != old.name or new.data == old.data:
+            continue
+        after = credentials(plan, new.data).passwords
+        try:
+            before = credentials(plan, old.data).passwords
+        except InvalidArgument:
+            continue  # the new content repairs the secret
+        if set(before) - set(after) and status.HasField("contents_at") and WRONG_PASSWORD not in status.problem:
+            quotes = "Its quotes, spaces and comment must stay too. " if len(before) > 1 else ""
+            raise FailedPrecondition(
+                f'secret "{old.name}" keeps its content: another RESTIC_PASSWORD cannot open the backups in {plan.target}. '
+                f"{quotes}To change it, run `restic key add` on each repository, create another secret, and then: "
+                f"{_update(subject)} --backup-secret SECRET"
+            )
+
+
+def _update(subject: Subject) -> str:
+    return (
+        f"swarmctl volume update {subject.spec.name}" if isinstance(subject, types.Volume) else "swarmctl swarm update"
+    )
+
+
+def backed_up(snapshot: Snapshot, name: str) -> types.Volume:
+    """The volume of this name. Raises FailedPrecondition unless it has scheduled backups."""
+    volume = snapshot.table(kinds.VOLUME).by_name(name)
+    if volume is None or not volume.spec.backups.target:
+        raise FailedPrecondition(
+            f'volume "{name}" has no place for backups; name one: swarmctl volume '
+            f"{'create' if volume is None else 'update'} --backup-to TARGET --backup-secret SECRET {name}"
+        )
+    return volume
+
+
+def request_backup(snapshot: Snapshot, name: str) -> list[Change]:
+    """Makes a backup due. Raises FailedPrecondition."""
+    changed = copy_of(backed_up(snapshot, name))
+    if is_on_standby(snapshot.cluster) or is_lost(snapshot, changed) or changed.home.conflict:
+        raise FailedPrecondition(f'volume "{name}" cannot be backed up: {obstacle(snapshot, changed)}')
+    changed.backup.requested += 1
+    return [Update(changed)]
+
+
+def rewound(snapshot: Snapshot, name: str, rewind: types.Rewind) -> list[Change]:
+    """Records that the volume has gone back to a backup. Raises FailedPrecondition."""
+    changed = copy_of(backed_up(snapshot, name))
+    changed.rewind.CopyFrom(rewind)
+    if node := snapshot.nodes.get(changed.home.node_id):  # it has read the repository, so that has not stayed behind
+        changed.backup.node_id, changed.backup.node_name = node.id, node_name(node)
+    return [Update(changed)] if has_sets(snapshot) else []

@@ -1,0 +1,88 @@
+"""Checks whether services still use an object, or may need it for a rollback."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+from swarm.basics.errors import InUse
+from swarm.basics.names import STACK_LABEL, UNFINISHED_DEPLOY, some_of
+from swarm.rules.feature_levels import KEPT_FOR_ROLLBACKS, has_defaults
+from swarm.specs.scheduling.modes import is_job
+from swarm.v1 import types_pb2 as types
+from swarm.v1.stacks_pb2 import Release
+
+from orchestrator.core.services.failure_actions import rollback_target
+from orchestrator.core.services.revisions import replaces
+from orchestrator.core.services.verdicts import is_held_back
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import is_wanted
+from orchestrator.stacks.states import has_outcome, has_run
+
+MAX_NAMED = 5  # services that the error names
+Uses = Callable[[types.ServiceSpec], bool]
+
+
+def check_unused(snapshot: Snapshot, what: str, uses: Uses) -> None:
+    """Raises InUse if `uses` is true for the spec of any service or canary. `what` names the object, as in `network "back"`."""
+    services = sorted(
+        service.spec.name
+        for service in snapshot.services
+        if not service.removing and any(map(uses, snapshot.specs_of(service)))
+    )
+    if services:
+        named = some_of([f'"{service}"' for service in services], MAX_NAMED)
+        users, them = ("service", "that") if len(services) == 1 else ("services", "those")
+        raise InUse(f"{what} is used by {users} {named}; remove or update {them} first")
+
+
+def check_removable(snapshot: Snapshot, what: str, uses: Uses, stack: str = "") -> None:
+    """Like `check_unused`. With the defaults of level 9, also raises InUse if an unfinished update or release may return
+    to a spec that uses the object.
+
+    `stack` owns the object. Its releases can create it again, so they need not keep it, and may prune it at any time."""
+    check_unused(snapshot, what, uses)
+    if not has_defaults(snapshot.cluster, KEPT_FOR_ROLLBACKS):
+        return
+    is_pruned = any(release.pruning for release in snapshot.releases.named(stack))
+    for service in snapshot.services:
+        if service.removing or (is_pruned and service.spec.labels.get(STACK_LABEL) == stack):
+            continue
+        if _is_updating(snapshot, service) and (target := rollback_target(snapshot, service)) and uses(target.spec):
+            raise InUse(
+                f'{what} is used by service "{service.spec.name}", whose unfinished update may roll back to it; '
+                "repeat when an update of that service has completed"
+            )
+    for release in snapshot.releases:
+        is_open = not (has_outcome(release) or release.HasField("rehearsal"))
+        if is_open and release.stack != stack and any(map(uses, _specs_of(snapshot, release))):
+            raise InUse(
+                f'{what} is used by stack "{release.stack}", whose unfinished release {release.number} needs it or may '
+                "roll back to it; repeat when that release has finished"
+            )
+
+
+def closed_rollbacks(snapshot: Snapshot, what: str, uses: Uses) -> Iterator[str]:
+    """Warnings for an object that is removed, although the next rollback of a service would need it."""
+    previous = ((each.spec.name, snapshot.revisions.get(each.previous_revision_id)) for each in snapshot.services)
+    if names := sorted(name for name, revision in previous if revision and uses(revision.spec)):
+        yield f"without {what}, no rollback can return {some_of(names, MAX_NAMED)} to the previous version"
+
+
+def _is_updating(snapshot: Snapshot, service: types.Service) -> bool:
+    """Also before the controllers have begun the update. The interim spec of a handover is meant to free its networks."""
+    state = service.update_status.state
+    if is_job(service.spec) or UNFINISHED_DEPLOY in service.spec.task.placement.constraints:
+        return False
+    if state != types.UPDATE_STATE_UNSPECIFIED:
+        is_paused = state == types.UPDATE_STATE_PAUSED and is_held_back(snapshot, service)
+        return is_paused or state == types.UPDATE_STATE_UPDATING
+    ids = {task.revision_id for task in snapshot.tasks.of_service(service.id) if is_wanted(task)}
+    older = filter(None, map(snapshot.revisions.get, ids - {service.revision_id}))
+    return any(replaces(snapshot.revisions[service.revision_id], each) for each in older)
+
+
+def _specs_of(snapshot: Snapshot, release: Release) -> Iterator[types.ServiceSpec]:
+    """Its own, and those of the last release that served before it. They name objects, and may lack their ids."""
+    earlier = [each for each in snapshot.releases.of_stack(release.stack) if each.number < release.number]
+    for each in (release, *list(filter(has_run, earlier))[-1:]):
+        yield from each.contents.services

@@ -1,0 +1,91 @@
+"""Decides the changes for creating and removing a network."""
+
+from __future__ import annotations
+
+from swarm.basics.errors import AlreadyExists, FailedPrecondition, InUse, InvalidArgument
+from swarm.basics.ids import IdSource
+from swarm.basics.names import DEFAULT_NETWORK, STACK_LABEL
+from swarm.network.subnets import is_summary
+from swarm.v1 import types_pb2
+
+from orchestrator.core.allocator.hosts import networks_of, node_within
+from orchestrator.core.allocator.networks import is_encrypted
+from orchestrator.core.objects.encryption import check_encrypted_network
+from orchestrator.core.objects.in_use import check_removable
+from orchestrator.core.queries.task_networks import needs_ingress
+from orchestrator.core.store import Change, Create, Remove, Snapshot, kinds
+from orchestrator.core.store.tables import node_name
+from orchestrator.validation.networks import overlapping, parse_subnet
+
+
+def create_network(snapshot: Snapshot, spec: types_pb2.NetworkSpec, *, ids: IdSource) -> list[Change]:
+    """Expects a valid `spec`. Later, the allocator chooses the missing settings.
+
+    Raises AlreadyExists, FailedPrecondition (encryption), and InvalidArgument if the subnet would hide a host's network."""
+    if snapshot.networks.by_name(spec.name) is not None:
+        raise AlreadyExists(f'network "{spec.name}" exists already; choose another name')
+    ingress = snapshot.networks.ingress() if spec.ingress else None
+    if ingress is not None:
+        raise AlreadyExists(f'network "{ingress.spec.name}" is the ingress network already; there can be one only')
+    check_encrypted_network(snapshot, spec)
+    if spec.subnet:
+        subnet = parse_subnet("subnet", spec.subnet)
+        if (within := node_within(subnet, snapshot.nodes)) is not None:
+            node, address = within
+            raise InvalidArgument(
+                f'subnet: network "{spec.name}": {spec.subnet} has the address {address} of node '
+                f'"{node_name(node)}" in it, which could not be reached any more; choose another, or none to have one chosen'
+            )
+        for hidden, nodes in networks_of(() if spec.internal else snapshot.nodes).items():
+            if hidden.overlaps(subnet) and not is_summary(hidden):
+                raise InvalidArgument(
+                    f'subnet: network "{spec.name}": {spec.subnet} would hide {hidden}, a network of node '
+                    f'"{node_name(nodes[0])}"; choose another, or none to have one chosen'
+                )
+        other = overlapping(subnet, snapshot.networks)
+        if other is not None:
+            raise AlreadyExists(
+                f'network "{spec.name}": subnet {spec.subnet} overlaps with {other.subnet or other.spec.subnet} of network '
+                f'"{other.spec.name}"; choose another, or none to have one chosen'
+            )
+    return [Create(types_pb2.Network(id=ids(), spec=spec, encrypted=is_encrypted(snapshot.cluster, spec)))]
+
+
+def remove_network(snapshot: Snapshot, network: types_pb2.Network, *, force: bool = False) -> list[Change]:
+    """Raises FailedPrecondition if the network belongs to the swarm itself, and InUse if services or tasks use it.
+
+    `force` allows removing the ingress network, so that another one can replace it."""
+    name = network.spec.name
+    if name == DEFAULT_NETWORK or (network.spec.ingress and not force):
+        raise FailedPrecondition(f'network "{name}" belongs to the swarm itself and cannot be removed')
+    if network.spec.ingress:
+        for service in snapshot.services:
+            if not service.removing and needs_ingress(service):
+                carried = "routes" if service.spec.routes else "published ports"
+                raise FailedPrecondition(
+                    f'network "{name}" carries the {carried} of service "{service.spec.name}"; remove them first'
+                )
+    check_removable(
+        snapshot,
+        f'network "{name}"',
+        lambda spec: any(used.network in (network.id, name) for used in spec.task.networks),
+        network.spec.labels.get(STACK_LABEL, ""),
+    )
+    for task in snapshot.tasks.on_network(network.id):
+        node = snapshot.nodes.get(task.node_id)
+        if node is not None and node.status.state == types_pb2.NODE_STATE_DOWN:
+            raise InUse(
+                f'network "{name}": tasks of service "{task.service_name}" may still use it on node "{node_name(node)}", which '
+                "is down; repeat when the node is back, or remove the node first"
+            )
+        raise InUse(
+            f'network "{name}": tasks of service "{task.service_name}" are still leaving it; repeat in a moment'
+        )
+    for node in snapshot.nodes.with_attachments():
+        for allocation in node.attachments:
+            if allocation.attachment.network_id == network.id:
+                container = next(iter(allocation.request.names), allocation.request.container_id[:12])
+                raise InUse(
+                    f'network "{name}": container "{container}" on node "{node_name(node)}" uses it; remove it first'
+                )
+    return [Remove(kinds.NETWORK, network.id)]

@@ -1,0 +1,184 @@
+"""Decides the changes for creating, updating and removing the objects of all kinds that have no calls of their own.
+
+`PLAIN` lists these kinds and the additional checks for each.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from google.protobuf.any_pb2 import Any as Packed
+from swarm.basics.errors import Conflict, InUse, InvalidArgument
+from swarm.basics.ids import IdSource
+from swarm.basics.names import STACK_LABEL
+from swarm.basics.packing import unpacked
+from swarm.specs.https.console import ENABLE
+from swarm.specs.https.routes import route_secrets
+from swarm.specs.storage.volumes import check_volume_spec
+from swarm.specs.syntax.checks import check_labels, check_name
+from swarm.v1 import control_pb2
+from swarm.v1.types_pb2 import ServiceSpec
+
+from orchestrator.core.identity.users import specs as user_specs
+from orchestrator.core.identity.users.rights import users_of
+from orchestrator.core.objects import backups, logins, sources
+from orchestrator.core.objects import volumes as declarations
+from orchestrator.core.objects.in_use import Uses, check_removable, closed_rollbacks
+from orchestrator.core.queries.lookup import find
+from orchestrator.core.store import Change, Create, Kind, Remove, Snapshot, Update, copy_of, kinds
+from orchestrator.core.store.hidden import keep_hidden, values_at
+from orchestrator.validation import trust
+from orchestrator.validation.files import MAX_CONFIG_BYTES, MAX_OBJECT_NAME, MAX_SECRET_BYTES, check_file_spec
+from orchestrator.validation.sources import check_source_spec
+from orchestrator.validation.teams import check_team_name, check_team_spec
+
+
+def _accept(*_: Any) -> None:
+    """Checks nothing."""
+
+
+def _check_name(name: str) -> None:
+    check_name("name", name, dots=True, maximum=MAX_OBJECT_NAME)
+
+
+def _check_room_for_rule(snapshot: Snapshot, _spec: Any) -> None:
+    trust.check_room(len(snapshot.table(kinds.TRUST_RULE)))
+
+
+def _check_secret_removal(snapshot: Snapshot, secret: Any) -> None:
+    """Raises InUse if backups need the secret, or if a setting of the swarm names it."""
+    backups.check_secret_removal(snapshot, secret)
+    name = secret.spec.name
+    if snapshot.cluster is not None and name == snapshot.cluster.spec.console.certificate.name:
+        raise InUse(f'secret "{name}" is the certificate of the console; end that first: {ENABLE}')
+    if snapshot.cluster is not None and name == snapshot.cluster.spec.acme.dns_secret:
+        raise InUse(
+            f"""secret "{name}" is used for wildcards; end that first: swarmctl swarm update --acme-dns-secret ''"""
+        )
+    if snapshot.cluster is not None and name == snapshot.cluster.spec.proxy.address_secret:
+        advice = "end that first: swarmctl swarm update --proxy-address-secret ''"
+        raise InUse(f'secret "{name}" is used for the floating address; {advice}')
+
+
+@dataclass(frozen=True)
+class Checks:
+    """The checks for one kind, in addition to those of labels. Each raises a SwarmError."""
+
+    name: Callable[[str], None] = _check_name
+    spec: Callable[[Any], None] = _accept  # takes the spec of a request
+    creation: Callable[[Snapshot, Any], None] = _accept  # takes the spec of a new object
+    completion: Callable[[Snapshot, Any], None] = _accept  # takes a new object, and fills in fields outside its spec
+    update: Callable[[Snapshot, Any, Any], None] = _accept  # takes the stored spec and the new one
+    removal: Callable[[Snapshot, Any], None] = _accept  # takes the object to remove
+    dependents: Callable[[Snapshot, Any], Sequence[Any]] = lambda *_: ()  # the objects that are removed with it
+    filters: Mapping[str, Callable[[Any, str], bool]] = field(default_factory=dict)  # in addition to id, name and label
+
+
+PLAIN: dict[Kind[Any], Checks] = {
+    kinds.SECRET: Checks(
+        spec=check_file_spec(1, MAX_SECRET_BYTES),
+        update=backups.check_secret_update,
+        removal=_check_secret_removal,
+    ),
+    kinds.TRUST_RULE: Checks(trust.check_rule_name, spec=trust.check_rule, creation=_check_room_for_rule),
+    kinds.CONFIG: Checks(spec=check_file_spec(0, MAX_CONFIG_BYTES)),
+    kinds.VOLUME: Checks(
+        spec=check_volume_spec,
+        creation=declarations.check_new,
+        update=declarations.check_update,
+        removal=declarations.check_removal,
+    ),
+    kinds.SOURCE: Checks(
+        spec=check_source_spec, creation=sources.check_new, completion=sources.complete, update=sources.check_update
+    ),
+    kinds.TEAM: Checks(check_team_name, spec=check_team_spec, removal=user_specs.check_no_members),
+    kinds.LOGIN: Checks(logins.check_registry, spec=logins.check_login_spec, creation=logins.check_room),
+    kinds.USER: Checks(
+        user_specs.check_user_name,
+        spec=user_specs.check_user_spec,
+        creation=user_specs.check_teams_exist,
+        update=lambda snapshot, _, spec: user_specs.check_teams_exist(snapshot, spec),
+    ),
+    kinds.PROVIDER: Checks(
+        spec=user_specs.check_provider_spec,
+        creation=user_specs.check_teams_exist,
+        update=user_specs.check_provider_update,
+        dependents=users_of,
+    ),
+}
+
+
+def create_object(snapshot: Snapshot, kind: Kind[Any], spec: Packed, *, ids: IdSource) -> list[Change]:
+    """Raises InvalidArgument, AlreadyExists."""
+    created = kind.message(id=ids(), spec=spec_of(kind, spec))
+    if kind.versioned:
+        created.number = 1
+    _check_spec(kind, created.spec)
+    PLAIN[kind].creation(snapshot, created.spec)
+    PLAIN[kind].completion(snapshot, created)
+    return [Create(created)]
+
+
+def update_object(
+    snapshot: Snapshot, kind: Kind[Any], request: control_pb2.UpdateObjectRequest, *, ids: IdSource
+) -> list[Change]:
+    """Raises NotFound, Conflict (another version), InvalidArgument."""
+    stored = find(snapshot, kind, request.reference)
+    name = stored.spec.name
+    if snapshot.table(kind).is_outdated(stored):
+        raise Conflict(f'{kind.name} "{name}" has a newer version than {stored.id}; name it "{name}"')
+    if request.version != stored.meta.version:
+        raise Conflict(
+            f'{kind.name} "{name}" changed since it was read (it is at version {stored.meta.version}, not '
+            f"{request.version}); read it again and repeat"
+        )
+    changed = copy_of(stored)
+    changed.spec.CopyFrom(spec_of(kind, request.spec))
+    keep_hidden(changed, stored)
+    if changed.spec.name != name:
+        raise InvalidArgument(f'name: {kind.name} "{name}" cannot be renamed; create another')
+    _check_spec(kind, changed.spec)
+    PLAIN[kind].update(snapshot, stored.spec, changed.spec)
+    if values_at(changed, kind.versioned) != values_at(stored, kind.versioned):
+        changed.id, changed.number = ids(), stored.number + 1
+        changed.ClearField("meta")
+        return [Create(changed)]
+    return [Update(changed)] if changed != stored else []
+
+
+def removal_warnings(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> Iterator[str]:
+    if STACK_LABEL not in obj.spec.labels:  # the releases of a stack keep its own objects
+        yield from closed_rollbacks(snapshot, f'{kind.name} "{obj.spec.name}"', _users(snapshot, kind, obj))
+
+
+def _users(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> Uses:
+    keys = {(kind, version.id) for version in snapshot.table(kind).versions(obj.spec.name)}
+
+    def uses(spec: ServiceSpec) -> bool:
+        named = [*kinds.references(spec.task), *((kinds.SECRET, each) for each in route_secrets(spec.routes))]
+        return any((of, each.id) in keys if each.id else (of, each.name) == (kind, obj.spec.name) for of, each in named)
+
+    return uses
+
+
+def remove_object(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> list[Change]:
+    """Raises InUse, and what the kind's `removal` check raises."""
+    versions, uses = snapshot.table(kind).versions(obj.spec.name), _users(snapshot, kind, obj)
+    check_removable(snapshot, f'{kind.name} "{obj.spec.name}"', uses, obj.spec.labels.get(STACK_LABEL, ""))
+    PLAIN[kind].removal(snapshot, obj)
+    return [Remove(*kinds.key_of(each)) for each in (*versions, *PLAIN[kind].dependents(snapshot, obj))]
+
+
+def spec_of(kind: Kind[Any], spec: Packed) -> Any:
+    wanted = kind.message.DESCRIPTOR.fields_by_name["spec"].message_type
+    if not spec.Is(wanted):
+        raise InvalidArgument(f"spec: a {kind.name} needs a {wanted.name}, not {spec.TypeName() or 'nothing'}")
+    return unpacked(spec)
+
+
+def _check_spec(kind: Kind[Any], spec: Any) -> None:
+    PLAIN[kind].name(spec.name)
+    check_labels("labels", spec.labels)
+    PLAIN[kind].spec(spec)

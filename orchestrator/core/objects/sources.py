@@ -1,0 +1,56 @@
+"""The checks of sources that need the state of the swarm."""
+
+from __future__ import annotations
+
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, ResourceExhausted
+from swarm.v1.sources_pb2 import Source, SourceSpec
+
+from orchestrator.core.images.tags import followed
+from orchestrator.core.store import Snapshot, kinds
+from orchestrator.core.teams.builds import limited_memory
+from orchestrator.core.teams.sources import owner_id
+from orchestrator.validation.capacity import MAX_SOURCES
+
+
+def complete(snapshot: Snapshot, source: Source) -> None:
+    source.team_id = owner_id(snapshot, source.spec.name)
+
+
+def check_new(snapshot: Snapshot, spec: SourceSpec) -> None:
+    team_id = owner_id(snapshot, spec.name)
+    if sum(each.team_id == team_id for each in snapshot.table(kinds.SOURCE)) >= MAX_SOURCES:
+        raise ResourceExhausted(f"{MAX_SOURCES} stacks follow a repository already; `swarmctl source rm` ends one")
+    _check_for_team(snapshot, spec)
+    _check_images(snapshot, spec)
+
+
+def check_update(snapshot: Snapshot, stored: SourceSpec, spec: SourceSpec) -> None:
+    if stored.url not in ("", spec.url):
+        raise FailedPrecondition(
+            f'stack "{spec.name}" follows {stored.url}; end that first: swarmctl source rm {spec.name}'
+        )
+    if (spec.allowed, spec.build_memory_bytes) != (stored.allowed, stored.build_memory_bytes):
+        _check_for_team(snapshot, spec)
+    if spec.images.services != stored.images.services or not stored.HasField("images"):
+        _check_images(snapshot, spec)
+
+
+def _check_images(snapshot: Snapshot, spec: SourceSpec) -> None:
+    if not spec.HasField("images"):
+        return
+    names = {service.spec.name for services in followed(snapshot, spec).values() for service in services}
+    for name in spec.images.services:
+        if f"{spec.name}_{name}" not in names:
+            raise FailedPrecondition(f'stack "{spec.name}" has no service "{name}" with a tag of a registry')
+    if not names:
+        raise FailedPrecondition(f'stack "{spec.name}" has no service with a tag of a registry; deploy one first')
+
+
+def _check_for_team(snapshot: Snapshot, spec: SourceSpec) -> None:
+    if (team := snapshot.teams.owner_of(spec.name)) is None:
+        return
+    if spec.allowed:
+        raise InvalidArgument(
+            f'allowed: stack "{spec.name}" has the rights of its team; use `swarmctl team update --allow-add`'
+        )
+    limited_memory(snapshot, team.spec, spec.build_memory_bytes, "--build-memory")

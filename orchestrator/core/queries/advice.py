@@ -1,0 +1,40 @@
+"""What `swarm.text.advice` needs to know from the store."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from swarm.basics.names import STACK_LABEL, some_of
+from swarm.rules.reports import FREE_SPACE, SHORTEN
+from swarm.text.advice import Origin, node_word, quotation
+from swarm.v1.types_pb2 import NODE_ROLE_MANAGER, Node
+
+from orchestrator.core.store import Snapshot, kinds
+from orchestrator.core.store.tables import node_name
+
+
+def origin_of(snapshot: Snapshot, labels: Mapping[str, str]) -> Origin:
+    """For the object with these labels."""
+    stack = labels.get(STACK_LABEL, "")
+    source = snapshot.table(kinds.SOURCE).by_name(stack)
+    if source is None or not source.spec.url:
+        return Origin(stack)
+    return Origin(stack, is_followed=True, is_paused=source.spec.paused)
+
+
+def reference(snapshot: Snapshot, node: Node) -> str:
+    """How advice names the node: by its name if that means no other node, else by its id."""
+    name = node_name(node)
+    return node.id if name in snapshot.nodes else node_word(node, snapshot.nodes.named(name))
+
+
+def references(snapshot: Snapshot, node_ids: Iterable[str]) -> str:
+    """The nodes as a list, for a sentence of advice. Removed ones have only their ids."""
+    return some_of(sorted(reference(snapshot, snapshot.nodes.get(id_) or Node(id=id_)) for id_ in node_ids))
+
+
+def reported_advice(snapshot: Snapshot, node: Node, advice: str) -> str:
+    """Advice that a node has written. A worker's becomes a quotation, unless the managers know its very words."""
+    if node.role == NODE_ROLE_MANAGER or advice in ("", FREE_SPACE, SHORTEN):
+        return advice
+    return f"node {reference(snapshot, node)} advises: {quotation(advice)}"

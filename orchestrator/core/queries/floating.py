@@ -1,0 +1,40 @@
+"""Which nodes may hold the floating addresses, and what they need to know for their election. Pure."""
+
+from __future__ import annotations
+
+from ipaddress import IPv4Address, ip_network
+
+from swarm.rules.feature_levels import level_of_node
+from swarm.specs.https.proxies import is_proxy_node
+from swarm.v1.proxy_pb2 import Election
+from swarm.v1.types_pb2 import Node
+
+from orchestrator.core.queries.standby import is_on_standby
+from orchestrator.core.store import features, kinds
+from orchestrator.core.store.snapshot import Snapshot
+
+_LOOPBACK = IPv4Address("127.0.0.1")
+
+
+def exclusion_of(node: Node) -> str:
+    """Why a proxy node takes no part. Empty if it does. A node that is down stays a candidate: only its swarmd may be."""
+    if level_of_node(node.description) < features.FLOATING_ADDRESSES:
+        return "its swarmd is too old"
+    return "it is behind NAT" if node.behind_nat else ""
+
+
+def election_of(snapshot: Snapshot) -> Election | None:
+    """None without floating addresses. Also on standby, because the original swarm may still hold them."""
+    cluster = snapshot.cluster
+    if cluster is None or not cluster.spec.proxy.addresses or is_on_standby(cluster):
+        return None
+    proxy = cluster.spec.proxy
+    candidates = (node for node in snapshot.nodes if is_proxy_node(cluster, node) and not exclusion_of(node))
+    secret = snapshot.table(kinds.SECRET).by_name(proxy.address_secret)
+    return Election(
+        addresses=proxy.addresses,
+        candidates=sorted({node.description.address for node in candidates}),
+        command=proxy.address_command,
+        secret=secret.spec.data if secret else b"",
+        proxy_protocol=proxy.proxy_protocol and any(_LOOPBACK in ip_network(subnet) for subnet in proxy.trusted),
+    )

@@ -1,0 +1,123 @@
+"""Finds the object that a user refers to by its id, its name, or the beginning of its id.
+
+An exact id takes precedence over a name, and a name over the beginning of an id. If several objects match, the error lists
+them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from typing import Any
+
+from swarm.basics.clock import seconds_of
+from swarm.basics.errors import InvalidArgument, NotFound
+from swarm.basics.ids import SHORT_ID_LENGTH
+from swarm.basics.names import STACK_LABEL, some_of, task_name
+from swarm.v1 import types_pb2
+
+from orchestrator.core.store import Kind, Snapshot, kinds
+from orchestrator.core.store.objects import ObjectT
+from orchestrator.core.store.states import is_live
+from orchestrator.core.store.tables import Table
+
+MAX_LISTED = 5  # objects that the error about an ambiguous reference lists
+DETECTION = 300.0  # seconds; a host may have joined again before its old node counts as down
+# The command that lists a kind, if it is not `KIND ls`.
+_LISTED_BY = {"task": "service ps SERVICE", "login": "registry ls", "trust-rule": "trust ls"}
+_OF_STACKS = ("service", "secret", "config")
+
+
+def find(snapshot: Snapshot, kind: Kind[ObjectT], reference: str) -> ObjectT:
+    """The object of this kind that `reference` means. Raises NotFound, InvalidArgument (ambiguous)."""
+    table = snapshot.table(kind)
+    return _find(kind.name, reference, table, table.named(reference))
+
+
+def find_node(snapshot: Snapshot, reference: str, *, to_remove: bool = False) -> types_pb2.Node:
+    """A host that left and joined again has two nodes with its name, and the old one is down. The name means the other one,
+    or the old one if the node is `to_remove`.
+
+    A host chooses its name itself. So a node gets neither the name of one that went down after it joined, nor a short id."""
+    named = snapshot.nodes.named(reference)
+    if named and len(reference) >= SHORT_ID_LENGTH and snapshot.nodes.with_prefix(reference):
+        named = ()
+    down = [node for node in named if node.status.state == types_pb2.NODE_STATE_DOWN]
+    fitting = down if to_remove else [node for node in named if node not in down]
+    if len(fitting) == 1 and (to_remove or all(_has_followed(fitting[0], old) for old in down)):
+        named = tuple(fitting)
+    return _find("node", reference, snapshot.nodes, named)
+
+
+def _has_followed(new: types_pb2.Node, old: types_pb2.Node) -> bool:
+    return seconds_of(new.meta.created_at) + DETECTION >= seconds_of(old.status.since)
+
+
+def find_service(snapshot: Snapshot, reference: str) -> types_pb2.Service:
+    return find(snapshot, kinds.SERVICE, reference)
+
+
+def find_network(snapshot: Snapshot, reference: str) -> types_pb2.Network:
+    return find(snapshot, kinds.NETWORK, reference)
+
+
+def find_task(snapshot: Snapshot, reference: str) -> types_pb2.Task:
+    """Finds a task by id or name. `web.1` means the current task of this slot. Raises what `find` raises."""
+    return _find("task", reference, snapshot.tasks, _tasks_named(snapshot, reference))
+
+
+def find_service_or_task(snapshot: Snapshot, reference: str) -> types_pb2.Service | types_pb2.Task:
+    """A service takes precedence. Raises what `find` raises."""
+    with suppress(NotFound):
+        return find_service(snapshot, reference)
+    with suppress(NotFound):
+        return find_task(snapshot, reference)
+    advice = _full_name(snapshot.services, reference) or (
+        "`swarmctl service ls` lists the services, and `swarmctl ps --node NODE` the standalone containers"
+    )
+    raise NotFound(f'there is no service and no task "{reference}"; {advice}')
+
+
+def name_of_task(task: types_pb2.Task) -> str:
+    """`web.1`, or `web.NODE_ID` for a global service."""
+    return task_name(task.service_name, task.slot, task.node_id)
+
+
+def _tasks_named(snapshot: Snapshot, reference: str) -> Sequence[types_pb2.Task]:
+    service_name, dot, place = reference.rpartition(".")
+    service = snapshot.services.by_name(service_name) if dot else None
+    if service is None:
+        return ()
+    key = int(place) if place.isdecimal() else place
+    tasks = snapshot.tasks.in_slot(service.id, (service.runs[-1].number, key) if service.runs else key)
+    return (current_task(tasks),) if tasks else ()
+
+
+def _find(kind: str, reference: str, table: Table[ObjectT], named: Sequence[ObjectT]) -> ObjectT:
+    if not reference:
+        raise InvalidArgument(f"the name or id of a {kind} is needed")
+    exact = table.get(reference)
+    if exact is not None:
+        return exact
+    found = named or table.with_prefix(reference)
+    if len(found) == 1:
+        return found[0]
+    if not found:
+        listed_by = _LISTED_BY.get(kind, f"{kind} ls")
+        advice = (
+            _full_name(table if kind in _OF_STACKS else (), reference) or f"`swarmctl {listed_by}` lists what is there"
+        )
+        raise NotFound(f'{kind} "{reference}" was not found; {advice}')
+    ids = some_of(sorted(obj.id for obj in found), MAX_LISTED)
+    raise InvalidArgument(f'{kind} "{reference}" is ambiguous: it could be {ids}; give more of the id')
+
+
+def _full_name(objects: Iterable[Any], key: str) -> str:
+    """Advice for a user who typed the key from a Compose file. Empty if no stack has it."""
+    names = {obj.spec.name for obj in objects if obj.spec.name == f"{obj.spec.labels.get(STACK_LABEL, '')}_{key}"}
+    return f"did you mean {' or '.join(sorted(names)[:MAX_LISTED])}?" if names else ""
+
+
+def current_task(tasks: Sequence[types_pb2.Task]) -> types_pb2.Task:
+    """The task that represents a slot: its newest live task, else its newest. `tasks` are sorted, oldest first."""
+    return next((task for task in reversed(tasks) if is_live(task)), tasks[-1])

@@ -1,0 +1,43 @@
+"""Which volume plugins tasks need, and what the nodes report about them."""
+
+from __future__ import annotations
+
+from swarm.rules.feature_levels import PLUGINS, level_of_node
+from swarm.specs.storage.volumes import driver_name, plugin_of
+from swarm.v1.plugins_pb2 import Plugin, PluginOnNode
+from swarm.v1.types_pb2 import NODE_STATE_READY, Node, TaskSpec, VolumeDriver
+
+from orchestrator.core.store import kinds
+from orchestrator.core.store.snapshot import Snapshot
+from orchestrator.core.store.tables import node_name
+
+
+def plugins_of(snapshot: Snapshot, task: TaskSpec) -> list[str]:
+    """The drivers of the task's volumes, without `local`."""
+    declared = snapshot.table(kinds.VOLUME)
+    specs = ((declared.get(mount.declared.id) or mount.volume).spec for mount in task.container.mounts)
+    return sorted(set(map(plugin_of, specs)) - {""})
+
+
+def driver_on(node: Node, name: str) -> VolumeDriver:
+    """Empty if the node does not have it."""
+    return next((driver for driver in node.description.volume_drivers if driver.name == name), VolumeDriver())
+
+
+def on_nodes(snapshot: Snapshot, plugin: Plugin) -> list[PluginOnNode]:
+    """The state of a managed plugin on each ready node."""
+    ready = (node for node in snapshot.nodes if node.status.state == NODE_STATE_READY)
+    return [_on_node(node, plugin) for node in sorted(ready, key=node_name)]
+
+
+def _on_node(node: Node, plugin: Plugin) -> PluginOnNode:
+    state, driver = PluginOnNode(node=node_name(node)), driver_on(node, driver_name(plugin.spec.name))
+    if not plugin.spec.enabled:
+        state.pending = bool(driver.version)
+    elif level_of_node(node.description) < PLUGINS:
+        state.error = "needs a newer version of swarmd"
+    elif driver.version == plugin.meta.version and (driver.ready or driver.error):
+        state.running, state.error = driver.ready, driver.error
+    else:
+        state.pending = True
+    return state

@@ -1,0 +1,182 @@
+"""Finds pods: a service of a stack together with the sidecar services that it runs as one unit.
+
+The *main* service decides how many pods there are, where they run and when they are replaced. Its sidecars follow:
+
+* Each task of the main service lists the revisions of its sidecars (`Task.sidecars`). Its agent reports it as ready only
+  while these are, so endpoints, updates and verdicts need not know of pods.
+* Each task of a sidecar names the task that it belongs to (`Task.partner_id`), and has its slot and its node.
+
+Nothing stores which services form a pod, so a running stack becomes one when its swarm is upgraded. All other sidecars are
+*loose*: they have replicas and updates of their own, and join whichever partner they find.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import NamedTuple
+from weakref import WeakKeyDictionary
+
+from swarm.basics.names import STACK_LABEL
+from swarm.rules.feature_levels import PODS, level_of_node
+from swarm.specs.networking.networks import partner_of
+from swarm.specs.scheduling.modes import mode_name
+from swarm.specs.templates import in_service
+from swarm.v1.types_pb2 import NODE_STATE_DOWN, Service, ServiceRevision, Task
+
+from orchestrator.core.queries.update_status import is_paused
+from orchestrator.core.store import features
+from orchestrator.core.store.objects import copy_of
+from orchestrator.core.store.snapshot import Snapshot
+from orchestrator.core.store.states import is_wanted
+from orchestrator.core.store.tables import NodeTable, ServiceTable
+from orchestrator.core.store.task_table import slot_key
+
+
+class Pod(NamedTuple):
+    main: Service
+    sidecars: Sequence[Service]
+
+    @property
+    def services(self) -> Sequence[Service]:
+        return (self.main, *self.sidecars)
+
+
+class _Found(NamedTuple):
+    pods: Mapping[str, Pod]
+    undecided: Mapping[
+        str, tuple[Service, Service]
+    ]  # a sidecar and its partner for which `_follows` raised, by both ids
+
+
+# Each round asks for these, and the tables seldom change.
+_PODS: WeakKeyDictionary[ServiceTable, _Found] = WeakKeyDictionary()
+_UPGRADED: WeakKeyDictionary[NodeTable, bool] = WeakKeyDictionary()
+
+
+def possible_pods(snapshot: Snapshot) -> Mapping[str, Pod]:
+    """Like `pods_of`, as if all managers and nodes were new enough."""
+    return _found(snapshot.services).pods
+
+
+def pods_of(snapshot: Snapshot) -> Mapping[str, Pod]:
+    """By the ids of all their services. Empty while a manager or a node is too old to follow the rules."""
+    pods = possible_pods(snapshot)
+    return pods if pods and features.level_of(snapshot.cluster) >= PODS and _are_upgraded(snapshot.nodes) else {}
+
+
+def sidecars_of(snapshot: Snapshot, service_id: str) -> Sequence[Service]:
+    """Empty unless it is the main service of a pod."""
+    pod = pods_of(snapshot).get(service_id)
+    return pod.sidecars if pod is not None and pod.main.id == service_id else ()
+
+
+def main_of(snapshot: Snapshot, service_id: str) -> Service | None:
+    """None unless it is a sidecar in a pod."""
+    pod = pods_of(snapshot).get(service_id)
+    return pod.main if pod is not None and pod.main.id != service_id else None
+
+
+def check_pod(snapshot: Snapshot, service_id: str) -> None:
+    """Raises the exception that may have kept the service out of a pod.
+
+    The queries above raise nothing, because all services share them, and users must be able to update this one."""
+    if pair := _found(snapshot.services).undecided.get(service_id):
+        _follows(*pair)
+
+
+def _found(services: ServiceTable) -> _Found:
+    if (found := _PODS.get(services)) is None:
+        found = _PODS[services] = _find(services)
+    return found
+
+
+def _find(services: ServiceTable) -> _Found:
+    members: dict[str, list[Service]] = {}
+    undecided = {}
+    for sidecar in sorted(services.sidecars(), key=lambda each: each.spec.name):
+        if (main := services.by_name(partner_of(sidecar.spec.task))) is None:
+            continue
+        try:
+            if _follows(sidecar, main):
+                members.setdefault(main.id, []).append(sidecar)
+        except Exception:  # noqa: BLE001 – `check_pod` raises it again
+            undecided[sidecar.id] = undecided[main.id] = sidecar, main
+    pods = (Pod(services[main_id], sidecars) for main_id, sidecars in members.items())
+    return _Found({service.id: pod for pod in pods for service in pod.services}, undecided)
+
+
+def _follows(sidecar: Service, main: Service) -> bool:
+    """Whether the sidecar asks for exactly one task beside each task of a service of its stack."""
+    own, other = sidecar.spec, main.spec
+    if not own.labels.get(STACK_LABEL) or own.labels[STACK_LABEL] != other.labels.get(STACK_LABEL):
+        return False
+    if sidecar.stopped or sidecar.HasField("canary") or main.removing or partner_of(other.task):
+        return False
+    if mode_name(own) == mode_name(other) == "global":
+        return set(own.task.placement.constraints) == set(other.task.placement.constraints)
+    is_replicated = mode_name(own) == mode_name(other) == "replicated"
+    return is_replicated and own.mode.replicated.replicas == other.mode.replicated.replicas
+
+
+def _are_upgraded(nodes: NodeTable) -> bool:
+    if nodes not in _UPGRADED:
+        up = (node.description for node in nodes if node.status.state != NODE_STATE_DOWN)
+        _UPGRADED[nodes] = all(level_of_node(each) >= PODS for each in up if each.hostname)
+    return _UPGRADED[nodes]
+
+
+def is_held(sidecar: Service) -> bool:
+    """Whether new pods must not get the sidecar's current revision yet."""
+    return sidecar.waiting or is_paused(sidecar)
+
+
+def listed_sidecars(snapshot: Snapshot, task: Task) -> dict[str, ServiceRevision]:
+    """The revisions in `Task.sidecars`, by the ids of their services."""
+    return {revision.service_id: revision for revision in filter(None, map(snapshot.revisions.get, task.sidecars))}
+
+
+def next_sidecars(snapshot: Snapshot, service_id: str, old: Task | None, *, is_update: bool) -> list[str]:
+    """`Task.sidecars` of the task that follows `old`. Only an update takes new revisions, as for the main container."""
+    listed = {} if old is None else listed_sidecars(snapshot, old)
+    revision_ids = []
+    for sidecar in sidecars_of(snapshot, service_id):
+        if sidecar.id in listed and (is_held(sidecar) or not is_update):
+            revision_ids.append(listed[sidecar.id].id)
+        elif not sidecar.waiting:
+            revision_ids.append(sidecar.revision_id)
+    return revision_ids
+
+
+def sidecar_task(snapshot: Snapshot, service_id: str, partner: Task) -> Task | None:
+    """The wanted task of a sidecar service that belongs to `partner`. It may have exited."""
+    tasks = reversed(snapshot.tasks.in_slot(service_id, slot_key(partner)))
+    return next((task for task in tasks if task.partner_id == partner.id and is_wanted(task)), None)
+
+
+def whole_pod(revision: ServiceRevision, sidecars: Iterable[ServiceRevision]) -> ServiceRevision:
+    """For placement: the revision as if it also had the mounts, constraints, platforms and reservations of these sidecars."""
+    if not (specs := [each.spec for each in sidecars]):
+        return revision
+    whole = copy_of(revision)
+    task = whole.spec.task
+    for spec in specs:
+        task.reservations.nano_cpus += spec.task.reservations.nano_cpus
+        task.reservations.memory_bytes += spec.task.reservations.memory_bytes
+        task.reservations.generic.extend(spec.task.reservations.generic)
+        task.reservations.shared.extend(spec.task.reservations.shared)
+        own, other = task.placement, spec.task.placement
+        own.constraints.extend([each for each in other.constraints if each not in own.constraints])
+        if common := [each for each in other.platforms if each in own.platforms or not own.platforms]:
+            del own.platforms[:]
+            own.platforms.extend(common)
+        for mount in spec.task.container.mounts:
+            added = task.container.mounts.add()
+            added.CopyFrom(mount)
+            added.source = in_service(mount.source, spec.name)
+    return whole
+
+
+def pod_of_task(snapshot: Snapshot, task: Task) -> ServiceRevision | None:
+    """`whole_pod` with the revisions that the task has."""
+    revision = snapshot.revisions.get(task.revision_id)
+    return revision and whole_pod(revision, listed_sidecars(snapshot, task).values())

@@ -1,0 +1,133 @@
+"""Finds the members of a quorum, and says which are healthy.
+
+The label `swarm.quorum` declares that tasks replicate each other. The *members* are the slots of all services with the same
+name in that label. A slot stays a member while it has no running task, because the other members still count it.
+
+A service without the label may replicate too, if it has a volume for each slot. Its slots are then each other's *peers*, like
+members: they stay apart, and a drain moves them in turn. But nothing counts their majority.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import count, filterfalse, islice
+from typing import NamedTuple
+
+from swarm.basics.names import task_name
+from swarm.specs.scheduling.declarations import Quorum, quorum_of
+from swarm.specs.scheduling.modes import current_replicas, is_job, mode_name
+from swarm.specs.storage.volumes import volume_mounts
+from swarm.specs.templates import is_for_slot
+from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, NODE_STATE_DOWN, TASK_STATE_ASSIGNED, Service, Task
+
+from orchestrator.core.queries.pods import main_of
+from orchestrator.core.store.snapshot import Snapshot
+from orchestrator.core.store.states import has_run, is_live, is_serving, is_wanted
+from orchestrator.core.store.task_table import SlotKey, slot_key
+
+MemberId = tuple[str, SlotKey]  # the id of the service, and the slot
+
+
+class Member(NamedTuple):
+    service: Service
+    key: SlotKey
+    tasks: tuple[Task, ...] = ()  # all of the slot, oldest first
+    serving: Task | None = None  # its healthy task on a node that is up
+
+    @property
+    def id(self) -> MemberId:
+        return self.service.id, self.key
+
+    @property
+    def is_healthy(self) -> bool:
+        return self.serving is not None
+
+    @property
+    def slot(self) -> int:
+        """0 in a global service."""
+        return self.key if isinstance(self.key, int) else 0
+
+    @property
+    def name(self) -> str:
+        return task_name(self.service.spec.name, self.slot, str(self.key))
+
+    @property
+    def node_id(self) -> str:
+        """Where it runs, or ran last. Empty if it never had a node."""
+        placed = (task for task in self.tasks if is_live(task) and task.status.state >= TASK_STATE_ASSIGNED)
+        task = self.serving or next(placed, None) or next(filter(has_run, reversed(self.tasks)), None)
+        return "" if task is None else task.node_id
+
+
+def majority_of(members: int) -> int:
+    return members // 2 + 1
+
+
+def has_majority(members: Sequence[Member]) -> bool:
+    return sum(each.is_healthy for each in members) >= majority_of(len(members))
+
+
+def keeps_majority(members: int, healthy: int) -> bool:
+    """Whether planned work may leave so few members healthy. A quorum of one or two could never change otherwise."""
+    return healthy >= min(majority_of(members), members - 1)
+
+
+def member_id(task: Task) -> MemberId:
+    return task.service_id, slot_key(task)
+
+
+def is_member(snapshot: Snapshot, service: Service) -> bool:
+    """Whether the service's tasks are members of a quorum."""
+    return quorum_of(service.spec) is not None and _has_members(snapshot, service)
+
+
+def peers_of(snapshot: Snapshot, service: Service) -> list[Service]:
+    """The services whose slots may replicate those of this one, including itself. Empty for most services."""
+    if quorum := quorum_of(service.spec):
+        return services_of(snapshot, quorum) if _has_members(snapshot, service) else []
+    has_own_data = any(is_for_slot(mount.source) for mount in volume_mounts(service.spec.task))
+    return [service] if has_own_data and _has_members(snapshot, service) else []
+
+
+def _has_members(snapshot: Snapshot, service: Service) -> bool:
+    return not service.removing and not is_job(service.spec) and main_of(snapshot, service.id) is None
+
+
+def all_quorums(snapshot: Snapshot) -> list[Quorum]:
+    return sorted({quorum for service in snapshot.services if (quorum := quorum_of(service.spec))})
+
+
+def services_of(snapshot: Snapshot, quorum: Quorum) -> list[Service]:
+    """The services that have members, by name. Jobs and the sidecars of pods have none."""
+    found = (each for each in snapshot.services.in_quorum(quorum) if _has_members(snapshot, each))
+    return sorted(found, key=lambda each: each.spec.name)
+
+
+def members_of(snapshot: Snapshot, quorum: Quorum) -> list[Member]:
+    """The members, by service and slot. Those of a stopped service count, and are not healthy."""
+    return [member for service in services_of(snapshot, quorum) for member in members_in(snapshot, service)]
+
+
+def members_in(snapshot: Snapshot, service: Service) -> Iterator[Member]:
+    """The slots of one service as members."""
+    slots = dict(snapshot.tasks.slots(service.id))
+    keys = [key for key, tasks in slots.items() if _is_kept(snapshot, service, tasks)]
+    if mode_name(service.spec) == "replicated":
+        missing = filterfalse(set(keys).__contains__, count(1))
+        keys += list(islice(missing, max(0, current_replicas(service) - len(keys))))
+    for key in keys:
+        tasks = tuple(task for task in slots.get(key, ()) if not task.canary)
+        yield Member(service, key, tasks, next((task for task in tasks if _serves(snapshot, task)), None))
+
+
+def _is_kept(snapshot: Snapshot, service: Service, tasks: Sequence[Task]) -> bool:
+    """Whether the service still has the slot. A global service keeps that of a drained node."""
+    if any(is_wanted(task) and not task.canary for task in tasks):
+        return True
+    node = None if tasks[0].slot else snapshot.nodes.get(tasks[0].node_id)
+    return node is not None and (service.stopped or node.spec.availability == AVAILABILITY_DRAIN)
+
+
+def _serves(snapshot: Snapshot, task: Task) -> bool:
+    node = snapshot.nodes.get(task.node_id)
+    return is_serving(task) and node is not None and node.status.state != NODE_STATE_DOWN

@@ -1,0 +1,19 @@
+"""Finds the rehearsals that hold the requests of a stack until they are released."""
+
+from __future__ import annotations
+
+from swarm.rules.feature_levels import REQUESTS
+from swarm.v1.stacks_pb2 import Release
+
+from orchestrator.core.store import Snapshot, features
+from orchestrator.stacks.states import has_outcome, is_waiting
+
+
+def keeps_requests(snapshot: Snapshot) -> bool:
+    return features.level_of(snapshot.cluster) >= REQUESTS
+
+
+def open_rehearsals(snapshot: Snapshot, stack: str) -> list[Release]:
+    """Those that may still become a release."""
+    rehearsals = snapshot.releases.rehearsals_of(stack)
+    return [each for each in rehearsals if is_waiting(each) or not (has_outcome(each) or each.rehearsal.spec.only)]

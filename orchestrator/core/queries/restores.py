@@ -1,0 +1,60 @@
+"""Says whether the restore of a stack runs, what it waits for, whether it has failed halfway, and whose backups are read."""
+
+from __future__ import annotations
+
+from swarm.basics.names import some_of, task_name
+from swarm.v1.stacks_pb2 import Stack, StackRestore
+from swarm.v1.types_pb2 import NODE_STATE_DOWN, Service, Task
+
+from orchestrator.core.store import kinds
+from orchestrator.core.store.snapshot import Snapshot
+from orchestrator.core.store.states import is_confirmed_stopped, is_live
+
+
+def is_running(restore: StackRestore) -> bool:
+    return bool(restore.id) and restore.stage != StackRestore.STAGE_DONE and not restore.error
+
+
+def is_half_restored(snapshot: Snapshot, stack: Stack) -> bool:
+    """After a failure, a user who starts all its services accepts the volumes as they are."""
+    if stack.restore.stage not in (StackRestore.STAGE_REPLACING, StackRestore.STAGE_STARTING):
+        return False
+    return not stack.restore.error or bool(stopped_for(snapshot, stack))
+
+
+def stopped_for(snapshot: Snapshot, stack: Stack) -> list[Service]:
+    """The services that the stack's restore has stopped."""
+    return [each for each in snapshot.services if each.restore_stop.stack == stack.spec.name]
+
+
+def is_stopping(snapshot: Snapshot, task: Task) -> bool:
+    """Whether a restore waits for this task of a stopped service. One on a lost node only has to be marked for shutdown."""
+    node = snapshot.nodes.get(task.node_id)
+    is_up = node is not None and node.status.state != NODE_STATE_DOWN
+    return is_live(task) or (is_up and not is_confirmed_stopped(task))
+
+
+def awaited_by(snapshot: Snapshot, stack: Stack) -> str:
+    """Completes "it waits until", for a restore that has stopped the services."""
+    restore = stack.restore
+    if restore.stage == StackRestore.STAGE_STARTING:
+        return (
+            f"the services have the settings of release {restore.release}" if restore.release else "the services start"
+        )
+    tasks = (task for each in stopped_for(snapshot, stack) for task in snapshot.tasks.of_service(each.id))
+    if names := sorted({task_name(it.service_name, it.slot, it.node_id) for it in tasks if is_stopping(snapshot, it)}):
+        return f"{some_of(names)} {'has' if len(names) == 1 else 'have'} stopped"
+    left = [each.name for each in restore.volumes if each.backup_id and not each.is_replaced]
+    return f"the swarm has replaced the files of {some_of(left)}" if left else "its volumes have a node"
+
+
+def are_backups_read(snapshot: Snapshot, volume: str) -> bool:
+    """Whether the restore of a stack, or a clone from backups, still needs a backup of this volume. Proofs use such clones."""
+    for stack in snapshot.table(kinds.STACK):
+        restore, clone = stack.restore, stack.copy
+        if is_running(restore) and any(each.name == volume for each in restore.volumes):
+            return True
+        unfilled = (each.source for each in clone.volumes if not each.is_filled)
+        if clone.from_backups and not clone.error and volume in unfilled:
+            return True
+    return False

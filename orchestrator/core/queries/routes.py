@@ -1,0 +1,36 @@
+"""All that proxies serve: the routes of services, and that of the console."""
+
+from __future__ import annotations
+
+from swarm.basics.names import some_of
+from swarm.specs.https.console import CONSOLE_ID, console_spec
+from swarm.specs.https.routes import route_name, route_secrets
+from swarm.v1.types_pb2 import Service, ServiceSpec
+
+from orchestrator.core.store import kinds
+from orchestrator.core.store.snapshot import Snapshot
+
+
+def console_service(snapshot: Snapshot) -> Service | None:
+    """The console as a service that has only a route, with the newest version of its secret. None while it is off."""
+    if snapshot.cluster is None or not snapshot.cluster.spec.console.domain:
+        return None
+    service = Service(id=CONSOLE_ID, spec=console_spec(snapshot.cluster.spec))
+    for named in route_secrets(service.spec.routes):
+        newest = snapshot.table(kinds.SECRET).by_name(named.name)
+        named.id = newest.id if newest else ""
+    return service
+
+
+def all_routed(snapshot: Snapshot) -> tuple[Service, ...]:
+    """The services that have routes, and the console."""
+    console = console_service(snapshot)
+    return (*snapshot.services.routed(), console) if console else snapshot.services.routed()
+
+
+def closed_logins(snapshot: Snapshot, spec: ServiceSpec) -> str:
+    """Says which routes are closed because the console is off. Empty if none is."""
+    names = [route_name(route) for route in spec.routes if route.login]
+    if not names or console_service(snapshot):
+        return ""
+    return f"is closed at {some_of(names)}: login needs the console, which is off"

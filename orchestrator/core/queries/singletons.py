@@ -1,0 +1,85 @@
+"""Says which task of a singleton's slot may run (`swarm.specs.scheduling.leases` has the rules).
+
+A task gets its lease only after all older tasks of its slot have certainly stopped. So two tasks never overlap, whatever the
+controllers decide. They only have to stop the older task. The runs of a job share their slots. The tasks of a removed service
+come before all tasks of a new service with the same name.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarm.rules.feature_levels import DECLARATIONS
+from swarm.specs.scheduling.declarations import is_singleton
+from swarm.v1.types_pb2 import (
+    NODE_STATE_DOWN,
+    TASK_LEASE_RENEWED,
+    TASK_LEASE_REVOKED,
+    TASK_LEASE_UNSPECIFIED,
+    TASK_STATE_RUNNING,
+    ServiceSpec,
+    Task,
+    TaskLease,
+)
+
+from orchestrator.core.store import Snapshot, features
+from orchestrator.core.store.states import is_confirmed_stopped, is_ended
+from orchestrator.core.store.task_table import slot_key
+
+
+def first_lease(snapshot: Snapshot, spec: ServiceSpec) -> TaskLease.ValueType:
+    """`Task.lease` of a service's new tasks."""
+    is_leased = is_singleton(spec) and features.level_of(snapshot.cluster) >= DECLARATIONS
+    return TASK_LEASE_RENEWED if is_leased else TASK_LEASE_UNSPECIFIED
+
+
+def may_hold_lease(task: Task) -> bool:
+    """Whether the task is a singleton's, and may run now or later."""
+    return task.lease in (TASK_LEASE_RENEWED, TASK_LEASE_REVOKED) and not is_confirmed_stopped(task)
+
+
+def gets_lease(snapshot: Snapshot, task: Task) -> bool:
+    """Whether the managers grant the task a lease now. A running task has awaited its predecessors already."""
+    if task.lease != TASK_LEASE_RENEWED or is_ended(task):
+        return False
+    return task.status.state == TASK_STATE_RUNNING or awaited_predecessor(snapshot, task) is None
+
+
+def awaited_predecessor(snapshot: Snapshot, task: Task) -> Task | None:
+    """The oldest task that keeps this one from getting its lease."""
+    return min((other for other in rivals(snapshot, task) if _age(other) < _age(task)), key=_age, default=None)
+
+
+def rivals(snapshot: Snapshot, task: Task) -> Iterator[Task]:
+    """The tasks that must not run together with this one, and may run now or later."""
+    for other in (*_of_slot(snapshot, task), *_of_removed_services(snapshot, task)):
+        if other.id != task.id and (may_hold_lease(other) if other.lease else _runs_without_lease(snapshot, other)):
+            yield other
+
+
+def _of_slot(snapshot: Snapshot, task: Task) -> Iterator[Task]:
+    if task.run:
+        tasks = snapshot.tasks.of_service(task.service_id)
+        return (other for other in tasks if (other.slot or other.node_id) == (task.slot or task.node_id))
+    return iter(snapshot.tasks.in_slot(task.service_id, slot_key(task)))
+
+
+def _of_removed_services(snapshot: Snapshot, task: Task) -> Iterator[Task]:
+    """The tasks of earlier services with the same name. It looks at all services, so only waiting tasks should ask."""
+    for service_id in snapshot.tasks.service_ids():
+        service = snapshot.services.get(service_id)
+        if service_id != task.service_id and (service is None or service.removing):
+            yield from (
+                each for each in snapshot.tasks.of_service(service_id) if each.service_name == task.service_name
+            )
+
+
+def _runs_without_lease(snapshot: Snapshot, task: Task) -> bool:
+    """For a task from before the label. Nothing can stop it on a lost node, so it does not count there."""
+    node = snapshot.nodes.get(task.node_id)
+    is_lost = bool(task.node_id) and (node is None or node.status.state == NODE_STATE_DOWN)
+    return not (is_lost or is_confirmed_stopped(task))
+
+
+def _age(task: Task) -> tuple[int, str]:
+    return task.meta.created_index, task.id

@@ -1,0 +1,31 @@
+"""Says whether a restored swarm is on standby. Pure.
+
+A snapshot has all that the original needs to act outside itself: backup targets, the webhook, the ACME account, file servers,
+and a CA that its nodes trust. A swarm that was restored on a new host cannot know whether the original still runs. So it
+changes nothing through these until the operator runs `swarm resume`. Its services do run.
+
+The mark is a label, because a snapshot may have any feature level.
+"""
+
+from __future__ import annotations
+
+from swarm.rules.feature_levels import RESTORED_LABEL
+from swarm.text.advice import swarmctl
+from swarm.v1.types_pb2 import NODE_STATE_READY, Cluster, Node
+
+from orchestrator.core.store.snapshot import Snapshot
+
+RESUME = "if the original is gone for good: " + swarmctl("swarm resume")
+ON_STANDBY = f"this restored swarm is on standby; {RESUME}"
+
+
+def is_on_standby(cluster: Cluster | None) -> bool:
+    return cluster is not None and RESTORED_LABEL in cluster.spec.labels
+
+
+def may_serve_original(snapshot: Snapshot, node: Node) -> bool:
+    """Whether the managers must not call the node, because it has no session with the restored swarm."""
+    cluster = snapshot.cluster
+    if cluster is None or not is_on_standby(cluster):
+        return False
+    return node.status.state != NODE_STATE_READY or node.status.epoch != cluster.restored_epoch

@@ -1,0 +1,37 @@
+"""What the tasks of a service get from the team that owns it. Specs do not show this, so a change of the team is no drift."""
+
+from __future__ import annotations
+
+from swarm.specs.teams.limits import task_limits
+from swarm.v1.types_pb2 import ServiceSpec, Task, TaskLimits
+
+from orchestrator.core.queries.clones import clone_egress, clone_owning
+from orchestrator.core.store.snapshot import Snapshot
+from orchestrator.validation.rehearsals import ANYWHERE
+
+
+def constraints_of(snapshot: Snapshot, spec: ServiceSpec) -> list[str]:
+    """Those of the service, and those of its team."""
+    team = snapshot.teams.owner_of(spec.name)
+    return [*spec.task.placement.constraints, *(team.spec.constraints if team else ())]
+
+
+def limits_for(snapshot: Snapshot, service_name: str) -> TaskLimits:
+    """Those of its team, and those of a clone."""
+    limits = team_limits_for(snapshot, service_name)
+    if stack := clone_owning(snapshot, service_name):
+        limits.copies_host_paths = True
+        if ANYWHERE not in stack.copy.egress:
+            limits.egress.CopyFrom(clone_egress(stack.copy, limits.egress))
+    return limits
+
+
+def team_limits_for(snapshot: Snapshot, name: str) -> TaskLimits:
+    team = snapshot.teams.owner_of(name)
+    return task_limits(snapshot.cluster, team.spec) if team else TaskLimits()
+
+
+def set_limits(task: Task, limits: TaskLimits) -> None:
+    task.ClearField("team_limits")
+    if limits.ByteSize():
+        task.team_limits.CopyFrom(limits)

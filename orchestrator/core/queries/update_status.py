@@ -1,0 +1,107 @@
+"""Writes and reads the status of a service's update.
+
+    from              to                  written by
+    any               none                a new revision (`services.changes`)
+    none, completed   UPDATING            the controllers, if a task has an old spec
+    UPDATING          COMPLETED           the controllers
+    UPDATING          PAUSED              the controllers, after a failure
+    UPDATING          ROLLBACK_STARTED    the controllers, after a failure
+    UPDATING          UPDATING            the controllers, after a failure, to try only the later of several changes
+    any               ROLLBACK_STARTED    a user, or the rollback of its stack
+    ROLLBACK_STARTED  ROLLBACK_COMPLETED  the controllers
+    ROLLBACK_STARTED  ROLLBACK_PAUSED     the controllers, after a failure
+
+Decisions read the state and the cause. The message is for users.
+"""
+
+from __future__ import annotations
+
+from swarm.basics.clock import timestamp
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.core.store import features
+from orchestrator.core.store.snapshot import Snapshot
+
+IN_PROGRESS = (types.UPDATE_STATE_UPDATING, types.UPDATE_STATE_ROLLBACK_STARTED)
+# Before feature level 7, these endings of the message are the only record of the cause.
+_ON_REQUEST, OF_ITS_STACK = " on request", " of its stack"
+_WORDS = {
+    types.UPDATE_STATE_UPDATING: "update in progress",
+    types.UPDATE_STATE_PAUSED: "update paused",
+    types.UPDATE_STATE_COMPLETED: "update completed",
+    types.UPDATE_STATE_ROLLBACK_STARTED: "rolling back",
+    types.UPDATE_STATE_ROLLBACK_PAUSED: "rollback paused",
+    types.UPDATE_STATE_ROLLBACK_COMPLETED: "rolled back",
+}
+
+
+def set_status(
+    snapshot: Snapshot,
+    service: types.Service,
+    state: types.UpdateState.ValueType,
+    now: float,
+    *,
+    cause: types.UpdateCause.ValueType = types.UPDATE_CAUSE_UNSPECIFIED,
+    reason: str = "",
+) -> None:
+    """Changes `service`, which must be a copy."""
+    status = service.update_status
+    if state in IN_PROGRESS:
+        status.started_at.CopyFrom(timestamp(now))
+        status.ClearField("completed_at")
+    else:
+        status.completed_at.CopyFrom(timestamp(now))
+    ending = f": {reason}" if reason else _ON_REQUEST if cause == types.UPDATE_CAUSE_REQUEST else ""
+    status.state, status.message = state, _WORDS[state] + ending
+    if features.level_of(snapshot.cluster) >= features.UPDATE_CAUSES:
+        status.cause, status.reason = cause, reason
+
+
+def end_rollback(snapshot: Snapshot, service: types.Service, now: float) -> None:
+    """Like `set_status`. The status still says why the update failed."""
+    state = types.UPDATE_STATE_ROLLBACK_COMPLETED
+    set_status(snapshot, service, state, now, cause=cause_of(service), reason=reason_of(service))
+
+
+def complete(snapshot: Snapshot, service: types.Service, now: float) -> None:
+    """Like `set_status`, for the update or rollback that is in progress."""
+    if service.update_status.state == types.UPDATE_STATE_ROLLBACK_STARTED:
+        end_rollback(snapshot, service, now)
+    else:
+        set_status(snapshot, service, types.UPDATE_STATE_COMPLETED, now)
+
+
+def cause_of(service: types.Service) -> types.UpdateCause.ValueType:
+    """Also understands a status from before feature level 7."""
+    status = service.update_status
+    if status.cause or not is_rollback(service):
+        return status.cause or (types.UPDATE_CAUSE_FAILURE if is_paused(service) else types.UPDATE_CAUSE_UNSPECIFIED)
+    if service.previous_revision_id or status.message.partition(":")[0].endswith(_ON_REQUEST):
+        return types.UPDATE_CAUSE_REQUEST
+    return types.UPDATE_CAUSE_STACK if status.message.endswith(OF_ITS_STACK) else types.UPDATE_CAUSE_FAILURE
+
+
+def reason_of(service: types.Service) -> str:
+    """What failed. Empty if nothing did."""
+    status = service.update_status
+    return status.reason if status.cause else status.message.partition(": ")[2]
+
+
+def is_paused(service: types.Service) -> bool:
+    """Whether the service's update or rollback is paused."""
+    return service.update_status.state in (types.UPDATE_STATE_PAUSED, types.UPDATE_STATE_ROLLBACK_PAUSED)
+
+
+def is_rollback(service: types.Service) -> bool:
+    """Whether the last change is a rollback, finished or not."""
+    return service.update_status.state >= types.UPDATE_STATE_ROLLBACK_STARTED
+
+
+def is_automatic_rollback(service: types.Service) -> bool:
+    """Whether a failed update is being rolled back automatically, or was."""
+    return is_rollback(service) and cause_of(service) != types.UPDATE_CAUSE_REQUEST
+
+
+def was_rolled_back(service: types.Service) -> bool:
+    """Whether a failed update was rolled back automatically."""
+    return service.update_status.state == types.UPDATE_STATE_ROLLBACK_COMPLETED and is_automatic_rollback(service)

@@ -1,0 +1,20 @@
+"""The replicated log: `pysyncobj` with our own journal, transport, snapshots and a corrected core.
+
+Begin with `core`, which has the order of one tick. The manager's process runs the log through `RaftNode` of `node`.
+It imports only `orchestrator.core.consensus` and `swarm`. docs/internals/raft.md describes its guarantees.
+"""
+
+from __future__ import annotations
+
+import socket
+
+_ntop = socket.inet_ntop
+import pysyncobj.syncobj  # noqa: F401
+
+socket.inet_ntop = _ntop  # undo the library's replacement, which works on Windows only
+
+# ruff: noqa: E402 – only now: they import the library as well
+from orchestrator.core.raft.config import RaftConfig, Timings
+from orchestrator.core.raft.node import RaftNode
+
+__all__ = ["RaftConfig", "RaftNode", "Timings"]

@@ -1,0 +1,205 @@
+"""Lets managers join and leave the log.
+
+A new manager proves its identity with its certificate (role manager) and sends its address. It may ask any member:
+followers respond with the leader's address. The leader adds the manager as a learner, brings it up to date, promotes it to a
+voter, and then responds. A manager may repeat the request safely: the leader then only updates its address. If it has started
+a new log, the leader first removes the member with the old one.
+
+Whoever gets the request also tries the address in it, so that managers find each other without a leader.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from typing import Any, Protocol
+
+import grpc
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, SwarmError, Unavailable, from_rpc
+from swarm.concurrency.cancellation import raise_if_cancelled
+from swarm.concurrency.retry import Backoff, retry
+from swarm.identity.peers import Role, TlsMaterial, peer_from_auth_context
+from swarm.rpc.channels import open_channel
+from swarm.v1 import raft_pb2 as pb
+from swarm.v1 import raft_pb2_grpc as rpc
+
+from orchestrator.core.consensus import Leadership, Member
+from orchestrator.core.raft.config import RaftConfig
+
+log = logging.getLogger(__name__)
+
+_ANY_MANAGER = Role.MANAGER.value  # every manager's certificate has this TLS name
+_CHANGE_TIMEOUT = 20.0
+_ATTEMPT_TIMEOUT = 25.0
+_RETRY_BACKOFF = Backoff(first=0.05, maximum=1.0)
+
+_Call = Callable[["rpc.RaftMembershipAsyncStub", float], Awaitable[pb.RaftMembershipResponse]]
+
+
+async def join_cluster(
+    addresses: Iterable[str], tls: TlsMaterial, member: Member, timeout: float, *, feature_level: int = 1
+) -> tuple[Member, ...]:
+    """Asks the managers at `addresses` to add this manager to their log. Returns all members once it is a voter.
+
+    `member` is `RaftNode.member`, whose id must match the certificate. The RaftNode must be started, and the manager must
+    already serve its cluster port with `RaftNode.register`. After `timeout` seconds it raises the last error: Unavailable, or
+    FailedPrecondition if the managers refuse it. The call may be repeated safely.
+    """
+    response = await _ask_leader(
+        addresses,
+        tls,
+        lambda stub, left: stub.Join(
+            pb.RaftJoinRequest(address=member.address, feature_level=feature_level, log_id=member.log_id), timeout=left
+        ),
+        timeout,
+    )
+    return tuple(Member(m.node_id, m.address) for m in response.members)
+
+
+async def leave_cluster(addresses: Iterable[str], tls: TlsMaterial, timeout: float) -> None:
+    """Removes the member that owns the certificate `tls` from the log."""
+    await _ask_leader(addresses, tls, lambda stub, left: stub.Leave(pb.RaftLeaveRequest(), timeout=left), timeout)
+
+
+async def supported_level(member: Member, tls: TlsMaterial, timeout: float) -> int:
+    """The feature level that a manager's binary supports. Raises Unavailable."""
+    response = await _ask(
+        member.address, tls, lambda stub, left: stub.List(pb.RaftListRequest(), timeout=left), timeout
+    )
+    return max(1, response.feature_level)
+
+
+async def _ask_leader(
+    addresses: Iterable[str], tls: TlsMaterial, call: _Call, timeout: float
+) -> pb.RaftMembershipResponse:
+    """Asks each manager in turn, follows redirects to the leader, and retries until the deadline."""
+    known = list(dict.fromkeys(addresses))
+    if not known:
+        raise InvalidArgument("no manager's address was given")
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + timeout
+    last: list[SwarmError] = [Unavailable(f"no manager answered at {', '.join(known)}")]
+
+    async def attempt() -> pb.RaftMembershipResponse:
+        for address in list(known):
+            left = min(_ATTEMPT_TIMEOUT, deadline - loop.time())
+            if left <= 0:
+                break
+            try:
+                response = await _ask(address, tls, call, left)
+            except Unavailable as error:
+                raise_if_cancelled()
+                last[0] = error
+                continue
+            except FailedPrecondition as error:  # it may pass, as when another manager is just joining
+                last[0] = error
+                raise
+            if response.done:
+                return response
+            # Ask the leader first in the next round.
+            if response.leader.address:
+                if response.leader.address in known:
+                    known.remove(response.leader.address)
+                known.insert(0, response.leader.address)
+                raise Unavailable(f"manager {response.leader.node_id} leads")
+            last[0] = Unavailable("the managers know no leader at the moment; repeat later")
+        raise last[0]
+
+    try:
+        async with asyncio.timeout_at(deadline):
+            return await retry(
+                attempt, backoff=_RETRY_BACKOFF, rng=random.Random(), on=(Unavailable, FailedPrecondition)
+            )
+    except TimeoutError:
+        raise last[0] from None
+
+
+async def _ask(address: str, tls: TlsMaterial, call: _Call, timeout: float) -> pb.RaftMembershipResponse:
+    async with open_channel(address, tls, _ANY_MANAGER) as channel:
+        try:
+            return await call(rpc.RaftMembershipStub(channel), timeout)
+        except grpc.aio.AioRpcError as error:
+            if error.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
+                raise Unavailable(f"the manager at {address} did not answer in time") from error
+            raise from_rpc(error, address) from error
+
+
+class Admitting(Protocol):
+    """The part of `RaftNode` that the membership service uses. A protocol, because `node` imports this module."""
+
+    @property
+    def config(self) -> RaftConfig: ...
+
+    def leadership(self) -> Leadership: ...
+
+    def members(self) -> Sequence[Member]: ...
+
+    def heard_from(self, member: Member) -> None: ...
+
+    async def add_member(self, member: Member, *, timeout: float) -> None: ...
+
+    async def remove_member(self, node_id: str, *, timeout: float) -> None: ...
+
+
+class MembershipService(rpc.RaftMembershipServicer):
+    """Lets managers join and leave. Runs on the manager's server; followers respond with the leader's address."""
+
+    def __init__(self, node: Admitting) -> None:
+        self._node = node
+
+    async def Join(
+        self, request: pb.RaftJoinRequest, context: grpc.aio.ServicerContext[Any, Any]
+    ) -> pb.RaftMembershipResponse:
+        """Adds the caller."""
+        if not request.address.rpartition(":")[0]:
+            raise InvalidArgument(f"{request.address!r} is not an address of the form HOST:PORT")
+        supported, required = max(1, request.feature_level), self._node.config.required_level()
+        if supported < required:
+            raise FailedPrecondition(
+                f"the swarm is at feature level {required}, this manager supports up to {supported}; update it"
+            )
+        member = Member(_caller(context), request.address, request.log_id)
+        self._node.heard_from(member)
+        return await self._on_leader(lambda: self._node.add_member(member, timeout=_CHANGE_TIMEOUT))
+
+    async def Leave(
+        self, request: pb.RaftLeaveRequest, context: grpc.aio.ServicerContext[Any, Any]
+    ) -> pb.RaftMembershipResponse:
+        """Removes the caller."""
+        caller = _caller(context)
+
+        async def remove() -> None:
+            if any(member.node_id == caller for member in self._node.members()):
+                await self._node.remove_member(caller, timeout=_CHANGE_TIMEOUT)
+
+        return await self._on_leader(remove)
+
+    async def List(
+        self, request: pb.RaftListRequest, context: grpc.aio.ServicerContext[Any, Any]
+    ) -> pb.RaftMembershipResponse:
+        """The members as this manager knows them."""
+        return self._response(done=True)
+
+    async def _on_leader(self, action: Callable[[], Awaitable[None]]) -> pb.RaftMembershipResponse:
+        if not self._node.leadership().ready:
+            return self._response(done=False)
+        await action()
+        return self._response(done=True)
+
+    def _response(self, *, done: bool) -> pb.RaftMembershipResponse:
+        leadership, members = self._node.leadership(), self._node.members()
+        response = pb.RaftMembershipResponse(
+            done=done,
+            members=[pb.RaftMember(node_id=m.node_id, address=m.address) for m in members],
+            feature_level=self._node.config.feature_level,
+        )
+        for member in members:
+            if member.node_id == leadership.leader_id and not leadership.is_leader:
+                response.leader.node_id, response.leader.address = member.node_id, member.address
+        return response
+
+
+def _caller(context: grpc.aio.ServicerContext[Any, Any]) -> str:
+    return peer_from_auth_context(context.auth_context()).name

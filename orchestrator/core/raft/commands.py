@@ -1,0 +1,178 @@
+"""Appends proposals to the leader's log, applies committed entries and answers the callers (fixes defects I and M).
+
+Every proposal gets exactly one response: the result of its entry, an error if it was not written, or OutcomeUnknown if
+this member can no longer find out.
+"""
+
+from __future__ import annotations
+
+import logging
+import queue
+
+from swarm.basics.errors import InternalError, NotLeader, SwarmError, Unavailable
+
+from orchestrator.core.consensus import Committed, StateMachine
+from orchestrator.core.raft import membership
+from orchestrator.core.raft.disk import DiskFull
+from orchestrator.core.raft.engine import Role
+from orchestrator.core.raft.handover import Handover
+from orchestrator.core.raft.proposals import Proposal, leadership_lost, overwritten
+
+log = logging.getLogger(__name__)
+
+REGULAR, _NO_OP = 0, 1  # the library's command types
+_APPLY_PER_TICK = 512
+_APPLY_BYTES_PER_TICK = 16 << 10  # about 10 ms; reads and commits wait for this member's responses meanwhile
+_TAKE_PER_TICK = 512
+_TAKE_BYTES_PER_TICK = 4 << 20
+
+
+class Commands(Handover):
+    """Appends proposals, applies committed entries and answers the callers.
+
+    Everything except `propose` runs on the tick thread."""
+
+    machine: StateMachine
+
+    # ---- implemented by subclasses
+
+    def _sync(self) -> None:
+        raise NotImplementedError
+
+    # ---- appending
+
+    def propose(self, proposal: Proposal) -> None:
+        """Queues a proposal. May be called from any thread."""
+        self._applyCommand(bytes([REGULAR]) + proposal.command, proposal)
+        self.links.post(_nothing)
+
+    def _checkCommandsToApply(self) -> None:
+        """Takes the queued commands, a bounded number per tick.
+
+        This overrides the library, which loses track of commands that it forwards to the leader (defect M)."""
+        if self.is_handing_over() and self.role is Role.LEADER:
+            return  # the commands stay queued until the handover has ended
+        commands, taken = self.command_queue(), 0
+        for _ in range(_TAKE_PER_TICK):
+            try:
+                command, proposal = commands.get_nowait()
+            except queue.Empty:
+                return
+            self._take_command(command, proposal)
+            taken += len(command)
+            if taken > _TAKE_BYTES_PER_TICK:
+                break
+        self.links.post(_nothing)  # wake the next tick: the queue may hold more
+
+    def _take_command(self, command: bytes, proposal: Proposal) -> None:
+        if self.role is not Role.LEADER:
+            leader = self.leader_node
+            where = f"manager {leader.id} does" if leader is not None else "no leader is known at the moment"
+            proposal.end(NotLeader(f"this manager does not lead, {where}; nothing was written, repeat it"))
+        elif self.obstacle:
+            proposal.end(DiskFull(f"{self.obstacle}; nothing was written"))
+        else:
+            try:
+                self.journal.reserve(len(command))
+            except DiskFull as error:
+                self._no_room(proposal, error)
+            else:
+                self._append(command, proposal)
+
+    def _append(self, command: bytes, proposal: Proposal) -> bool:
+        if not proposal.begin():
+            return False
+        proposal.index = self.last_index + 1
+        self.journal.add(command, proposal.index, self.term)
+        self.waiting()[proposal.index].append((self.term, proposal))
+        return True
+
+    # ---- applying
+
+    def _SyncObj__applyLogEntries(self) -> bool:
+        """Overrides the library: applies committed entries, a bounded number per tick.
+
+        The applied index advances before any callback runs, so a failing callback cannot make an entry apply twice
+        (defect I).
+        """
+        if self.role is not Role.LEADER:
+            # Respond before applying: the leader and its client wait for this response, but nothing waits for the apply.
+            self._sync()
+            self._release_responses()
+        end, room = min(self.commit_index, self.applied_index() + _APPLY_PER_TICK), _APPLY_BYTES_PER_TICK
+        while not self.is_installing() and self.applied_index() < end and room > 0:
+            index = self.applied_index() + 1
+            entry = self.entry(index)
+            if entry is None:
+                raise InternalError(f"entry {index} is committed but not in the log")
+            outcome = self._apply(entry[0], index)
+            self.set_applied_index(index)
+            room -= len(entry[0])
+            for term, proposal in self.waiting().pop(index, ()):
+                proposal.end(outcome if term == entry[2] else overwritten())
+        self._expire_proposals()
+        return False
+
+    def _apply(self, command: bytes, index: int) -> Committed | SwarmError:
+        kind = command[0]
+        if kind == REGULAR:
+            return self._apply_command(command[1:], index)
+        if kind == _NO_OP or membership.decode(command) is not None:
+            return Committed(index, b"")
+        raise InternalError(
+            f"entry {index} is of kind {kind}, which this version does not know; start this manager with the newer version"
+        )
+
+    def _apply_command(self, command: bytes, index: int) -> Committed | SwarmError:
+        """Applies one command.
+
+        The state machine raises SwarmError for an entry that it must not apply, and this member stops. Any other
+        exception is a bug in a deterministic function, so it happens on every member alike. The members stay equal if
+        they all continue; if they stopped, the cluster could never get past this entry.
+        """
+        try:
+            return Committed(index, self.machine.apply(index, command))
+        except (SwarmError, MemoryError):
+            raise
+        except Exception as error:
+            log.exception("entry %d could not be applied", index)
+            return InternalError(f"the write at entry {index} was committed but could not be applied: {error}")
+
+    # ---- failing proposals
+
+    def _expire_proposals(self) -> None:
+        """Answers proposals of a lost leadership once their deadline has passed."""
+        if self.role is Role.LEADER or not self.waiting():
+            return
+        now = self.clock()
+        for index, waiting in list(self.waiting().items()):
+            if all(proposal.deadline <= now for _, proposal in waiting):
+                for _, proposal in self.waiting().pop(index):
+                    proposal.end(leadership_lost())
+
+    def _bound_waiting(self) -> None:
+        """After losing leadership, waits at most `Timings.outcome_timeout` to learn what became of the appended proposals."""
+        until = self.clock() + self.timings.outcome_timeout
+        for waiting in self.waiting().values():
+            for _, proposal in waiting:
+                proposal.deadline = min(proposal.deadline, until)
+
+    def _end_commands(self) -> None:
+        self._answer_held(handed_over=False)
+        for waiting in list(self.waiting().values()):
+            for _, proposal in waiting:
+                proposal.end(leadership_lost())
+        self.waiting().clear()
+        self._fail_queued()
+
+    def _fail_queued(self) -> None:
+        while True:
+            try:
+                _, proposal = self.command_queue().get_nowait()
+            except queue.Empty:
+                return
+            proposal.end(Unavailable("this manager stops; nothing was written, repeat it"))
+
+
+def _nothing() -> None:
+    """Wakes the tick thread."""

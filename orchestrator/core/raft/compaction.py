@@ -1,0 +1,184 @@
+"""Takes snapshots when the log has grown, and installs snapshots from the leader (fixes defects A and O for snapshots).
+
+The tick thread only takes the state machine's copy-on-write view, and shortens the log once the file is durable.
+Writing, checking and restoring run in the background, one at a time.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from swarm.basics.errors import InternalError, SwarmError
+from swarm.v1 import raft_pb2 as pb
+
+from orchestrator.core.consensus import StateMachine
+from orchestrator.core.raft import membership
+from orchestrator.core.raft.config import CompactionPolicy
+from orchestrator.core.raft.configurations import Configurations
+from orchestrator.core.raft.engine import MemberNode, Role
+from orchestrator.core.raft.proposals import leadership_lost
+from orchestrator.core.raft.snapshots import Snapshot, SnapshotStore
+from orchestrator.core.raft.surroundings import Background
+
+log = logging.getLogger(__name__)
+
+_RETRY = 30.0  # seconds until the next attempt after a snapshot could not be stored
+_QUIET = 1.0, 32 << 10  # the log is quiet if it has grown by fewer than this many bytes in this many seconds
+_QUIET_COOLDOWN = 30  # after a snapshot, a quiet log triggers no other one for this many times its duration
+
+
+class Compaction(Configurations):
+    """Takes snapshots, and installs those from the leader. Runs on the tick thread."""
+
+    machine: StateMachine
+    snapshots: SnapshotStore
+    compaction: CompactionPolicy
+    _background: Background
+
+    def __init__(self, *arguments: Any) -> None:
+        self._snapshot_busy = False
+        self._snapshot_not_before = float("-inf")
+        self._kept_bytes = 0  # size of the log after the last compaction
+        self._checked = float("-inf"), 0  # when `_is_quiet` last checked, and the size of the log then
+        self._installing: pb.RaftSnapshotOffer | None = None
+        super().__init__(*arguments)
+
+    # ---- implemented by subclasses
+
+    def _accept_term(self, term: int) -> bool:
+        raise NotImplementedError
+
+    def _node(self, node_id: str) -> MemberNode:
+        raise NotImplementedError
+
+    # ---- taking
+
+    def installing(self) -> int | None:
+        return self._installing.index if self._installing is not None else None
+
+    def start_snapshot_transfer(self, node_id: str, snapshot: Snapshot) -> bool:
+        return self.links.transmit_snapshot(node_id, snapshot, self.term)
+
+    def _SyncObj__tryLogCompaction(self) -> None:
+        """Overrides the library: takes a snapshot if the log has grown enough."""
+        if self._snapshot_busy or self.is_installing() or self.clock() < self._snapshot_not_before:
+            return
+        covered = self.snapshot.index if self.snapshot else self.base_index
+        grown = self.applied_index() - covered
+        added = self.journal.bytes_in_memory - self._kept_bytes
+        if grown > 0 and (
+            self.compaction.is_due(grown, added) or (added >= self.compaction.quiet_bytes and self._is_quiet())
+        ):
+            self.take_snapshot()
+
+    def _is_quiet(self) -> bool:
+        (then, before), (seconds, growth) = self._checked, _QUIET
+        if self.clock() < then + seconds:
+            return False
+        self._checked = self.clock(), self.journal.bytes_in_memory
+        return self.journal.bytes_in_memory - before < growth and self.applied_index() == self.last_index
+
+    def take_snapshot(self, done: Callable[[SwarmError | None], None] | None = None) -> None:
+        """Stores the applied state in the background."""
+        index, term, configuration, produce = self.view()
+        self._snapshot_busy, began = True, self.clock()
+
+        def work() -> Snapshot:
+            snapshot = self.snapshots.write(index, term, configuration, produce())
+            self.snapshots.remove_older(index)
+            return snapshot
+
+        def stored(snapshot: Any, error: Exception | None) -> None:
+            self._snapshot_busy = False
+            self._checked = self.clock() + _QUIET_COOLDOWN * (self.clock() - began), 0
+            if error is not None:
+                log.warning("the snapshot at entry %d could not be stored; will retry: %s", index, error)
+                self._snapshot_not_before = self.clock() + _RETRY
+            elif self.snapshot is None or snapshot.index > self.snapshot.index:
+                self._compact(snapshot)
+            if done is not None:
+                done(error if isinstance(error, SwarmError) else None)
+
+        self._background(work, stored)
+
+    def view(self) -> tuple[int, int, pb.RaftConfiguration, Callable[[], Iterable[bytes]]]:
+        """The applied state as it is now: index, term, configuration, and a function that yields the state's bytes."""
+        index = self.applied_index()
+        entry = self.entry(index)
+        assert entry is not None
+        return index, entry[2], self.history.at(index), self.machine.capture()
+
+    def _compact(self, snapshot: Snapshot) -> None:
+        """Drops entries that the durable snapshot covers, but keeps some so that slow members need no snapshot."""
+        self.snapshot = snapshot
+        self.history.compacted(snapshot.index)
+        keep_from, kept_bytes = snapshot.index, 0
+        keep_entries = self.compaction.chosen_keep_entries() or self.compaction.keep_entries
+        while keep_from > self.base_index and snapshot.index - keep_from < keep_entries:
+            entry = self.entry(keep_from)
+            assert entry is not None
+            kept_bytes += len(entry[0])
+            if kept_bytes > self.compaction.keep_bytes:
+                break
+            keep_from -= 1
+        if (
+            self.last_index - self.base_index <= self.compaction.catch_up_entries
+            and self.journal.bytes_in_memory <= self.compaction.catch_up_bytes
+        ):
+            keep_from = max(self.base_index, min(keep_from, self.behind_up_to()))
+        self.journal.start_new_segment()
+        self.journal.deleteEntriesTo(keep_from - self.base_index)
+        self._kept_bytes = self.journal.bytes_in_memory
+
+    # ---- installing
+
+    def snapshot_received(self, node_id: str, offer: pb.RaftSnapshotOffer, name: str) -> None:
+        """Installs a snapshot that the leader has sent completely: first into the state machine, then into the log.
+
+        It commits none of our own entries after the snapshot (defect A).
+        """
+        if not self._accept_term(offer.term) or offer.term < self.term or self.is_installing():
+            return
+        self._heard_leader(self._node(node_id))
+        if offer.index <= self.applied_index():
+            self._acknowledge_snapshot(self.applied_index())
+            return
+        self._installing = offer
+
+        def work() -> Snapshot:
+            snapshot = self.snapshots.received(name)
+            self.machine.restore(snapshot.index, self.snapshots.chunks(snapshot))
+            self.snapshots.remove_older(snapshot.index)
+            return snapshot
+
+        def installed(snapshot: Any, error: Exception | None) -> None:
+            self._installing = None
+            if error is not None:
+                raise InternalError(f"the snapshot of manager {node_id} could not be installed: {error}") from error
+            self._installed(snapshot)
+
+        self._background(work, installed)
+
+    def _installed(self, snapshot: Snapshot) -> None:
+        self.snapshot = snapshot
+        ours = self.entry(snapshot.index)
+        if ours is None or ours[2] != snapshot.term:
+            self.journal.reset(snapshot.index, snapshot.term, snapshot.configuration)
+            self.history = membership.History(snapshot.index, snapshot.configuration)
+        self.set_applied_index(snapshot.index)
+        self.set_commit_index(max(self.commit_index, snapshot.index))
+        for index in [known for known in self.waiting() if known <= snapshot.index]:
+            for _, proposal in self.waiting().pop(index):
+                proposal.end(leadership_lost())
+        self._kept_bytes = self.journal.bytes_in_memory
+        self._adopt_configuration()
+        self._acknowledge_snapshot(snapshot.index)
+
+    def _acknowledge_snapshot(self, index: int) -> None:
+        """Acknowledges entries up to `index`. They are applied, hence committed, hence equal to the leader's log."""
+        if self.leader_node is not None and self.role is Role.FOLLOWER:
+            full = self._is_disk_full()
+            response = pb.AppendResponse(term=self.term, success=True, match_index=index, disk_full=full)
+            self._respond(self.leader_node, response)

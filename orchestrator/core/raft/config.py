@@ -1,0 +1,105 @@
+"""The settings of a member of the log.
+
+`Timings` holds all timeouts of the protocol in seconds. The defaults were measured for a Python process on a host with
+two busy cores (docs/internals/raft.md). `adaptive_timeouts` multiplies them if the managers are slower than that.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+from dataclasses import dataclass, field, fields
+from pathlib import Path
+
+from swarm.basics.clock import Clock, SystemClock
+from swarm.basics.ids import IdSource, id_source
+from swarm.identity.peers import TlsMaterial
+
+from orchestrator.core.consensus import Member
+
+MAX_COMMAND_BYTES = 32 << 20  # a larger entry would delay all entries behind it for too long
+
+
+@dataclass(frozen=True)
+class Timings:
+    """The protocol's timeouts, in seconds."""
+
+    heartbeat: float = 0.1  # each costs a member about 1 ms of CPU
+    election_min: float = 0.35
+    election_max: float = 0.60
+    # If the leader's connection breaks, its process has probably died. Followers then ask for votes after a random
+    # delay.
+    lost_leader_min: float = 0.02
+    lost_leader_max: float = 0.12
+    # A leader without responses from a majority for this long steps down. An election takes less, but the others' event loops
+    # may be busy. Meanwhile the leader can neither commit nor answer reads.
+    quorum: float = 0.8
+    # How long a former leader waits to learn what became of the proposals in its log.
+    outcome_timeout: float = 1.0
+    # If nothing was written for this long, heartbeats are this far apart (see `quiet`).
+    quiet: float = 1.0
+
+    def __post_init__(self) -> None:
+        if not self.heartbeat * 3 < self.election_min < self.election_max:
+            raise ValueError("the election timeout must be longer than three heartbeats, and a range")
+
+    def slower(self, factor: float) -> Timings:
+        """All timings but `quiet`, multiplied by `factor`."""
+        scaled = {each.name: getattr(self, each.name) * factor for each in fields(self)}
+        return Timings(**scaled | {"quiet": self.quiet})
+
+
+@dataclass(frozen=True)
+class CompactionPolicy:
+    """When a snapshot is taken, and how many entries the log keeps for members that are behind.
+
+    The log always keeps a few entries (`keep_*`) for members that may come back, and more (`catch_up_*`) for connected
+    members. Otherwise a member that installs a large snapshot might need the next one right after it, and never catch
+    up.
+    """
+
+    entries: int = 40_000
+    bytes: int = 16 << 20
+    quiet_bytes: int = 1 << 20  # enough once the log hardly grows; a restart would have to apply them again
+    keep_entries: int = 4_000
+    keep_bytes: int = 4 << 20
+    catch_up_entries: int = 160_000  # limits for the whole log
+    catch_up_bytes: int = 64 << 20
+    # The swarm's settings, which change while a member runs. They replace `entries` and `keep_entries` unless they are 0.
+    chosen_entries: Callable[[], int] = lambda: 0
+    chosen_keep_entries: Callable[[], int] = lambda: 0
+
+    def is_due(self, entries: int, bytes_: int) -> bool:
+        """Whether the log has grown enough for a snapshot.
+
+        A snapshot costs as much as the state is large, so a few large entries alone do not trigger one at once.
+        """
+        return (
+            entries >= (self.chosen_entries() or self.entries)
+            or (bytes_ >= self.bytes and entries >= self.entries // 20)
+            or bytes_ >= self.catch_up_bytes
+        )
+
+
+@dataclass(frozen=True)
+class RaftConfig:
+    """The settings of one member.
+
+    `initial_members` counts only if the state directory is empty: (self,) bootstraps a cluster, and () waits until a
+    cluster adds this member (see `admission.join_cluster`). Otherwise the stored configuration applies.
+    """
+
+    state_directory: Path
+    member: Member
+    tls: Callable[[], TlsMaterial]
+    initial_members: tuple[Member, ...] = ()
+    data_key: Path | bytes | None = None  # encrypts stored data; a missing key file is created
+    timings: Timings = field(default_factory=Timings)
+    compaction: CompactionPolicy = field(default_factory=CompactionPolicy)
+    clock: Clock = field(default_factory=SystemClock)
+    rng: random.Random = field(default_factory=random.Random)
+    ids: IdSource = field(default_factory=id_source)  # for a new log
+    feature_level: int = 1  # the highest level that this member's binary supports
+    required_level: Callable[[], int] = lambda: 1  # the level that a new member must support
+    spare_bytes: int = 32 << 20  # that the log can still grow by if the disk is full: about 100,000 small entries
+    queue_size: int = 20_000  # proposals waiting for the tick thread

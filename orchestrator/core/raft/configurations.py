@@ -1,0 +1,148 @@
+"""Changes the members of the running log, on the tick thread (fixes defect K). `membership` states the rules.
+
+A configuration is in force as soon as its entry is appended: this module then opens and closes links, and updates the
+library's sets of voters and learners. If the entry is truncated, the previous configuration is in force again.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import Any
+
+from swarm.basics.errors import FailedPrecondition, SwarmError, Unavailable
+from swarm.v1 import raft_pb2 as pb
+
+from orchestrator.core.consensus import Committed
+from orchestrator.core.raft import membership
+from orchestrator.core.raft.engine import MemberNode, Role
+from orchestrator.core.raft.links import Links
+from orchestrator.core.raft.proposals import Proposal, Stage
+from orchestrator.core.raft.replication import Replication
+from orchestrator.core.raft.surroundings import Observer
+
+log = logging.getLogger(__name__)
+
+_PROMOTION_LAG = 64  # a learner is promoted to a voter if it is at most this many entries behind
+
+Change = Callable[[pb.RaftConfiguration], pb.RaftConfiguration]
+
+
+class Configurations(Replication):
+    """Changes the members of the running log. Runs on the tick thread."""
+
+    links: Links
+    _observer: Observer
+
+    def __init__(self, *arguments: Any) -> None:
+        self.configuration_published: pb.RaftConfiguration | None = None
+        super().__init__(*arguments)
+
+    # ---- implemented by subclasses
+
+    def _is_ready(self) -> bool:
+        """Whether this member leads and has applied an entry of its own term."""
+        raise NotImplementedError
+
+    def _append(self, command: bytes, proposal: Proposal) -> bool:
+        """Appends the command to the log. False if the caller has given up."""
+        raise NotImplementedError
+
+    # ---- changes
+
+    def change_configuration(self, change: Change, proposal: Proposal) -> None:
+        """Appends the configuration that `change` makes of the current one, unless another change is under way."""
+        try:
+            self._begin_change(change, proposal)
+        except SwarmError as error:
+            proposal.end(error)
+
+    def _begin_change(self, change: Change, proposal: Proposal) -> None:
+        if self.role is not Role.LEADER:
+            raise Unavailable("this manager does not lead; nothing was changed, repeat it")
+        if not self._is_ready() or self.history.current_index > self.commit_index:
+            raise FailedPrecondition("another change of the managers is under way; repeat it when that has ended")
+        changed = change(self.history.current)
+        if changed == self.history.current:
+            proposal.begin()
+            proposal.end(Committed(self.history.current_index, b""))
+            return
+        if self.own_id not in membership.voters(changed):
+            raise FailedPrecondition("a leader cannot remove itself; it hands leadership over first")
+        command = membership.encode(changed)
+        self.journal.reserve(len(command))
+        if self._append(command, proposal):
+            self.configuration_appended(self.last_index, changed)
+
+    def _promote_learners(self) -> None:
+        """Promotes a learner that has caught up to a voter.
+
+        It must hold the entry that names it: members vote only if their own configuration does.
+        """
+        if not self._is_ready() or self.history.current_index > self.commit_index:
+            return
+        for node in sorted(self.learner_nodes, key=lambda node: str(node.id)):
+            match = self.match_index.get(node, 0)
+            if node in self.connected and match >= max(self.history.current_index, self.last_index - _PROMOTION_LAG):
+                proposal = Proposal(b"", float("inf"), lambda _: None)
+                self.change_configuration(lambda now, node=node: membership.with_vote(now, node.id), proposal)  # type: ignore[misc]
+                if proposal.stage is Stage.APPENDED:
+                    log.info("manager %s has caught up and becomes a voter", node.id)
+                return
+
+    def configuration_appended(self, index: int, configuration: pb.RaftConfiguration) -> None:
+        self.history.appended(index, configuration)
+        self._adopt_configuration()
+
+    def log_truncated(self, index: int) -> None:
+        """Reverts the membership changes of truncated entries, from `index` on.
+
+        Proposals for these entries keep waiting: another member may still hold the entries, and commit them as a later
+        leader. Only another committed entry at the same index proves that a proposal was not written.
+        """
+        self.history.truncated(index)
+        self._adopt_configuration()
+
+    def _adopt_configuration(self) -> None:
+        """Adapts the links and the library's sets to the configuration in force."""
+        configuration = self.history.current
+        wanted = {m.node_id: m for m in configuration.members if m.node_id != self.own_id}
+        for node in self.peers():
+            entry = wanted.get(node.id)
+            same_log = entry is not None and membership.is_same_log(entry.log_id, node.log_id)
+            if entry is None or entry.address != node.address or not same_log:
+                self._drop(node)
+        for node_id, entry in sorted(wanted.items()):
+            self._include(node_id, entry)
+        if configuration != self.configuration_published:
+            self.configuration_published = configuration
+            self._observer.configuration_changed(configuration)
+
+    def _drop(self, node: MemberNode) -> None:
+        self.voter_nodes.discard(node)
+        self.learner_nodes.discard(node)
+        self.connected.discard(node)
+        self.progress.pop(node.id, None)
+        for known in (self.next_index, self.match_index, self.last_response):
+            known.pop(node, None)
+        self.links.disconnect(node.id)
+
+    def _include(self, node_id: str, entry: pb.RaftMember) -> None:
+        node = next((known for known in self.peers() if known.id == node_id), None)
+        if node is None:
+            node = MemberNode(node_id, entry.address, entry.log_id)
+            self.next_index[node] = self.last_index + 1
+            self.match_index[node] = 0
+            self.last_response[node] = self.clock()
+            self.links.connect(node)
+        node.log_id = entry.log_id
+        group, other = self.learner_nodes, self.voter_nodes
+        if not entry.learner:
+            group, other = other, group
+        other.discard(node)
+        group.add(node)
+
+    def reachable(self) -> frozenset[str]:
+        """This leader and the members that responded recently. Copies, because the event loop calls this too."""
+        since, answers = self.clock() - self.timings.quorum, list(self.last_response.items())
+        return frozenset({self.own_id, *(node.id for node, when in answers if when >= since)})

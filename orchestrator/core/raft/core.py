@@ -1,0 +1,364 @@
+"""One member of the log: the corrected library object, its state machine and its snapshots.
+
+`Core` is the last of a chain of subclasses, each with one subject and one module: engine, elections, replication,
+configurations, compaction, handover, commands and quiet. This one fixes the defects E, H, I and K of docs/internals/raft.md.
+
+Everything here runs on one thread, in ticks. Each tick wraps the library's own (`SyncObj._onTick`):
+
+1. Deliver received messages, and decide whether an election may start (elections.py).
+2. Run the library's tick: start an election if allowed, count commits, check the quorum, apply, send heartbeats, take
+   commands.
+3. Send new entries, *then* sync the journal, *then* release acknowledgements and count our own copy. So the followers
+   write at the same time as the leader. Afterwards settle reads and publish who leads.
+4. Wait for the next event or deadline.
+
+The order in step 3 makes acknowledgements true: no acknowledgement leaves before its records are synced.
+"""
+
+from __future__ import annotations
+
+import logging
+import random
+from collections.abc import Callable
+
+from swarm.v1 import raft_pb2 as pb
+
+from orchestrator.core.consensus import Leadership, StateMachine
+from orchestrator.core.raft import membership
+from orchestrator.core.raft.config import CompactionPolicy, Timings
+from orchestrator.core.raft.engine import MemberNode, Role, ticking
+from orchestrator.core.raft.framing import RESPONSE_KINDS
+from orchestrator.core.raft.journal import Journal
+from orchestrator.core.raft.links import Links
+from orchestrator.core.raft.quiet import Quiet
+from orchestrator.core.raft.reads import Done, Reads
+from orchestrator.core.raft.snapshots import SnapshotStore
+from orchestrator.core.raft.surroundings import Background, Observer
+
+log = logging.getLogger(__name__)
+
+_LONGEST_WAIT = 0.1  # seconds, except in a pause of the heartbeats
+_RESPONSE_WINDOW = 2000  # milliseconds; older requests were probably left without a response
+
+
+class _Wait:
+    """Replaces the library's socket poller: the end of a tick waits here."""
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+
+    def poll(self, timeout: float) -> None:
+        self._core.wait(timeout)
+
+
+class Core(Quiet):
+    """One member of the log, with its state machine and its snapshots. Runs on one thread, in ticks."""
+
+    def __init__(
+        self,
+        own: MemberNode,
+        *,
+        journal: Journal,
+        snapshots: SnapshotStore,
+        machine: StateMachine,
+        links: Links,
+        background: Background,
+        observer: Observer,
+        timings: Timings,
+        compaction: CompactionPolicy,
+        clock: Callable[[], float],
+        rng: random.Random,
+        queue_size: int,
+    ) -> None:
+        """Restores the state from the newest snapshot.
+
+        Raises InternalError if the journal or the snapshot is damaged: a member must not take part if it has lost
+        anything that it once acknowledged.
+        """
+        self.machine = machine
+        self.snapshots = snapshots
+        self.links = links
+        self.compaction = compaction
+        self._background = background
+        self._observer = observer
+        self._reads = Reads()
+        self._last_sent = 0  # the last log index when entries were last sent
+        self._published: Leadership | None = None
+        self._asked: dict[str, int] = {}  # by member: when it sent the request that we respond to next, on its clock
+        self.snapshot = snapshots.newest()
+        if self.snapshot is not None:
+            found = self.snapshot
+            journal.align(found.index, found.term, found.configuration, compaction.keep_entries)
+            machine.restore(found.index, snapshots.chunks(found))
+        self.history = self._read_history(journal)
+        super().__init__(own, journal, links, timings, clock, rng, queue_size)
+        journal.sync()
+        self.set_applied_index(self.snapshot.index if self.snapshot else self.base_index)
+        self.set_commit_index(max(self.commit_index, self.applied_index()))
+        self._kept_bytes = sum(len(command) for command, index, _ in journal[:] if index <= self.applied_index())
+        self._poller = _Wait(self)
+        links.receiver = self
+        self.addOnTickCallback(self._end_of_tick)
+        self._adopt_configuration()
+        if membership.voters(self.history.current) == {own.id}:
+            self.election_deadline = 0.0  # there is no other voter to wait for
+
+    def _read_history(self, journal: Journal) -> membership.History:
+        start = self.snapshot.index if self.snapshot else journal[0][1]
+        history = membership.History(start, journal.base_configuration)
+        for command, index, _ in journal[:]:
+            if index > start and (configuration := membership.decode(command)) is not None:
+                history.appended(index, configuration)
+        return history
+
+    # ---- the tick
+
+    def tick(self, wait: float) -> None:
+        """Runs one tick, then waits for events for at most `wait` seconds."""
+        with ticking(self.clock):
+            self.links.deliver(0)
+            self._decide_election(self.clock())
+            if self.role is Role.LEADER and not self.voter_nodes:
+                self._sync()  # a single voter commits alone, so its entries must be durable first
+            self.doTick(wait)
+
+    def wait(self, longest: float) -> None:
+        """Waits until an event arrives or something is due, at most `longest` seconds."""
+        now = self.clock()
+        due = min(self.next_heartbeat(), self.commit_due_at) if self.role is Role.LEADER else self.election_deadline
+        alone_behind = self.role is Role.LEADER and not self.voter_nodes and self.commit_index < self.last_index
+        may_apply = self.applied_index() < self.commit_index and not self.is_installing()
+        may_ask = self._reads.waiting and self._is_ready()
+        if alone_behind or may_apply or may_ask or self.journal.dirty:
+            due = now
+        pause = 0.0 if self.is_handing_over() else self.paused_until - now
+        seconds = max(0.0, min(longest, due - now, max(0.0, pause) + _LONGEST_WAIT))
+        self._extra_wait = max(0.0, seconds - _LONGEST_WAIT)
+        self.links.deliver(seconds)
+
+    def _end_of_tick(self) -> None:
+        if self.role is Role.LEADER:
+            self._lead()
+        else:
+            self._reads.fail()
+        self._sync()
+        self._release_responses()
+        if self.role is Role.LEADER:
+            self._reads.settle(self._proven_sequence(), self.applied_index())
+        self._watch_disks()
+        self._watch_transfer()
+        self._publish()
+
+    def _sync(self) -> None:
+        """Syncs the journal. The observer can notify the other members meanwhile that this one is alive."""
+        if not self.journal.dirty:
+            return
+        leader = self.leader_node
+        if self.role is Role.LEADER:
+            self.end_pause()  # the message below would end it for the followers
+            peers = [node.id for node in self.peers()]
+            message = pb.RaftMessage(append_entries=pb.AppendEntries(term=self.term, presence_only=True))
+        else:
+            peers = [leader.id] if leader is not None and not self.journal.hard_state_dirty else []
+            full = self._no_room_for is not None
+            message = pb.RaftMessage(append_response=pb.AppendResponse(term=self.term, disk_full=full))
+        self._observer.disk_begins(peers, message)
+        try:
+            self.journal.sync()
+        finally:
+            self._observer.disk_ended()
+
+    def _lead(self) -> None:
+        if self._reads.waiting and self._is_ready():
+            self._reads.ask(self.sequence + 1, self.commit_index)
+            self._SyncObj__sendAppendEntries()
+        self._promote_learners()
+        if self.last_index != self._last_sent or self._is_commit_due():
+            self._last_sent = self.last_index
+            self._SyncObj__sendAppendEntries()
+        self._begin_pause()
+
+    def _proven_sequence(self) -> int:
+        """The highest sequence number that a majority has acknowledged in this term."""
+        others = sorted((self._acknowledged(node) for node in self.voter_nodes), reverse=True)
+        needed = (len(others) + 1) // 2  # besides this leader
+        return others[needed - 1] if needed else self.sequence + 1
+
+    def _acknowledged(self, node: MemberNode) -> int:
+        progress = self.progress.get(node.id)
+        return progress.acknowledged if progress else 0
+
+    def _is_ready(self) -> bool:
+        own_entry = self.own_entry_index()
+        return self.role is Role.LEADER and own_entry is not None and self.applied_index() >= own_entry
+
+    def is_current(self) -> bool:
+        """See `Consensus.is_current`."""
+        start = self.current_from
+        return self._is_ready() or (start is not None and self.applied_index() >= start)
+
+    def refuses_entries(self) -> bool:
+        """Whether this follower falls behind, because its disk is full."""
+        return self.role is Role.FOLLOWER and self._no_room_for is not None
+
+    def _publish(self) -> None:
+        leader = self.leader_node
+        if leader is None:
+            self.current_from = None
+        now = Leadership(
+            self.term,
+            leader.id if leader is not None else "",
+            self.role is Role.LEADER,
+            self._is_ready(),
+            removed=self.is_removed and leader is None,
+        )
+        if now != self._published:
+            self._published = now
+            self._observer.leadership_changed(now)
+
+    # ---- messages
+
+    def message_received(self, node_id: str, message: pb.RaftMessage) -> None:
+        node = self._node(node_id)
+        self._measure(node_id, message)
+        match message.WhichOneof("kind"):
+            case "request_vote":
+                request = message.request_vote
+                self.end_pause()
+                if request.prevote or self._accept_term(request.term):
+                    self._on_request_vote(node, request)
+            case "vote":
+                vote = message.vote
+                # A granted pre-vote names a future term that no member has adopted yet.
+                if (vote.prevote and vote.granted) or self._accept_term(vote.term):
+                    self._on_vote(node, vote)
+            case "append_entries":
+                if self._accept_term(message.append_entries.term):
+                    self._on_append_entries(node, message.append_entries)
+            case "append_response":
+                if self._accept_term(message.append_response.term):
+                    self._on_append_response(node, message.append_response)
+            case "timeout_now":
+                self._on_timeout_now(node, message.timeout_now)
+            case "check_leader":
+                self.end_pause()
+            case unknown:
+                log.warning("a message of kind %s from manager %s was ignored", unknown, node_id)
+
+    def _accept_term(self, term: int) -> bool:
+        """Adopts a later term. False if the disk has no room to store it: the caller then drops the message."""
+        if term > self.term:
+            if not self.journal.has_margin():
+                return False
+            self._adopt_term(term)
+        return True
+
+    def send_message(self, node_id: str, message: pb.RaftMessage) -> bool:
+        """Sends a message. It reveals our term, and perhaps our vote, so both are made durable first."""
+        if self.journal.hard_state_dirty:
+            self.journal.sync()
+        now = self.clock()
+        message.sent, message.delay = int(now * 1000), int(self.adaptive.delay * 1000)
+        if message.WhichOneof("kind") in RESPONSE_KINDS:
+            message.answered = self._asked.pop(node_id, 0)
+        return self.links.transmit(node_id, message)
+
+    def _measure(self, node_id: str, message: pb.RaftMessage) -> None:
+        """Updates the measured delays from a message."""
+        now = self.clock()
+        # One response may serve several requests: measure the oldest, but forget it if no response came for a while.
+        waits = message.sent - _RESPONSE_WINDOW < self._asked.get(node_id, 0) <= message.sent
+        if message.answered:
+            self.adaptive.answered(node_id, now - message.answered / 1000, now)
+        elif message.WhichOneof("kind") not in RESPONSE_KINDS and not waits:
+            self._asked[node_id] = message.sent
+        if message.WhichOneof("kind") == "append_entries" and message.sent and message.append_entries.term >= self.term:
+            self.adaptive.adopt_leader_delay(message.delay / 1000)
+            self.adjust_timings()
+
+    def _node(self, node_id: str) -> MemberNode:
+        for node in self.peers():
+            if node.id == node_id:
+                return node
+        return MemberNode(node_id)
+
+    def link_up(self, node_id: str) -> None:
+        node = self._node(node_id)
+        if node in self.voter_nodes or node in self.learner_nodes:
+            self.connected.add(node)
+            self._resend_in_flight(node_id)
+            if self.role is Role.LEADER:
+                self.set_next_heartbeat(0.0)
+
+    def link_down(self, node_id: str) -> None:
+        self.connected.discard(MemberNode(node_id))
+        self._resend_in_flight(node_id)
+        self.peer_gone(node_id)
+        self.end_pause()
+
+    def peer_alive(self, node_id: str) -> None:
+        """Counts a part of a large message from the leader as a heartbeat: the real heartbeats wait behind it."""
+        if self.leader_node is not None and self.leader_node.id == node_id and self.role is Role.FOLLOWER:
+            self._heard_leader(self.leader_node)
+
+    def peer_reading(self, node_id: str) -> None:
+        """Counts a peer as present for the quorum check while it reads a large message.
+
+        It cannot answer before it has all of the message. This proves nothing else.
+        """
+        node = self._node(node_id)
+        if self.role is Role.LEADER and node in self.last_response:
+            self.last_response[node] = self.clock()
+
+    def peer_gone(self, node_id: str) -> None:
+        """Handles a broken connection from another member. It matters only if that member is our leader."""
+        if self.leader_node is not None and self.leader_node.id == node_id and self.role is Role.FOLLOWER:
+            self._leader_connection_broke()
+
+    def _resend_in_flight(self, node_id: str) -> None:
+        """Sends the batches again that were lost with a broken link."""
+        progress, node = self.progress.get(node_id), self._node(node_id)
+        if progress is not None and progress.in_flight and node in self.next_index:
+            self._send_again(node, progress)
+
+    def lives(self, node: MemberNode) -> bool:
+        return self.links.lives(node.id, self.timings.heartbeat) is not False
+
+    def is_receiving(self) -> bool:
+        return self.links.is_receiving()
+
+    # ---- leadership
+
+    def _role_changed(self, old: int, new: int) -> None:
+        if old == Role.LEADER:
+            self._lost_leadership()
+
+    def _SyncObj__onBecomeLeader(self) -> None:
+        self.progress.clear()
+        self._last_sent, self.is_removed = 0, False
+        self._prevotes, self._may_raise_term = None, False  # if the votes were late, the next election has begun
+        self.journal.sync()
+        super()._SyncObj__onBecomeLeader()
+        self.journal.sync()
+        log.info("this manager leads term %d", self.term)
+
+    def _lost_leadership(self) -> None:
+        log.info("this manager is no longer the leader (term %d)", self.term)
+        self._postpone_election(self.clock())
+        self.paused_until = 0.0
+        self.progress.clear()
+        self._reads.fail()
+        self._handed_over()
+        self._bound_waiting()
+
+    def read(self, done: Done) -> None:
+        """Starts a linearizable read; see reads.py."""
+        if self.role is Role.LEADER:
+            self._reads.add(done)
+        else:
+            done(None)
+
+    def stop(self) -> None:
+        """Answers all waiting reads and proposals. No acknowledged write is lost."""
+        self._reads.fail()
+        self._end_commands()

@@ -1,0 +1,144 @@
+"""Hands leadership to another voter: on request, before a planned stop, or if the leader's disk is full.
+
+During a handover the leader accepts no commands: they stay queued until it has ended. If the leader's disk has no room
+for a write, the write waits until another member leads, and its caller is redirected there. `room` decides what full
+disks mean.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any
+
+from swarm.basics.errors import FailedPrecondition, NotLeader, SwarmError, Unavailable
+from swarm.v1 import raft_pb2 as pb
+
+from orchestrator.core.raft import room
+from orchestrator.core.raft.compaction import Compaction
+from orchestrator.core.raft.disk import DiskFull
+from orchestrator.core.raft.engine import MemberNode, Role
+from orchestrator.core.raft.proposals import Proposal
+
+log = logging.getLogger(__name__)
+
+# Election timeouts that the new leader has to take over. Writes wait meanwhile, so do not wait long for a stopped one.
+_TAKE_OVER_ELECTIONS = 2
+
+
+@dataclass
+class _Transfer:
+    """A handover that is under way."""
+
+    target: MemberNode
+    until: float
+    done: Callable[[SwarmError | None], None]
+    takeover_deadline: float | None = None  # set when the target was asked to take over: its deadline
+
+
+class Handover(Compaction):
+    """Transfers the leadership to another voter. Runs on the tick thread."""
+
+    def __init__(self, *arguments: Any) -> None:
+        self._transfer: _Transfer | None = None
+        self._held: list[tuple[Proposal, DiskFull]] = []  # writes that wait for a leader whose disk has room
+        self._no_hand_over_before = 0.0
+        self.obstacle = ""  # why no majority can store a write because of full disks; empty if one can
+        super().__init__(*arguments)
+
+    # ---- implemented by subclasses
+
+    def send_message(self, node_id: str, message: pb.RaftMessage) -> bool:
+        raise NotImplementedError
+
+    # ---- the transfer
+
+    def is_handing_over(self) -> bool:
+        return self._transfer is not None
+
+    def transfer_leadership(
+        self, node_id: str | None, timeout: float, done: Callable[[SwarmError | None], None]
+    ) -> None:
+        """Hands leadership to a voter that has caught up. `done` gets None on success, or an error."""
+        if self.role is not Role.LEADER:
+            done(Unavailable("this manager does not lead"))
+            return
+        if self._transfer is not None:
+            done(FailedPrecondition("leadership is being handed over already"))
+            return
+        candidates = [node for node in self.peers() if node in self.voter_nodes and node in self.connected]
+        if node_id is not None:
+            candidates = [node for node in candidates if node.id == node_id]
+        if not candidates:
+            done(FailedPrecondition("there is no other manager that could lead now"))
+            return
+        able = {voter.node_id for voter in self._voters() if voter.can_write}
+        target = max(
+            candidates,
+            key=lambda node: (node.id in able, self.match_index.get(node, 0), self.last_response.get(node, 0.0)),
+        )
+        self._transfer = _Transfer(target, self.clock() + timeout, done)
+        self._watch_transfer()
+
+    def _watch_transfer(self) -> None:
+        transfer = self._transfer
+        if transfer is None:
+            return
+        now = self.clock()
+        if now > (transfer.until if transfer.takeover_deadline is None else transfer.takeover_deadline):
+            self._transfer = None
+            self._answer_held(handed_over=False)
+            transfer.done(Unavailable(f"manager {transfer.target.id} did not take over leadership in time"))
+        elif transfer.takeover_deadline is None and self.match_index.get(transfer.target, 0) == self.last_index:
+            transfer.takeover_deadline = min(transfer.until, now + self.timings.election_max * _TAKE_OVER_ELECTIONS)
+            self.send_message(transfer.target.id, pb.RaftMessage(timeout_now=pb.TimeoutNow(term=self.term)))
+
+    def _handed_over(self) -> None:
+        """Ends the handover: this member no longer leads."""
+        if self._transfer is not None:
+            transfer, self._transfer = self._transfer, None
+            transfer.done(None)
+        self._answer_held(handed_over=True)
+
+    # ---- full disks
+
+    def _watch_disks(self) -> None:
+        full = self.role is Role.LEADER and any(progress.disk_full for progress in self.progress.values())
+        self.obstacle = room.obstacle(self._voters()) if full else ""
+
+    def _no_room(self, proposal: Proposal, error: DiskFull) -> None:
+        """Our disk is full: hands leadership over if that helps, and lets the caller wait for it."""
+        if self._transfer is None and self.clock() >= self._no_hand_over_before:
+            target = room.successor(self._voters(), self.own_id)
+            if target is not None:
+                log.warning("%s; leadership is handed to manager %s", error, target)
+                self.transfer_leadership(target, self.timings.quorum, lambda _: None)
+        if self._transfer is None:
+            proposal.end(error)
+        else:
+            self._held.append((proposal, error))
+
+    def _answer_held(self, *, handed_over: bool) -> None:
+        held, self._held = self._held, []
+        if held and not handed_over:
+            self._no_hand_over_before = self.clock() + room.RETRY
+        for proposal, error in held:
+            proposal.end(
+                NotLeader("this manager handed leadership over; nothing was written") if handed_over else error
+            )
+
+    def _voters(self) -> list[room.Voter]:
+        """All voters, with what the leader knows about their disks."""
+        answering = self.reachable()
+        return [
+            room.Voter(
+                member.node_id,
+                member.address,
+                answers=member.node_id in answering,
+                full=(progress := self.progress.get(member.node_id)) is not None and progress.disk_full,
+                match_index=self.match_index.get(MemberNode(member.node_id), 0),
+            )
+            for member in self.history.current.members
+            if not member.learner
+        ]

@@ -1,0 +1,377 @@
+"""Stores the log, the term and the vote on disk (fixes defects E, F, G and J of docs/internals/raft.md).
+
+Rules:
+
+1. The journal is append-only. A truncation is a record and overwrites nothing. Old segments are removed whole, oldest
+   first. So a crash between any two writes leaves a readable journal.
+2. A record counts only after `sync` has returned. `entries_synced` is the last durable entry. The core checks
+   `hard_state_dirty` at each send, so the term and the vote are durable before a message reveals them.
+3. A tail that was never synced is cut off. Any other unreadable record is an error that names the file and the byte.
+4. Space is allocated before it is used: `reserve` raises DiskFull before anything has changed. A margin stays free for
+   terms, votes and a leader's first entry.
+5. The current segment allocates `spare_bytes` more than it needs, so the log continues when another program fills the disk.
+   Space in a separate file would not do: that program could take it as soon as the file shrinks.
+
+In memory the journal is what `pysyncobj` expects: a list of (command, index, term). Its first element is the *base*, an
+entry that was applied long ago. Only its index and term matter.
+"""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+from typing import Any, overload
+
+from pysyncobj.journal import Journal as LibraryJournal
+from swarm.basics.errors import InternalError, is_disk_full
+from swarm.v1 import raft_pb2 as pb
+
+from orchestrator.core.raft.disk import Directory, DiskFull, StoredFile
+from orchestrator.core.raft.records import Kind, Record, Scan, encode, encoded_size
+from orchestrator.core.raft.replay import FIRST_INDEX, NO_OP, SUFFIX, Entry, JournalDamaged, Replay, Segment
+from orchestrator.core.raft.sealing import OVERHEAD_BYTES, Sealer
+
+log = logging.getLogger(__name__)
+
+SEGMENT_BYTES = 8 << 20
+ALLOCATION_STEP = 1 << 20
+MARGIN_BYTES = 64 << 10
+_SMALL_SEGMENT = 256 << 10  # after a snapshot, a smaller segment continues to be used
+
+
+def _name(sequence: int) -> str:
+    return f"{sequence:020d}{SUFFIX}"
+
+
+class Journal(LibraryJournal):  # type: ignore[misc]
+    """Stores the log, the term and the vote on disk, by the rules in the module's description. Used by one thread."""
+
+    def __init__(
+        self,
+        directory: Directory,
+        configuration: pb.RaftConfiguration,
+        *,
+        sealer: Sealer | None = None,
+        spare_bytes: int = 0,
+    ) -> None:
+        """Reads the journal, or creates one with `configuration` if there is none. Raises JournalDamaged."""
+        self._directory = directory
+        self._sealer = sealer
+        self._spare_bytes = spare_bytes
+        stored = Replay(directory, sealer)
+        scan = stored.read()
+        self._segments, self._entries = stored.segments, stored.entries
+        self._term, self._voted_for = stored.term, stored.voted_for
+        self._commit_index = self._stored_commit_index = stored.commit_index
+        self.base_configuration = stored.base_configuration
+        self._next_sequence = 1
+        self._synced_sequence = 0
+        self._pending: list[bytes] = []
+        self._pending_bytes = 0
+        self._hard_state_dirty = False
+        self._file: StoredFile | None = None
+        self._offset = 0
+        self._allocated = 0
+        self._retry_roll_at = 0  # an offset; the disk had no room for the next segment
+        self.entries_synced = 0
+        self.bytes_in_memory = 0
+        self.created = scan is None
+        if scan is not None:
+            self._reopen(scan)
+        else:
+            self.base_configuration.CopyFrom(configuration)
+            self._entries = [(NO_OP, FIRST_INDEX, 0)]
+            self._open_segment(self._checkpoint(configuration))
+        self.bytes_in_memory = sum(len(entry[0]) for entry in self._entries)
+        self.entries_synced = self._entries[-1][1] if self._entries else 0
+        self._keep_spare()
+
+    # ---- called by the library
+
+    def add(self, command: bytes, idx: int, term: int) -> None:
+        if self._entries and idx != self._entries[-1][1] + 1:
+            raise InternalError(f"entry {idx} cannot follow entry {self._entries[-1][1]}")
+        self._entries.append((command, idx, term))
+        self.bytes_in_memory += len(command)
+        self._record(Kind.ENTRY, command, idx, term)
+        self._segments[-1].highest_index = max(self._segments[-1].highest_index, idx)
+
+    def deleteEntriesFrom(self, entryFrom: int) -> None:
+        if entryFrom >= len(self._entries):
+            return
+        if entryFrom < 1:
+            raise InternalError("the base of the log cannot be truncated")
+        index = self._entries[entryFrom][1]
+        self.bytes_in_memory -= sum(len(entry[0]) for entry in self._entries[entryFrom:])
+        del self._entries[entryFrom:]
+        self.entries_synced = min(self.entries_synced, index - 1)
+        self._record(Kind.TRUNCATE, b"", index, 0)
+
+    def deleteEntriesTo(self, entryTo: int) -> None:
+        """Drops the first `entryTo` entries, which a synced snapshot covers, and removes unused segments."""
+        entryTo = min(entryTo, len(self._entries) - 1)
+        if entryTo > 0:
+            self.bytes_in_memory -= sum(len(entry[0]) for entry in self._entries[:entryTo])
+            del self._entries[:entryTo]
+        self._remove_segments()
+
+    def clear(self) -> None:
+        raise InternalError("the log is never cleared; a snapshot replaces it by `reset`")
+
+    @overload
+    def __getitem__(self, item: int) -> Entry: ...
+    @overload
+    def __getitem__(self, item: slice) -> list[Entry]: ...
+    def __getitem__(self, item: int | slice) -> Entry | list[Entry]:
+        return self._entries[item]
+
+    def __len__(self) -> int:
+        return len(self._entries)
+
+    def setRaftCommitIndex(self, raftCommitIndex: int) -> None:
+        self._commit_index = raftCommitIndex
+
+    def getRaftCommitIndex(self) -> int:
+        return max(FIRST_INDEX, min(self._commit_index, self._entries[-1][1]))
+
+    def setCurrentTerm(self, term: int, votedForNodeId: str | None) -> None:
+        if (term, votedForNodeId) == (self._term, self._voted_for):
+            return
+        self._term, self._voted_for = term, votedForNodeId
+        self._hard_state_dirty = True
+        self._record(Kind.VOTE, (votedForNodeId or "").encode(), 0, term)
+
+    def getCurrentTerm(self) -> int:
+        return self._term
+
+    def getVotedForNodeId(self) -> str | None:
+        return self._voted_for
+
+    def onOneSecondTimer(self) -> None:
+        """Records the commit index with the next sync. It is only a hint that saves work after a restart."""
+        self._keep_spare()
+        if self._commit_index > self._stored_commit_index and self.has_margin():
+            self._stored_commit_index = self._commit_index
+            self._record(Kind.COMMIT, b"", self._commit_index, 0)
+
+    def _destroy(self) -> None:
+        if self._file is not None:
+            self._file.close()
+            self._file = None
+
+    # ---- called by the core
+
+    @property
+    def dirty(self) -> bool:
+        return bool(self._pending)
+
+    @property
+    def hard_state_dirty(self) -> bool:
+        """Whether a crash would forget the current term or vote."""
+        return self._hard_state_dirty
+
+    def sync(self) -> None:
+        """Makes all records durable, with one write and one fdatasync.
+
+        Errors are final: the kernel may have dropped the written pages, so the member must stop.
+        """
+        if not self._pending:
+            return
+        self._write_pending()
+        assert self._file is not None
+        self._file.sync()
+        self._synced_sequence = self._next_sequence - 1
+        self._hard_state_dirty = False
+        self.entries_synced = self._entries[-1][1]
+        if self._offset >= max(SEGMENT_BYTES, self._retry_roll_at):
+            self._roll()
+
+    def reserve(self, payload_bytes: int, records: int = 1) -> None:
+        """Allocates space for `records` records with `payload_bytes` in all, and for the margin.
+
+        Raises DiskFull, and then nothing has changed.
+        """
+        self._ensure(payload_bytes + records * encoded_size(OVERHEAD_BYTES + 8) + MARGIN_BYTES)
+
+    def has_margin(self) -> bool:
+        """Whether the disk has room for a term, a vote and a leader's first entry."""
+        try:
+            self._ensure(4096)
+        except DiskFull:
+            return False
+        return True
+
+    def reset(self, index: int, term: int, configuration: pb.RaftConfiguration) -> None:
+        """Replaces the whole log by a synced snapshot."""
+        self._entries = [(NO_OP, index, term)]
+        self.bytes_in_memory = 1
+        self._commit_index = max(self._commit_index, index)
+        self.base_configuration = configuration
+        self._record(Kind.RESET, self._checkpoint(configuration).SerializeToString(), index, term)
+        self.sync()
+        self._roll()
+        self._remove_segments()
+
+    def align(self, index: int, term: int, configuration: pb.RaftConfiguration, keep: int) -> None:
+        """Fits the log to the newest snapshot at the start. Raises JournalDamaged if entries between them are missing.
+
+        The snapshot may be newer than the log if a crash came between its installation and `reset`. The log may also
+        continue long after the snapshot. But a snapshot without any journal is damage: the term, the vote and
+        acknowledged entries are lost.
+        """
+        if self.created:
+            raise JournalDamaged(
+                f"there is a snapshot of entry {index}, but no journal beside it; repeat the restore where one was "
+                "interrupted, otherwise remove this manager from the swarm and let it join again"
+            )
+        first, last = self._entries[0][1], self._entries[-1][1]
+        if index < first:
+            raise JournalDamaged(
+                f"the journal begins at entry {first}, but the newest snapshot ends at {index}; a snapshot file is "
+                "missing: remove this manager and let it join again"
+            )
+        if index > last or self._entries[index - first][2] != term:
+            self.reset(index, term, configuration)
+            return
+        self.base_configuration = configuration
+        self._commit_index = max(self._commit_index, index)
+        self.deleteEntriesTo(max(0, index - keep - first))
+
+    def start_new_segment(self) -> None:
+        """Starts a new segment, unless the current one is small.
+
+        Called after a snapshot is stored, so that the current segment can be removed later."""
+        if self._offset > _SMALL_SEGMENT:
+            self.sync()
+            self._roll()
+
+    # ---- writing
+
+    def _record(self, kind: Kind, payload: bytes, index: int, term: int) -> None:
+        data = self._encoded(Record(kind, self._next_sequence, self._synced_sequence, index, term, payload))
+        self._next_sequence += 1
+        self._pending.append(data)
+        self._pending_bytes += len(data)
+
+    def _encoded(self, record: Record) -> bytes:
+        if self._sealer is not None:
+            payload = self._sealer.seal(record.payload, record.context)
+            # Not `dataclasses.replace`: it costs as much as the encryption.
+            record = Record(
+                record.kind, record.sequence, record.synced, record.index, record.term, payload, sealed=True
+            )
+        return encode(record)
+
+    def _write_pending(self) -> None:
+        assert self._file is not None
+        self._ensure(0)
+        data, self._pending, self._pending_bytes = b"".join(self._pending), [], 0
+        self._file.write(self._offset, data)
+        self._offset += len(data)
+
+    def _ensure(self, more: int) -> None:
+        needed = self._offset + self._pending_bytes + more
+        if needed > self._allocated:
+            assert self._file is not None
+            target = -(-needed // ALLOCATION_STEP) * ALLOCATION_STEP
+            self._file.allocate(target)
+            self._allocated = target
+
+    def _keep_spare(self) -> None:
+        with suppress(DiskFull):
+            self._ensure(self._spare_bytes)
+
+    def _checkpoint(self, configuration: pb.RaftConfiguration | None = None) -> pb.RaftJournalCheckpoint:
+        _, index, term = self._entries[-1]
+        return pb.RaftJournalCheckpoint(
+            term=self._term,
+            voted_for=self._voted_for or "",
+            commit_index=self._commit_index,
+            base_index=index,
+            base_term=term,
+            configuration=configuration,
+        )
+
+    def _open_segment(self, checkpoint: pb.RaftJournalCheckpoint) -> None:
+        """Creates the next segment. Raises DiskFull, and then the current one stays in use."""
+        name, sequence = _name(self._next_sequence), self._next_sequence
+        data = self._encoded(
+            Record(Kind.CHECKPOINT, sequence, sequence - 1, 0, checkpoint.term, checkpoint.SerializeToString())
+        )
+        size = ALLOCATION_STEP + (
+            self._spare_bytes if self._file is not None else 0
+        )  # it must not lose its spare space
+        file: StoredFile | None = None
+        try:
+            file = self._directory.open(name, create=True)
+            file.allocate(size)
+            file.write(0, data)
+            file.sync()
+            self._directory.sync()
+        except (DiskFull, OSError) as error:
+            if not isinstance(error, DiskFull) and not is_disk_full(error):
+                raise
+            # A failed sync is safe as well: nothing depends on this file yet.
+            if file is not None:
+                file.close()
+            self._directory.remove(name)
+            # Make the removal durable. The current segment continues with the sequence number in this file's name. If
+            # the file came back after a power loss, records would seem to be missing.
+            self._directory.sync()
+            raise DiskFull("the disk that holds the journal is full; free some space") from error
+        if self._file is not None:
+            self._file.truncate(self._offset)  # unused zeros; harmless if a crash keeps them
+            self._file.close()
+        self._file, self._offset, self._allocated = file, len(data), size
+        self._next_sequence, self._synced_sequence = sequence + 1, sequence
+        self._segments.append(Segment(name))
+
+    def _roll(self) -> None:
+        """Starts a new segment if the disk has room for one, and frees the unused space of the old one."""
+        assert self._file is not None and not self._pending
+        try:
+            self._open_segment(self._checkpoint())
+            self._retry_roll_at = 0
+        except DiskFull:
+            self._retry_roll_at = self._offset + min(ALLOCATION_STEP, self._spare_bytes)
+            log.warning("no room for a new journal segment; the current one stays in use")
+
+    def _remove_segments(self) -> None:
+        """Removes the oldest segments if all their entries are older than the log's base (defects F and G)."""
+        removed = False
+        while len(self._segments) > 1 and self._segments[0].highest_index <= self._entries[0][1]:
+            # The next segment holds the base, or names it in its checkpoint; `Replay` reads both.
+            self._directory.remove(self._segments[0].name)
+            self._segments.popleft()
+            removed = True
+        if removed:
+            self._directory.sync()
+
+    def _reopen(self, scan: Scan) -> None:
+        name = self._segments[-1].name
+        file = self._directory.open(name)
+        size = file.size()
+        if scan.data.count(0, scan.end) < len(scan.data) - scan.end:
+            log.warning("journal %s: an unfinished tail of %d bytes was cut off", name, size - scan.end)
+        # Overwrite the tail with zeros and sync them: an old record must not reappear behind new ones.
+        file.truncate(scan.end)
+        try:
+            file.allocate(-(-scan.end // ALLOCATION_STEP) * ALLOCATION_STEP)
+        except DiskFull as error:
+            log.warning("%s", error)
+        file.sync()
+        self._file, self._offset, self._allocated = file, scan.end, file.size()
+        self._next_sequence, self._synced_sequence = scan.sequence, scan.sequence - 1
+
+
+def install_in_library(library: Any) -> None:
+    """Lets `SyncObjConf.journalFile` accept a Journal. Other values go to the library's own function."""
+    original = library.createJournal
+    if getattr(original, "takes_journals", False):
+        return
+
+    def create(journal: Any = None) -> Any:
+        return journal if isinstance(journal, Journal) else original(journal)
+
+    create.takes_journals = True  # type: ignore[attr-defined]
+    library.createJournal = create

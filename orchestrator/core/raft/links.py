@@ -1,0 +1,125 @@
+"""The network as the core sees it. `transport` implements it with gRPC, the tests with a simulated network.
+
+An implementation delivers messages in order in each direction, each at most once, and reports losses as `link_down`.
+All events are handled on the tick thread; other threads only call `post`.
+"""
+
+from __future__ import annotations
+
+import queue
+from collections.abc import Callable
+from typing import Any, Protocol
+
+from pysyncobj.transport import Transport
+from swarm.basics.errors import FailedPrecondition, PermissionDenied
+from swarm.v1 import raft_pb2 as pb
+
+from orchestrator.core.raft import membership
+from orchestrator.core.raft.engine import MemberNode
+from orchestrator.core.raft.snapshots import Snapshot
+
+_MAX_EVENTS_PER_WAIT = 256  # after these the tick continues: a flood of messages must not delay heartbeats
+
+
+class Receiver(Protocol):
+    """The core, as its links see it. All methods run on the tick thread."""
+
+    def message_received(self, node_id: str, message: pb.RaftMessage) -> None: ...
+
+    def link_up(self, node_id: str) -> None: ...
+
+    def link_down(self, node_id: str) -> None: ...
+
+    def peer_gone(self, node_id: str) -> None: ...
+
+    def peer_alive(self, node_id: str) -> None: ...
+
+    def peer_reading(self, node_id: str) -> None: ...
+
+    def snapshot_received(self, node_id: str, offer: pb.RaftSnapshotOffer, name: str) -> None: ...
+
+    def snapshot_transfer_ended(self, node_id: str, term: int, index: int, delivered: bool) -> None: ...
+
+    def send_message(self, node_id: str, message: pb.RaftMessage) -> bool: ...
+
+
+class Links(Transport):  # type: ignore[misc]
+    """Base class of the transports.
+
+    The library uses it as its own transport, but only for requests for votes. `send` translates these.
+    """
+
+    def __init__(self) -> None:
+        super().__init__(None, None, [])
+        self._inbox: queue.SimpleQueue[tuple[Callable[..., None], tuple[Any, ...]]] = queue.SimpleQueue()
+        self.receiver: Receiver | None = None
+        self.log_id = ""  # of this member's log
+        self.lost: frozenset[str] = frozenset()  # the members that a recovery left behind
+
+    def check_caller(self, node_id: str, wanted_log: str) -> None:
+        """Raises PermissionDenied or FailedPrecondition unless manager `node_id` may call this one.
+
+        It need not be a member: our own configuration may be outdated, and only the caller can bring a newer one. Former
+        members do no harm (see `elections`), except after a recovery, which begins another history. `wanted_log` is the id
+        of the log that the call is for.
+        """
+        if node_id in self.lost:
+            raise PermissionDenied(f"the swarm was recovered without manager {node_id}")
+        if not membership.is_same_log(wanted_log, self.log_id):
+            raise FailedPrecondition("this manager has begun a new log and is another member now")
+
+    # ---- the library's side
+
+    def send(self, node: MemberNode, message: dict[str, Any]) -> bool:
+        """Sends the library's request for votes."""
+        assert self.receiver is not None and message["type"] == "request_vote", message
+        request = pb.RequestVote(
+            term=message["term"], last_log_index=message["last_log_index"], last_log_term=message["last_log_term"]
+        )
+        return self.receiver.send_message(node.id, pb.RaftMessage(request_vote=request))
+
+    # ---- the core's side
+
+    def connect(self, node: MemberNode) -> None:
+        """Opens a link to `node`, and reopens it if it breaks."""
+        raise NotImplementedError
+
+    def disconnect(self, node_id: str) -> None:
+        """Closes the link."""
+        raise NotImplementedError
+
+    def transmit(self, node_id: str, message: pb.RaftMessage) -> bool:
+        """Passes a message to the link. False if there is no link."""
+        raise NotImplementedError
+
+    def transmit_snapshot(self, node_id: str, snapshot: Snapshot, term: int) -> bool:
+        """Starts to send a snapshot beside the messages. `snapshot_transfer_ended` reports the result."""
+        raise NotImplementedError
+
+    def lives(self, node_id: str, timeout: float) -> bool | None:
+        """Whether the process of a silent member is alive, according to its kernel; None if that is not known yet.
+
+        No response within `timeout` seconds means no. See `swarm.rpc.probe`.
+        """
+        raise NotImplementedError
+
+    def is_receiving(self) -> bool:
+        """Whether this process could receive a message now. If not, silence proves nothing."""
+        return True
+
+    # ---- to the tick thread
+
+    def post(self, action: Callable[..., None], *arguments: Any) -> None:
+        """Runs `action` on the tick thread soon. May be called from any thread."""
+        self._inbox.put((action, arguments))
+
+    def deliver(self, timeout: float) -> None:
+        """Waits for the first event, then handles what has arrived. Runs on the tick thread."""
+        try:
+            action, arguments = self._inbox.get(timeout=timeout) if timeout > 0 else self._inbox.get_nowait()
+            action(*arguments)
+            for _ in range(_MAX_EVENTS_PER_WAIT):
+                action, arguments = self._inbox.get_nowait()
+                action(*arguments)
+        except queue.Empty:
+            return

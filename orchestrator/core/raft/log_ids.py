@@ -1,0 +1,40 @@
+"""The id of a log, in a file beside the journal. A member of the log is a node with this id; see `membership`.
+
+The id must be lost with the log. So a new journal gets a new id, even if the file of an older one is still there. A log of
+an older version has no id yet and gets one at its next start.
+"""
+
+from __future__ import annotations
+
+from swarm.basics.ids import IdSource, is_id
+
+from orchestrator.core.raft.disk import Directory, DiskFull
+
+FILE = "log.id"
+
+
+def log_id(directory: Directory, ids: IdSource, *, created: bool) -> str:
+    """The id of the log in `directory`. `created`: its journal was created just now.
+
+    Returns "" if the disk has no room for a new id. The next start tries again.
+    """
+    if not created and FILE in directory.names():
+        file = directory.open(FILE)
+        try:
+            found = file.read(0, file.size()).decode(errors="replace")
+        finally:
+            file.close()
+        if is_id(found):  # a crash may have left half of it, which no other member has seen
+            return found
+    new = ids()
+    try:
+        file = directory.open(FILE, create=True)
+        try:
+            file.write(0, new.encode())
+            file.sync()
+        finally:
+            file.close()
+        directory.sync()
+    except DiskFull:
+        return ""
+    return new

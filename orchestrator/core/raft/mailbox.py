@@ -1,0 +1,64 @@
+"""Carries events and responses from the tick thread to the event loop."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections import deque
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+from swarm.basics.errors import Unavailable
+
+log = logging.getLogger(__name__)
+
+T = TypeVar("T")
+
+
+class Mailbox:
+    """Passes actions from other threads to the event loop. Call `open` on the event loop before the first `post`."""
+
+    def __init__(self) -> None:
+        self._waiting: deque[tuple[Callable[..., None], tuple[Any, ...]]] = deque()
+        self._announced = False
+
+    def open(self) -> None:
+        self._loop = asyncio.get_running_loop()
+
+    def post(self, action: Callable[..., None], *arguments: Any) -> None:
+        """Runs `action` on the event loop. Actions that arrive together share one wake-up."""
+        self._waiting.append((action, arguments))
+        if not self._announced:
+            self._announced = True
+            with contextlib.suppress(RuntimeError):  # the event loop is closed
+                self._loop.call_soon_threadsafe(self.deliver)
+
+    def deliver(self) -> None:
+        self._announced = False
+        while self._waiting:
+            action, arguments = self._waiting.popleft()
+            try:
+                action(*arguments)
+            except Exception:
+                log.exception("a callback of the replicated log failed")  # the other actions still run
+
+    async def call(self, ask: Callable[[Callable[[Any], None]], None], timeout: float, otherwise: str) -> Any:
+        """Calls `ask` with a function that takes the response on any thread. Raises Unavailable if none comes in time."""
+        future: asyncio.Future[Any] = self._loop.create_future()
+        ask(lambda answer: self.post(resolve, future, answer))
+        timer = self._loop.call_later(timeout, _refuse, future, otherwise)
+        try:
+            return await future
+        finally:
+            timer.cancel()
+
+
+def resolve(future: asyncio.Future[T], value: T) -> None:
+    if not future.done():
+        future.set_result(value)
+
+
+def _refuse(future: asyncio.Future[Any], why: str) -> None:
+    if not future.done():
+        future.set_exception(Unavailable(why))

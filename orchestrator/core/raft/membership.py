@@ -1,0 +1,157 @@
+"""Membership of the log (fixes defect K, and the missing learners of N).
+
+A configuration is a complete list of members, stored in the log like any entry. It is in force as soon as it is
+appended. If its entry is truncated, the previous one is in force again. Each change must follow these rules:
+
+* One change at a time. The next may begin only when the last one is committed, and the leader has committed an entry of
+  its own term.
+* A change adds, promotes, removes or re-addresses one member. So the old and the new majority overlap.
+* A new member starts as a learner and becomes a voter when it has caught up. So a member that never starts cannot cost
+  the quorum.
+* A leader never removes itself: it hands leadership over first (`RaftNode.remove_member`).
+* A member is a node *and its log*. A manager that lost its files has also lost its vote and what it acknowledged. If it
+  starts a new log, it is a new member: the old one must be removed first.
+
+The functions are pure. `History` remembers which entry holds which configuration.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from swarm.basics.errors import FailedPrecondition, NotFound
+from swarm.v1 import raft_pb2 as pb
+
+from orchestrator.core.consensus import Member
+
+TYPE = b"\x02"  # the library's command type for membership entries
+
+
+def initial(members: Iterable[Member]) -> pb.RaftConfiguration:
+    """The first configuration of a cluster: all members are voters."""
+    return pb.RaftConfiguration(members=[pb.RaftMember(node_id=m.node_id, address=m.address) for m in members])
+
+
+def encode(configuration: pb.RaftConfiguration) -> bytes:
+    """The log command that puts `configuration` in force."""
+    return TYPE + configuration.SerializeToString(deterministic=True)
+
+
+def decode(command: bytes) -> pb.RaftConfiguration | None:
+    """The configuration in a log command, or None for other commands."""
+    return pb.RaftConfiguration.FromString(command[1:]) if command[:1] == TYPE else None
+
+
+def voters(configuration: pb.RaftConfiguration) -> frozenset[str]:
+    return frozenset(m.node_id for m in configuration.members if not m.learner)
+
+
+def member(configuration: pb.RaftConfiguration, node_id: str) -> pb.RaftMember | None:
+    return next((m for m in configuration.members if m.node_id == node_id), None)
+
+
+def is_same_log(one: str, other: str) -> bool:
+    """Whether two log ids can mean the same log. An empty id stands for any log."""
+    return not one or not other or one == other
+
+
+def names(configuration: pb.RaftConfiguration, node_id: str, log_id: str) -> bool:
+    """Whether the node is a member with this log."""
+    present = member(configuration, node_id)
+    return present is not None and is_same_log(present.log_id, log_id)
+
+
+def has_moved(configuration: pb.RaftConfiguration, one: Member) -> bool:
+    """Whether it is a member with another address."""
+    present = member(configuration, one.node_id)
+    return present is not None and present.address != one.address
+
+
+def with_learner(configuration: pb.RaftConfiguration, new: Member) -> pb.RaftConfiguration:
+    """Adds `new` as a learner, or updates the address and the log id of an existing member.
+
+    Raises FailedPrecondition if the node is a member with another log.
+    """
+    changed = _copied(configuration)
+    present = member(changed, new.node_id)
+    if present is None:
+        changed.members.add(node_id=new.node_id, address=new.address, learner=True, log_id=new.log_id)
+    elif is_same_log(present.log_id, new.log_id):
+        present.address, present.log_id = new.address, new.log_id
+    else:
+        raise FailedPrecondition(
+            f"manager {new.node_id} has begun a new log and is still a member with its old one; repeat it"
+        )
+    return changed
+
+
+def _copied(configuration: pb.RaftConfiguration) -> pb.RaftConfiguration:
+    copy = pb.RaftConfiguration()
+    copy.CopyFrom(configuration)
+    copy.ClearField("removed")
+    return copy
+
+
+def with_vote(configuration: pb.RaftConfiguration, node_id: str) -> pb.RaftConfiguration:
+    """Promotes a learner to a voter. Raises NotFound."""
+    changed = _copied(configuration)
+    present = member(changed, node_id)
+    if present is None:
+        raise NotFound(f"manager {node_id} is not a member of the log")
+    present.learner = False
+    return changed
+
+
+def without(configuration: pb.RaftConfiguration, node_id: str, reachable: frozenset[str]) -> pb.RaftConfiguration:
+    """Removes a member. Raises NotFound, or FailedPrecondition if the remaining members would have no quorum."""
+    gone = member(configuration, node_id)
+    if gone is None:
+        raise NotFound(f"manager {node_id} is not a member of the log")
+    changed = _copied(configuration)
+    changed.members.remove(gone)
+    if not gone.learner:
+        rest = voters(changed)
+        alive = len(rest & reachable)
+        if not rest:
+            raise FailedPrecondition(f"manager {node_id} is the last one; a swarm cannot be without a manager")
+        if alive <= len(rest) // 2:
+            raise FailedPrecondition(
+                f"without manager {node_id} there would be {len(rest)} managers, of which {alive} can be reached and "
+                f"{len(rest) // 2 + 1} are needed; bring others back first"
+            )
+    return changed
+
+
+class History:
+    """The configurations in the log, oldest first. The last one is in force."""
+
+    def __init__(self, base_index: int, base: pb.RaftConfiguration) -> None:
+        self._known: list[tuple[int, pb.RaftConfiguration]] = [(base_index, base)]
+
+    @property
+    def current(self) -> pb.RaftConfiguration:
+        return self._known[-1][1]
+
+    @property
+    def current_index(self) -> int:
+        """The index of the entry that holds the current configuration."""
+        return self._known[-1][0]
+
+    def at(self, index: int) -> pb.RaftConfiguration:
+        """The configuration in force at entry `index`."""
+        return next(
+            (configuration for brought, configuration in reversed(self._known) if brought <= index), self._known[0][1]
+        )
+
+    def appended(self, index: int, configuration: pb.RaftConfiguration) -> None:
+        self._known.append((index, configuration))
+
+    def truncated(self, index: int) -> None:
+        """Forgets the configurations of truncated entries, from `index` on."""
+        while len(self._known) > 1 and self._known[-1][0] >= index:
+            self._known.pop()
+
+    def compacted(self, index: int) -> None:
+        """Forgets what a snapshot of entry `index` covers, except the configuration in force there."""
+        while len(self._known) > 1 and self._known[1][0] <= index:
+            self._known.pop(0)

@@ -1,0 +1,436 @@
+"""`RaftNode`: a member of the log, for the manager's asyncio code.
+
+The protocol (`Core`) runs on its own thread. `RaftNode` passes calls to it as events or queued proposals, and responses
+come back through a `Mailbox`. Every call has a deadline and ends with a result or with an error
+that says what is known.
+
+If the tick thread fails, for example because of a damaged disk or an entry of a newer version, the failure is final.
+The member stops taking part, and every call fails with the reason. `on_failure` notifies the manager, which should exit its
+process.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import contextlib
+import fcntl
+import logging
+import math
+import os
+import shutil
+import sys
+import threading
+import time
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+from typing import IO, Any
+
+from swarm.basics.errors import FailedPrecondition, InternalError, InvalidArgument, NotLeader, SwarmError, Unavailable
+from swarm.rpc.servers import RpcServer
+from swarm.v1 import raft_pb2 as pb
+from swarm.v1 import raft_pb2_grpc as rpc
+
+from orchestrator.core.consensus import Committed, Consensus, ConsensusStatus, Leadership, Member, StateMachine
+from orchestrator.core.raft import membership
+from orchestrator.core.raft.admission import MembershipService, leave_cluster
+from orchestrator.core.raft.config import MAX_COMMAND_BYTES, RaftConfig
+from orchestrator.core.raft.configurations import Change
+from orchestrator.core.raft.core import Core
+from orchestrator.core.raft.disk import LocalDirectory
+from orchestrator.core.raft.engine import MemberNode
+from orchestrator.core.raft.journal import Journal
+from orchestrator.core.raft.log_ids import log_id
+from orchestrator.core.raft.mailbox import Mailbox, resolve
+from orchestrator.core.raft.presence import Presence
+from orchestrator.core.raft.proposals import Outcome, Proposal
+from orchestrator.core.raft.recovery import SnapshotSummary, export
+from orchestrator.core.raft.sealing import sealer_from
+from orchestrator.core.raft.service import RaftService
+from orchestrator.core.raft.snapshots import SnapshotStore
+from orchestrator.core.raft.stalls import StallWatch
+from orchestrator.core.raft.status import answering, member_of, status_of
+from orchestrator.core.raft.transport import GrpcLinks
+
+log = logging.getLogger(__name__)
+
+_HUNG_LOOP_WAIT = 0.1
+_STOP_TIMEOUT = 5.0
+_TRANSFER_ON_STOP = 1.0
+_TICK_THREAD_NICE = -5
+# Seconds that one Python thread may keep another waiting. If the event loop is busy, a committed write waits this long
+# several times. 1 ms instead of the default 5 ms costs a few percent of throughput.
+_SWITCH_INTERVAL = 0.001
+# Seconds that the snapshot thread pauses after each block, about as long as the block took. Without a pause it would
+# delay the other threads by up to a switch interval each time they need the GIL.
+_SNAPSHOT_PAUSE = 0.0005
+
+
+class RaftNode(Consensus):
+    """Implements `Consensus`, which documents the methods."""
+
+    def __init__(self, config: RaftConfig, machine: StateMachine) -> None:
+        self.config = config
+        self.member = config.member  # `start` adds the id of its log
+        self.heard: dict[str, str] = {}  # by node id: where members say they are, if the log has another address
+        self._machine = machine
+        self._links = GrpcLinks(config.member.node_id, config.tls, config.clock, config.rng)
+        self._presence = Presence(self._links.transmit, config.timings.heartbeat, config.clock.monotonic)
+        self._core: Core | None = None
+        self._thread: threading.Thread | None = None
+        self._mailbox = Mailbox()
+        self._stopping = threading.Event()
+        self._executor = concurrent.futures.ThreadPoolExecutor(1, thread_name_prefix="raft-background")
+        self._lock: IO[bytes] | None = None
+        self._leadership = self._published = Leadership(0, "", False, False)  # the second is that of the tick thread
+        self._stalls = StallWatch(self._stall_changed)
+        self._configuration = pb.RaftConfiguration()
+        self._on_leadership: list[Callable[[Leadership], None]] = []
+        self._on_failure: list[Callable[[SwarmError], None]] = []
+        self._on_members: list[Callable[[tuple[Member, ...]], None]] = []
+        self._changed = asyncio.Event()
+        self.failure: SwarmError | None = None
+
+    def register(self, server: RpcServer) -> None:
+        """Adds the Raft and membership services to the manager's cluster server. Call this before the server starts."""
+        rpc.add_RaftServicer_to_server(RaftService(self._links), server.server)
+        rpc.add_RaftMembershipServicer_to_server(MembershipService(self), server.server)
+
+    # ---- lifecycle
+
+    async def start(self) -> None:
+        self._mailbox.open()
+        sys.setswitchinterval(_SWITCH_INTERVAL)
+        self._core = await asyncio.to_thread(self._load)
+        self._links.started(asyncio.get_running_loop())
+        self._presence.start()
+        self._stalls.start()
+        self._thread = threading.Thread(target=self._run, name="raft-tick", daemon=True)
+        self._thread.start()
+
+    def _load(self) -> Core:
+        config = self.config
+        directory = LocalDirectory(config.state_directory)
+        self._lock_directory()
+        sealer = sealer_from(config.data_key)
+        spare = min(config.spare_bytes, shutil.disk_usage(directory.path).total // 20)  # it must not fill a tiny disk
+        journal = Journal(directory, membership.initial(config.initial_members), sealer=sealer, spare_bytes=spare)
+        self.member = replace(self.member, log_id=log_id(directory, config.ids, created=journal.created))
+        self._links.log_id = self.member.log_id
+        snapshots = self._links.snapshots = SnapshotStore(directory, sealer, yield_cpu=_yield_cpu)
+        return Core(
+            MemberNode(self.member.node_id, self.member.address, self.member.log_id),
+            journal=journal,
+            snapshots=snapshots,
+            machine=self._machine,
+            links=self._links,
+            background=self._in_background,
+            observer=self,
+            timings=config.timings,
+            compaction=config.compaction,
+            clock=config.clock.monotonic,
+            rng=config.rng,
+            queue_size=config.queue_size,
+        )
+
+    def _lock_directory(self) -> None:
+        self._lock = (self.config.state_directory / "lock").open("wb")
+        try:
+            fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except OSError as error:
+            self._lock.close()
+            raise FailedPrecondition(
+                f"another manager process uses {self.config.state_directory}; stop that one first"
+            ) from error
+
+    async def stop(self, *, transfer: bool = True) -> None:
+        if self._core is None or self._thread is None:
+            return
+        if transfer and self._leadership.is_leader and len(membership.voters(self._configuration)) > 1:
+            with contextlib.suppress(SwarmError):
+                await self.transfer_leadership(None, timeout=_TRANSFER_ON_STOP)
+        self._stopping.set()
+        self._stalls.stop()
+        self._links.post(_nothing)
+        await asyncio.to_thread(self._thread.join, _STOP_TIMEOUT)
+        self._presence.stop()
+        self._links.stopped()
+        self._executor.shutdown(wait=False, cancel_futures=True)
+        self._mailbox.deliver()
+        if self._lock is not None:
+            self._lock.close()
+
+    def _run(self) -> None:
+        """The tick thread."""
+        assert self._core is not None
+        core = self._core
+        with contextlib.suppress(OSError):  # needs CAP_SYS_NICE; without it the priority stays normal
+            os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), _TICK_THREAD_NICE)
+        try:
+            while not self._stopping.is_set():
+                self._links.ping_loop()
+                if self._links.is_loop_hung():  # heartbeats would keep a leader that serves nobody
+                    self._stopping.wait(_HUNG_LOOP_WAIT)
+                    continue
+                core.tick(math.inf)
+                if not core.refuses_entries():
+                    self._stalls.advanced()
+        except Exception as error:
+            failure = error if isinstance(error, SwarmError) else InternalError(f"the replicated log stopped: {error}")
+            log.error("this manager's Raft member stopped: %s", error, exc_info=isinstance(failure, InternalError))
+            self.failure = failure
+            self._mailbox.post(self._failed, failure)
+        finally:
+            core.stop()
+            core.journal._destroy()
+
+    def _failed(self, failure: SwarmError) -> None:
+        self._set_leadership(Leadership(self._leadership.term, "", False, False))
+        for callback in list(self._on_failure):
+            callback(failure)
+
+    def _in_background(self, work: Callable[[], Any], done: Callable[[Any, Exception | None], None]) -> None:
+        def run() -> None:
+            try:
+                result = work()
+            except Exception as error:  # noqa: BLE001 – passed to `done`
+                self._links.post(done, None, error)
+            else:
+                self._links.post(done, result, None)
+
+        self._executor.submit(run)
+
+    # ---- from the tick thread to the event loop
+
+    def disk_begins(self, peers: list[str], message: pb.RaftMessage) -> None:
+        """Starts the keepalives to `peers` while the tick thread waits for the disk. Called by the core on the tick thread."""
+        self._presence.begin(peers, message)
+
+    def disk_ended(self) -> None:
+        """Stops the keepalives, because the disk has responded. Called by the core on the tick thread."""
+        self._presence.end()
+
+    def leadership_changed(self, leadership: Leadership) -> None:
+        """Passes the new leadership to the event loop. Called by the core on the tick thread."""
+        self._mailbox.post(self._set_leadership, leadership)
+
+    def configuration_changed(self, configuration: pb.RaftConfiguration) -> None:
+        """Passes the new configuration to the event loop, and its lost members to the links.
+
+        Called by the core on the tick thread."""
+        self._links.lost = frozenset(configuration.lost)
+        self._mailbox.post(self._set_configuration, configuration)
+
+    def _is_stalled(self) -> bool:
+        """Whether this member's log has stopped advancing.
+
+        The only member never counts as stalled, because no other manager could take over."""
+        return self._stalls.is_stalled and len(self._configuration.members) > 1
+
+    def _stall_changed(self) -> None:
+        log.warning("this manager's log %s", "has stopped advancing" if self._stalls.is_stalled else "advances again")
+        self._set_leadership(self._published)
+
+    def _set_leadership(self, leadership: Leadership) -> None:
+        self._published = leadership
+        if leadership.is_leader and self._is_stalled():
+            leadership = Leadership(leadership.term, "", False, False)
+        if leadership == self._leadership:
+            return
+        self._leadership = leadership
+        self._announce()
+        for callback in list(self._on_leadership):
+            callback(leadership)
+
+    def _set_configuration(self, configuration: pb.RaftConfiguration) -> None:
+        self._configuration, self.heard = configuration, {}
+        self._members_changed()
+
+    def _members_changed(self) -> None:
+        self._announce()
+        for callback in list(self._on_members):
+            callback(self.members())
+
+    def _announce(self) -> None:
+        changed, self._changed = self._changed, asyncio.Event()
+        changed.set()
+
+    async def _until(self, condition: Callable[[], bool], timeout: float, otherwise: str) -> None:
+        """Waits until `condition` is true; checks it when leadership or members change. Raises Unavailable."""
+        try:
+            async with asyncio.timeout(timeout):
+                while not condition():
+                    await self._changed.wait()
+        except TimeoutError:
+            raise Unavailable(otherwise) from None
+
+    # ---- writing and reading
+
+    async def propose(self, command: bytes, *, timeout: float) -> Committed:
+        if len(command) > MAX_COMMAND_BYTES:
+            raise InvalidArgument(
+                f"one write may have at most {MAX_COMMAND_BYTES >> 20} MiB, this one has {len(command)} bytes"
+            )
+        return await self._decided(command, timeout, lambda core, proposal: core.propose(proposal))
+
+    async def _decided(self, command: bytes, timeout: float, begin: Callable[[Core, Proposal], None]) -> Committed:
+        core = self._running()
+        loop = asyncio.get_running_loop()
+        future: asyncio.Future[Outcome] = loop.create_future()
+        proposal = Proposal(
+            command,
+            self.config.clock.monotonic() + timeout,
+            lambda outcome: self._mailbox.post(resolve, future, outcome),
+        )
+        begin(core, proposal)
+        # Not `asyncio.timeout`: it costs as much as everything else here.
+        timer = loop.call_later(timeout, lambda: resolve(future, proposal.expire(core.obstacle)))
+        try:
+            outcome = await future
+        except asyncio.CancelledError:
+            proposal.expire()
+            raise
+        finally:
+            timer.cancel()
+        if isinstance(outcome, Committed):
+            return outcome
+        raise outcome
+
+    async def read_barrier(self, *, timeout: float) -> int:
+        core = self._running()
+        index = await self._mailbox.call(
+            lambda done: self._links.post(core.read, done),
+            timeout,
+            "no majority of managers confirmed in time that this one still leads; repeat later",
+        )
+        if index is None:
+            raise NotLeader("this manager does not lead; ask another one")
+        return int(index)
+
+    def _running(self) -> Core:
+        if self.failure is not None:
+            raise Unavailable(f"this manager has stopped taking part: {self.failure}")
+        if self._core is None or self._stopping.is_set():
+            raise Unavailable("this manager is starting or stopping; nothing was written, repeat later")
+        return self._core
+
+    # ---- leadership
+
+    def leadership(self) -> Leadership:
+        return self._leadership
+
+    def check_leader(self) -> None:
+        if self._core is not None and self._core.paused_until:
+            self._links.post(self._core.check_leader)
+
+    def is_current(self) -> bool:
+        return self._core is not None and self._core.is_current() and not self._is_stalled()
+
+    def on_leadership(self, callback: Callable[[Leadership], None]) -> None:
+        self._on_leadership.append(callback)
+
+    def election_timeout(self) -> float:
+        return (self.config.timings if self._core is None else self._core.timings).election_max
+
+    def on_failure(self, callback: Callable[[SwarmError], None]) -> None:
+        """Calls `callback` if this member fails permanently. The process should then exit."""
+        self._on_failure.append(callback)
+
+    async def transfer_leadership(self, node_id: str | None, *, timeout: float) -> None:
+        core = self._running()
+        refused = await self._mailbox.call(
+            lambda done: self._links.post(core.transfer_leadership, node_id, timeout, done),
+            timeout + 1.0,
+            "leadership was not handed over in time",
+        )
+        if refused is not None:
+            raise refused
+
+    # ---- membership
+
+    def members(self) -> tuple[Member, ...]:
+        """The current members, voters and learners."""
+        return tuple(member_of(m) for m in self._configuration.members)
+
+    def on_members(self, callback: Callable[[tuple[Member, ...]], None]) -> None:
+        """Calls `callback` at each change of `members()` or `heard`."""
+        self._on_members.append(callback)
+
+    def move(self, address: str) -> None:
+        """Gives this member another address. The log has it only after `add_member` or `join_cluster`."""
+        self.member = replace(self.member, address=address)
+        self._links.post(self._links.reconnect)
+
+    def heard_from(self, member: Member) -> None:
+        """Tries the address that a member has named. Without it, there may be no majority to record it in the log."""
+        if membership.has_moved(self._configuration, member):
+            self._links.post(self._links.try_address, member.node_id, member.address)
+            self.heard[member.node_id] = member.address
+            self._members_changed()
+
+    def is_voter(self, node_id: str) -> bool:
+        return node_id in membership.voters(self._configuration)
+
+    async def add_member(self, member: Member, *, timeout: float) -> None:
+        """See `Consensus.add_member`."""
+        deadline = self.config.clock.monotonic() + timeout
+        present = membership.member(self._configuration, member.node_id)
+        if present is not None and not membership.is_same_log(present.log_id, member.log_id):
+            await self.remove_member(member.node_id, timeout=timeout)  # its old log is lost, and its vote with it
+        await self._change(lambda now: membership.with_learner(now, member), timeout)
+        left = max(0.1, deadline - self.config.clock.monotonic())
+        await self._until(
+            lambda: self.is_voter(member.node_id) or not self._leadership.is_leader,
+            left,
+            f"manager {member.node_id} at {member.address} was added, but has not caught up yet; it gets its vote as soon "
+            "as it has",
+        )
+        if not self.is_voter(member.node_id):
+            raise Unavailable("leadership changed while the manager was being added; repeat it")
+
+    async def remove_member(self, node_id: str, *, timeout: float) -> None:
+        """See `Consensus.remove_member`. A leader that removes itself first hands leadership over."""
+        if node_id == self.config.member.node_id and self._leadership.is_leader:
+            if len(membership.voters(self._configuration)) == 1:
+                raise FailedPrecondition(f"manager {node_id} is the last one; a swarm cannot be without a manager")
+            await self.transfer_leadership(None, timeout=timeout)
+            await leave_cluster([m.address for m in self._others()], self.config.tls(), timeout)
+            return
+        core = self._running()
+        await self._change(lambda now: membership.without(now, node_id, answering(core)), timeout)
+
+    def _others(self) -> list[Member]:
+        return [member for member in self.members() if member.node_id != self.config.member.node_id]
+
+    async def _change(self, change: Change, timeout: float) -> Committed:
+        return await self._decided(
+            b"", timeout, lambda core, proposal: self._links.post(core.change_configuration, change, proposal)
+        )
+
+    # ---- backups
+
+    async def save_snapshot(self, path: Path, *, timeout: float) -> SnapshotSummary:
+        """Writes the applied state to a file on this host, without pausing the log. Raises AlreadyExists, DiskFull."""
+        core = self._running()
+        view = await self._mailbox.call(
+            lambda done: self._links.post(lambda: done(core.view())), timeout, "the snapshot could not be taken in time"
+        )
+        return await asyncio.to_thread(export, path, *view)
+
+    # ---- status
+
+    def status(self) -> ConsensusStatus:
+        if self._core is None:
+            return ConsensusStatus("follower", 0, "", 0, 0, ())
+        committed = self._core.history.at(self._core.commit_index)
+        moved_to = self.member.address if membership.has_moved(committed, self.member) else ""
+        return replace(status_of(self._core, self._configuration, self._leadership), moved_to=moved_to)
+
+
+def _yield_cpu() -> None:
+    time.sleep(_SNAPSHOT_PAUSE)
+
+
+def _nothing() -> None:
+    """Wakes the tick thread."""

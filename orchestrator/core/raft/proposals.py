@@ -1,0 +1,91 @@
+"""Proposals, each of which always gets a response (fixes defect M).
+
+The response is `Committed` or an error. `Unavailable` means that the command is not in the log and never will be.
+`OutcomeUnknown` means that it may be. The library's own callbacks stay silent in several cases, and report some applied
+commands as lost. Callers repeat commands themselves: the state machine recognises a repeated command by its request id.
+"""
+
+from __future__ import annotations
+
+import enum
+import threading
+from collections.abc import Callable
+
+from pysyncobj import FAIL_REASON
+from swarm.basics.errors import NotLeader, OutcomeUnknown, ResourceExhausted, SwarmError, Unavailable
+
+from orchestrator.core.consensus import Committed
+
+Outcome = Committed | SwarmError
+
+
+class Stage(enum.Enum):
+    """How far a proposal has come."""
+
+    QUEUED = enum.auto()  # not in any log
+    APPENDED = enum.auto()  # in the log of the leader that took it
+    ENDED = enum.auto()
+
+
+class Proposal:
+    """One command. The tick thread appends and answers it, and the caller's thread may withdraw it."""
+
+    __slots__ = ("_answer", "_lock", "command", "deadline", "index", "stage")
+
+    def __init__(self, command: bytes, deadline: float, answer: Callable[[Outcome], None]) -> None:
+        self.command = command
+        self.deadline = deadline  # on the member's monotonic clock
+        self.index = 0
+        self.stage = Stage.QUEUED
+        self._answer = answer
+        self._lock = threading.Lock()
+
+    def begin(self) -> bool:
+        """Marks the proposal as appended, just before its command is. False if the caller has given up."""
+        with self._lock:
+            if self.stage is not Stage.QUEUED:
+                return False
+            self.stage = Stage.APPENDED
+            return True
+
+    def end(self, outcome: Outcome) -> None:
+        """Answers the caller. Later calls do nothing."""
+        with self._lock:
+            if self.stage is Stage.ENDED:
+                return
+            self.stage = Stage.ENDED
+        self._answer(outcome)
+
+    def expire(self, obstacle: str = "") -> SwarmError:
+        """Ends the proposal at the caller's deadline, and returns the error for the caller.
+
+        `obstacle` says why no majority can store the write now.
+        """
+        with self._lock:
+            stage, self.stage = self.stage, Stage.ENDED
+        if stage is Stage.QUEUED:
+            return Unavailable("the manager was too busy to take the write in time; nothing was written, repeat it")
+        return OutcomeUnknown(
+            f"the write was not confirmed by a majority of managers in time{': ' if obstacle else ''}{obstacle}; it may "
+            "still happen. Repeat it with the same request id"
+        )
+
+    def __call__(self, _result: object, reason: int) -> None:
+        """Fails the proposal. The library calls this if its queue is full."""
+        if reason == FAIL_REASON.QUEUE_FULL:
+            self.end(
+                ResourceExhausted("too many writes are waiting on this manager; nothing was written, repeat later")
+            )
+        else:
+            self.end(NotLeader("this manager does not lead; nothing was written, repeat it"))
+
+
+def overwritten() -> SwarmError:
+    return Unavailable("leadership changed before the write was replicated; it was not written, repeat it")
+
+
+def leadership_lost() -> SwarmError:
+    return OutcomeUnknown(
+        "leadership changed while the write was being replicated; it may or may not have happened. Repeat it with the "
+        "same request id"
+    )

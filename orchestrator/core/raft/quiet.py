@@ -1,0 +1,107 @@
+"""Slows the heartbeats while nothing is written, because they are most of what an idle manager does.
+
+If the log has not grown for `Timings.quiet` seconds and all connected members hold it, each heartbeat announces a *pause*.
+Once they have all responded, the leader sends nothing for that long. On both sides, silence counts only after the pause.
+
+A pause would delay the election after a cut link. So a follower whose caller waits for the leader *checks* it: all members
+end the pause, and a live leader sends a heartbeat at once. A request for votes and a closed connection end it too.
+
+Only timeouts change. Commits and reads still need responses from a majority, so safety does not depend on this module.
+Older managers do not say that they know pauses, and get the usual heartbeats.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Any
+
+from swarm.v1 import raft_pb2 as pb
+
+from orchestrator.core.raft.commands import Commands
+from orchestrator.core.raft.engine import MemberNode, Role
+
+
+class Quiet(Commands):
+    """Pauses the heartbeats while nothing is written. Runs on the tick thread."""
+
+    def __init__(self, *arguments: Any) -> None:
+        self.paused_until = 0.0  # when the next heartbeat is due; 0: there is no pause
+        self._grown = 0, math.inf  # the last index, and since when it is the last
+        self._round = 0, 0.0  # the sequence number before the last heartbeats, and when they were sent
+        super().__init__(*arguments)
+
+    # ---- the leader
+
+    def _SyncObj__sendAppendEntries(self) -> None:
+        now = self.clock()
+        if self._grown[0] != self.last_index:
+            self._grown = self.last_index, now
+        if self.paused_until:
+            self.paused_until = 0.0
+            self.last_response.update({node: min(when, now) for node, when in self.last_response.items()})
+        is_quiet = now >= self._grown[1] + self.timings.quiet and self._all_can_pause()
+        self.pause = max(0.0, self.timings.quiet - self.timings.heartbeat) if is_quiet else 0.0
+        self._round = self.sequence, now
+        super()._SyncObj__sendAppendEntries()
+
+    def _all_can_pause(self, *, responded_after: int = 0) -> bool:
+        return self.commit_index == self.last_index and all(
+            (progress := self.progress.get(node.id)) is not None
+            and progress.knows_pauses
+            and progress.acknowledged > responded_after
+            and self.match_index.get(node) == self.last_index
+            for node in self.connected
+        )
+
+    def _begin_pause(self) -> None:
+        """Begins the pause that the last heartbeats announced, if all members have responded to them."""
+        sequence, sent = self._round
+        if self.pause and self._reaches_majority() and self._all_can_pause(responded_after=sequence):
+            self.last_response.update(dict.fromkeys(self.connected, sent + self.pause))
+            self.paused_until, self.pause = sent + self.pause + self.timings.heartbeat, 0.0
+            self.set_next_heartbeat(self.paused_until)
+
+    # ---- the follower
+
+    def _on_append_entries(self, node: MemberNode, message: pb.AppendEntries) -> None:
+        super()._on_append_entries(node, message)
+        if message.pause and message.term == self.term:
+            self.paused_until = self.clock() + message.pause / 1000 + self.timings.heartbeat
+            self._expect_heartbeat(self.paused_until)
+
+    def _heard_leader(self, node: MemberNode) -> None:
+        self.paused_until = 0.0
+        super()._heard_leader(node)
+
+    def _expect_heartbeat(self, due: float) -> None:
+        """Sets the timeouts as if the usual heartbeats had arrived until the one that is `due`."""
+        self._leader_heard = due - self.timings.heartbeat
+        self._postpone_election(self._leader_heard)
+
+    # ---- ending a pause
+
+    def check_leader(self) -> None:
+        """See `Consensus.check_leader`. The other followers must check too, or they would refuse their pre-votes."""
+        if self.paused_until:
+            for node in self.voter_nodes - {self.leader_node}:
+                self._ask_to_check(node)
+            self.end_pause()
+
+    def end_pause(self) -> None:
+        """Makes a heartbeat due now. A follower asks its leader for it."""
+        if not self.paused_until:
+            return
+        if self.role is Role.LEADER:
+            self.set_next_heartbeat(0.0)
+            return
+        due, self.paused_until = self.paused_until, 0.0
+        if (now := self.clock()) < due and not self._leader_lost:
+            self._expect_heartbeat(now)
+            if self.leader_node is not None:
+                self._ask_to_check(self.leader_node)
+
+    def _ask_to_check(self, node: MemberNode) -> None:
+        """Sends `CheckLeader` to a member.
+
+        It bypasses `send_message`, because there is no response whose delay could be measured."""
+        self.links.transmit(node.id, pb.RaftMessage(check_leader=pb.CheckLeader()))

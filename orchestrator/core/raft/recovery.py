@@ -1,0 +1,179 @@
+"""Recovers a stopped manager's log, and saves and restores snapshots as files.
+
+* `force_new_cluster` makes one member the only manager, after the others are permanently lost. All entries in its log
+  count as committed then. These include everything that it acknowledged, and perhaps writes that were never
+  acknowledged.
+* `export`, `inspect` and `restore` handle snapshot files: for backups, and to create a new cluster of one manager.
+
+A saved snapshot is not encrypted, since other hosts must be able to read it: keep it safe. Afterwards the caller must
+raise the cluster's epoch, so that agents and lost managers learn that history was cut.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from swarm.basics.errors import AlreadyExists, FailedPrecondition, InvalidArgument
+from swarm.host.paths import exists
+from swarm.v1 import raft_pb2 as pb
+
+from orchestrator.core.consensus import Member, StateMachine
+from orchestrator.core.raft import membership
+from orchestrator.core.raft.commands import REGULAR
+from orchestrator.core.raft.disk import LocalDirectory
+from orchestrator.core.raft.journal import Journal
+from orchestrator.core.raft.sealing import sealer_from
+from orchestrator.core.raft.snapshots import Snapshot, SnapshotDamaged, SnapshotStore
+
+
+@dataclass(frozen=True)
+class Recovery:
+    """The result of a recovery, or of its dry run."""
+
+    last_index: int
+    term: int
+    kept: Member
+    lost: tuple[Member, ...]
+
+
+@dataclass(frozen=True)
+class SnapshotSummary:
+    """The contents of a snapshot file."""
+
+    index: int
+    term: int
+    members: tuple[Member, ...]
+    state_bytes: int
+
+
+def force_new_cluster(
+    state_directory: Path, member: Member, *, dry_run: bool, data_key: Path | bytes | None = None
+) -> Recovery:
+    """Makes `member` the only manager. Its process must be stopped.
+
+    Raises FailedPrecondition if there is no log or `member` does not belong to it, and InternalError if files are
+    damaged.
+    """
+    if not state_directory.is_dir() or not any(state_directory.glob("*.journal")):
+        raise FailedPrecondition(f"{state_directory} holds no log; recover on a host that was a manager")
+    directory = LocalDirectory(state_directory)
+    sealer = sealer_from(data_key)
+    journal = Journal(directory, pb.RaftConfiguration(), sealer=sealer)
+    try:
+        snapshot = SnapshotStore(directory, sealer).newest()
+        if snapshot is not None:
+            # As at a normal start: a snapshot that was installed just before the crash may be newer than the log.
+            journal.align(snapshot.index, snapshot.term, snapshot.configuration, keep=snapshot.index)
+        current = _configuration(journal, snapshot)
+        if membership.member(current, member.node_id) is None:
+            raise FailedPrecondition(f"node {member.node_id} was not a manager of this log; recover on one that was")
+        lost = [m for m in current.members if m.node_id != member.node_id]
+        found = Recovery(
+            last_index=journal[-1][1],
+            term=max(journal.getCurrentTerm(), journal[-1][2]),  # the snapshot may have a later term
+            kept=member,
+            lost=tuple(Member(m.node_id, m.address) for m in lost),
+        )
+        if not dry_run:
+            alone = membership.initial([member])
+            alone.lost.extend([*current.lost, *(m.node_id for m in lost)])
+            # Use a new term: lost members may still write entries in the old one, and these must not be mistaken for
+            # ours.
+            journal.setCurrentTerm(found.term + 1, member.node_id)
+            journal.reserve(alone.ByteSize())
+            journal.add(membership.encode(alone), found.last_index + 1, found.term + 1)
+            journal.sync()
+        return found
+    finally:
+        journal._destroy()
+
+
+def replay(state_directory: Path, machine: StateMachine, *, data_key: Path | bytes | None) -> None:
+    """Applies the whole log of a stopped manager, also the entries that may not be committed. Raises InternalError."""
+    directory, sealer = LocalDirectory(state_directory), sealer_from(data_key)
+    snapshots, journal = SnapshotStore(directory, sealer), Journal(directory, pb.RaftConfiguration(), sealer=sealer)
+    try:
+        if (snapshot := snapshots.newest()) is not None:
+            machine.restore(snapshot.index, snapshots.chunks(snapshot))
+        for command, index, _ in journal[:]:
+            if (snapshot is None or index > snapshot.index) and command[0] == REGULAR:
+                machine.apply(index, command[1:])
+    finally:
+        journal._destroy()
+
+
+def _configuration(journal: Journal, snapshot: Snapshot | None) -> pb.RaftConfiguration:
+    configuration = snapshot.configuration if snapshot is not None else journal.base_configuration
+    for command, index, _ in journal[:]:
+        if snapshot is None or index > snapshot.index:
+            configuration = membership.decode(command) or configuration
+    return configuration
+
+
+def export(
+    path: Path, index: int, term: int, configuration: pb.RaftConfiguration, produce: Callable[[], Iterable[bytes]]
+) -> SnapshotSummary:
+    """Writes a snapshot to `path` and syncs it. Raises AlreadyExists, DiskFull."""
+    if exists(path):
+        raise AlreadyExists(f"{path} exists; choose another name")
+    store, written = SnapshotStore(LocalDirectory(path.parent)), 0
+
+    def counted() -> Iterator[bytes]:
+        nonlocal written
+        for chunk in produce():
+            written += len(chunk)
+            yield chunk
+
+    store.write_as(path.name, index, term, configuration, counted())
+    return SnapshotSummary(index, term, _members(configuration), written)
+
+
+def inspect(path: Path) -> SnapshotSummary:
+    """Reads and checks a whole snapshot file. Raises InvalidArgument if it is missing or not a valid snapshot."""
+    if not path.is_file():
+        raise InvalidArgument(f"there is no file {path}")
+    store = SnapshotStore(LocalDirectory(path.parent))
+    try:
+        snapshot = store.describe(path.name)
+        size = sum(len(chunk) for chunk in store.chunks(snapshot))
+    except SnapshotDamaged as error:  # not this manager's fault: the user chose the file
+        raise InvalidArgument(
+            f"{path} is not the snapshot of a swarm, or it is damaged ({error.what}); take a file that "
+            "`swarmctl swarm snapshot save` wrote"
+        ) from error
+    return SnapshotSummary(snapshot.index, snapshot.term, _members(snapshot.configuration), size)
+
+
+def state_of(path: Path) -> Iterator[bytes]:
+    """Yields the state in a snapshot file, in chunks. May raise SnapshotDamaged midway, so call `inspect` first."""
+    store = SnapshotStore(LocalDirectory(path.parent))
+    return iter(store.chunks(store.describe(path.name)))
+
+
+def restore(
+    path: Path, state_directory: Path, member: Member, *, data_key: Path | bytes | None = None
+) -> SnapshotSummary:
+    """Creates a cluster of one manager from a snapshot file. Raises FailedPrecondition if the directory is not empty."""
+    summary = inspect(path)
+    directory = LocalDirectory(state_directory)
+    if directory.names():
+        raise FailedPrecondition(f"{state_directory} is not empty; a snapshot is restored into a new manager only")
+    source = SnapshotStore(LocalDirectory(path.parent))
+    alone = membership.initial([member])
+    sealer = sealer_from(data_key)
+    target = SnapshotStore(directory, sealer)
+    target.write(summary.index, summary.term, alone, source.chunks(source.describe(path.name)))
+    journal = Journal(directory, alone, sealer=sealer)
+    try:
+        journal.reset(summary.index, summary.term, alone)
+        journal.setCurrentTerm(summary.term + 1, member.node_id)
+        journal.sync()
+    finally:
+        journal._destroy()
+    return summary
+
+
+def _members(configuration: pb.RaftConfiguration) -> tuple[Member, ...]:
+    return tuple(Member(m.node_id, m.address) for m in configuration.members)

@@ -1,0 +1,42 @@
+"""Responses to one member, on the stream that it opened. The tick thread adds them, and the event loop sends them."""
+
+from __future__ import annotations
+
+import asyncio
+import collections
+import contextlib
+
+from swarm.v1 import raft_pb2 as pb
+
+from orchestrator.core.raft.framing import BUNDLE_MESSAGES
+
+
+class Session:
+    """The queue of responses to one member, on the stream that it opened."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._outgoing: collections.deque[pb.RaftMessage] = collections.deque()
+        self._scheduled = False
+        self.changed = asyncio.Event()
+        self.replaced = False
+
+    def send(self, message: pb.RaftMessage) -> bool:
+        """Queues a message. Called on the tick thread."""
+        self._outgoing.append(message)
+        if not self._scheduled:
+            self._scheduled = True
+            with contextlib.suppress(RuntimeError):  # the event loop is closed, and so is the stream
+                self._loop.call_soon_threadsafe(self.changed.set)
+        return True
+
+    def take(self) -> list[pb.RaftMessage]:
+        """Returns the next messages to send. Called on the event loop."""
+        self.changed.clear()
+        self._scheduled = False
+        taken: list[pb.RaftMessage] = []
+        while self._outgoing and len(taken) < BUNDLE_MESSAGES:
+            taken.append(self._outgoing.popleft())
+        if self._outgoing:
+            self.changed.set()
+        return taken

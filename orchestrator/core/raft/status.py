@@ -1,0 +1,42 @@
+"""What a member knows of the others. The event loop looks this up while the tick thread runs."""
+
+from __future__ import annotations
+
+from swarm.v1 import raft_pb2 as pb
+
+from orchestrator.core.consensus import ConsensusStatus, Leadership, Member, MemberStatus
+from orchestrator.core.raft.core import Core
+from orchestrator.core.raft.engine import MemberNode
+
+
+def status_of(core: Core, configuration: pb.RaftConfiguration, leadership: Leadership) -> ConsensusStatus:
+    leader_id = leadership.leader_id
+    reachable = core.in_touch()
+    if leadership.is_leader:  # a stopped process keeps its connections, but does not respond
+        reachable &= core.reachable()
+    own_id = core.own_id
+    members = tuple(
+        MemberStatus(
+            member=member_of(m),
+            reachable=m.node_id == own_id or m.node_id in reachable,
+            leader=m.node_id == leader_id,
+            match_index=core.last_index if m.node_id == own_id else core.match_index.get(MemberNode(m.node_id), 0),
+            learner=m.learner,
+        )
+        for m in configuration.members
+    )
+    return ConsensusStatus(
+        core.role.name.lower(), core.term, leader_id, core.commit_index, core.applied_index(), members
+    )
+
+
+def member_of(entry: pb.RaftMember) -> Member:
+    return Member(entry.node_id, entry.address, entry.log_id)
+
+
+def answering(core: Core) -> frozenset[str]:
+    """The members that are connected and respond to this leader.
+
+    A new leader counts all members as responding at first, so the connection matters too.
+    """
+    return core.reachable() & (core.in_touch() | {core.own_id})

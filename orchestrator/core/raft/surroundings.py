@@ -1,0 +1,33 @@
+"""The interfaces through which the core runs slow work and reports events."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Protocol
+
+from swarm.v1 import raft_pb2 as pb
+
+from orchestrator.core.consensus import Leadership
+
+
+class Background(Protocol):
+    """Runs `work` on another thread, then calls `done` on the tick thread with the result or the exception."""
+
+    def __call__(self, work: Callable[[], Any], done: Callable[[Any, Exception | None], None]) -> None: ...
+
+
+class Observer(Protocol):
+    """Gets the core's events. Its methods run on the tick thread and must return at once."""
+
+    def disk_begins(self, peers: list[str], message: pb.RaftMessage) -> None:
+        """The tick thread starts to sync the disk, and sends nothing until `disk_ended`.
+
+        Meanwhile the observer may send `message` to `peers`, to show that this member is alive.
+        """
+        ...
+
+    def disk_ended(self) -> None: ...
+
+    def leadership_changed(self, leadership: Leadership) -> None: ...
+
+    def configuration_changed(self, configuration: pb.RaftConfiguration) -> None: ...

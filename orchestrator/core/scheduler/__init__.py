@@ -1,0 +1,10 @@
+"""The scheduler assigns tasks to nodes, or explains why no node is suitable.
+
+These are pure functions of a snapshot. Begin with `step`: it asks `filters` which nodes can run a task, and `spread` which of
+them is best. `volumes/` has the rules for tasks with volumes. It imports only `store`, `queries` and `swarm`.
+"""
+
+from orchestrator.core.scheduler.node_cache import NodeCache
+from orchestrator.core.scheduler.step import step
+
+__all__ = ["NodeCache", "step"]

@@ -1,0 +1,99 @@
+"""Resolves the deadlock of two updates that wait for each other's nodes because of `--avoid`.
+
+An old task keeps running until its successor has a node. So if two services that avoid each other swap their nodes, or
+both get the rule while they share all nodes, neither successor is ever placed. One service then leaves one node first. The
+rule itself is never broken.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+from itertools import permutations
+
+from swarm.specs.scheduling.declarations import quorum_of
+from swarm.v1.types_pb2 import TASK_STATE_SHUTDOWN, Node, Task, TaskSpec
+
+from orchestrator.core.queries.quorums import members_of
+from orchestrator.core.scheduler.filters import Refusals, whole_demand
+from orchestrator.core.scheduler.node_cache import NodeCache
+from orchestrator.core.scheduler.nodes import tally
+from orchestrator.core.scheduler.volumes.primaries import primary_of
+from orchestrator.core.store import Change, SetDesiredState, Snapshot
+from orchestrator.core.store.changes import key_of_change
+from orchestrator.core.store.states import is_live, is_serving, is_unplaceable
+from orchestrator.core.store.task_table import slot_key
+
+
+@dataclass
+class _Update:
+    """An update of a service whose new tasks found no node."""
+
+    new: Task  # one of them
+    spec: TaskSpec
+    old: list[Task] = field(default_factory=list)  # the tasks that they replace
+
+
+def break_deadlock(
+    snapshot: Snapshot, pending: Iterable[Task], decided: Iterable[Change], cache: NodeCache
+) -> list[Change]:
+    """Stops old tasks if two updates keep each other from their nodes.
+
+    It stops as few tasks as possible. `decided` is what the scheduler has just made of the `pending` tasks."""
+    ways: list[list[Task]] = []
+    for one, other in permutations(_blocked_updates(snapshot, pending, decided, cache), 2):
+        if any(_in_the_way(snapshot, other, of=one)):
+            ways += _in_the_way(snapshot, one, of=other)
+    ways = [tasks for tasks in ways if not _endangers_quorum(snapshot, tasks)]
+    return [SetDesiredState(task.id, TASK_STATE_SHUTDOWN) for task in min(ways, key=len, default=())]
+
+
+def _endangers_quorum(snapshot: Snapshot, tasks: Sequence[Task]) -> bool:
+    """Whether stopping these tasks would endanger their quorum.
+
+    A member leaves its node only alone, and while all others are healthy."""
+    service = snapshot.services.get(tasks[0].service_id)
+    if service is None or (quorum := quorum_of(service.spec)) is None or not any(map(is_serving, tasks)):
+        return False
+    return len(tasks) > 1 or not all(member.is_healthy for member in members_of(snapshot, quorum))
+
+
+def _blocked_updates(
+    snapshot: Snapshot, pending: Iterable[Task], decided: Iterable[Change], cache: NodeCache
+) -> list[_Update]:
+    """The updates whose new tasks found no node. Only services that avoid others or are avoided count."""
+    waiting = [task for task in pending if is_unplaceable(task)]
+    changed = {id_ for _, id_ in map(key_of_change, decided)} if waiting else set()
+    updates: dict[str, _Update] = {}
+    for task in waiting:
+        revision = snapshot.revisions.get(task.revision_id)
+        if revision is None or task.id in changed:
+            continue
+        if revision.spec.task.placement.avoid or task.service_name in cache.avoided:
+            for old in snapshot.tasks.in_slot(task.service_id, slot_key(task)):
+                if old.revision_id != revision.id and old.node_id in snapshot.nodes and is_live(old):
+                    updates.setdefault(task.service_id, _Update(task, revision.spec.task)).old.append(old)
+    return [update for _, update in sorted(updates.items())]
+
+
+def _in_the_way(snapshot: Snapshot, update: _Update, *, of: _Update) -> Iterator[list[Task]]:
+    """Yields the old tasks of `update` that alone keep the new task of `of` from a node, one list for each node."""
+    for old in update.old:
+        node = snapshot.nodes[old.node_id]
+        is_avoided = old.service_name in tally(snapshot, node).conflicts(of.new.service_name, of.spec.placement.avoid)
+        if is_avoided and would_fit_without(snapshot, of.new, of.spec, node, old.revision_id):
+            yield [
+                each
+                for each in snapshot.tasks.on_node(node.id)
+                if each.revision_id == old.revision_id and is_live(each)
+            ]
+
+
+def would_fit_without(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node, revision_id: str) -> bool:
+    """Whether only the tasks of a revision keep `task` from the node."""
+    demand, primary = whole_demand(snapshot, task.service_id, spec), primary_of(snapshot, task, spec)
+    only_node = task.node_id or (primary.node_id if primary is not None and primary.volume else "")
+    if only_node not in ("", node.id) or demand.static_refusal(node, Refusals()):
+        return False
+    is_refused = demand.dynamic_refusal(tally(snapshot, node), task, Refusals()) is not None
+    return is_refused and not demand.dynamic_refusal(tally(snapshot, node, without=revision_id), task, Refusals())

@@ -1,0 +1,255 @@
+"""Decides whether a node can run a task, and explains why not.
+
+If there are several reasons against a node, only the first one counts. `explain` turns the counts of all nodes into the
+sentence that `service ps` shows.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+
+from swarm.basics.names import DISK_FULL, SINGLETON_LABEL, some_of
+from swarm.rules.feature_levels import DECLARATIONS, Need, level_of_node, needed_level
+from swarm.specs.containers.cdi import show_shared
+from swarm.specs.containers.devices import show_resource
+from swarm.specs.images.platforms import runs_on, show_platform, show_platforms
+from swarm.specs.networking.ports import port_key
+from swarm.specs.scheduling.constraints import Constraint, parse_constraint
+from swarm.specs.scheduling.declarations import declaration_of, is_singleton
+from swarm.specs.teams.limits import task_limits
+from swarm.v1.teams_pb2 import TeamSpec
+from swarm.v1.types_pb2 import (
+    AVAILABILITY_DRAIN,
+    AVAILABILITY_PAUSE,
+    NODE_STATE_READY,
+    Avoidance,
+    Node,
+    Platform,
+    Resources,
+    Task,
+    TaskSpec,
+)
+
+from orchestrator.core.queries.mesh_keys import KeyNeed, is_too_old, key_for_tasks
+from orchestrator.core.queries.plugins import driver_on, plugins_of
+from orchestrator.core.queries.pods import sidecars_of
+from orchestrator.core.scheduler.nodes import NodeTally
+from orchestrator.core.scheduler.priority import has_low_priority
+from orchestrator.core.store import Snapshot, features
+from orchestrator.core.store.tables import node_name
+
+
+class Reason(enum.Enum):
+    """Why a node cannot run a task. The values complete the phrases "1 node …" and "2 nodes …"."""
+
+    DOWN = ("is not ready", "are not ready")
+    DRAINED = ("is drained", "are drained")
+    PAUSED = ("is paused", "are paused")
+    SHUTTING_DOWN = ("is shutting down", "are shutting down")
+    DISK = ("has a full disk", "have full disks")
+    CONSTRAINT = ("does not meet the constraint", "do not meet the constraints")
+    PLATFORM = ("has another platform", "have another platform")
+    VERSION = ("runs a version that is too old", "run a version that is too old")
+    NO_ENCRYPTION = ("runs a version without encryption", "run a version without encryption")
+    ENCRYPTION_ERROR = ("cannot encrypt", "cannot encrypt")
+    NO_KEY = ("has no encryption key yet", "have no encryption key yet")
+    PLUGIN = ("lacks a volume plugin", "lack a volume plugin")
+    CPU = ("has too little CPU", "have too little CPU")
+    MEMORY = ("has too little memory", "have too little memory")
+    GENERIC = ("lacks free resources", "lack free resources")
+    AVOIDED = ("runs a service that must stay apart from it", "run a service that must stay apart from it")
+    HOST_PORT = ("uses the host port already", "use the host port already")
+    REPLICAS = ("has the maximum of replicas", "have the maximum of replicas")
+
+
+_UNAVAILABLE = {AVAILABILITY_DRAIN: Reason.DRAINED, AVAILABILITY_PAUSE: Reason.PAUSED}
+
+
+@dataclass
+class Refusals:
+    """Counts the unsuitable nodes by reason, and collects details for `explain`."""
+
+    counts: dict[Reason, int] = field(default_factory=dict)
+    most_memory: int = 0
+    most_cpus: int = 0
+    constraints: dict[str, None] = field(default_factory=dict)
+    platforms: set[str] = field(default_factory=set)  # of the nodes that the image does not fit
+    encryption_error: str = ""  # of the first node that has one, with its name
+    avoided: set[str] = field(default_factory=set)  # names of services
+    missing_plugin: str = ""
+    plugin_error: str = ""  # of the first node that has a broken plugin
+
+    def add(self, reason: Reason) -> None:
+        self.counts[reason] = self.counts.get(reason, 0) + 1
+
+
+@dataclass(frozen=True)
+class Demand:
+    """The requirements of all tasks of one revision."""
+
+    constraints: Sequence[Constraint]
+    resources: Resources
+    max_replicas_per_node: int
+    version: Need  # an older agent would run the tasks without that field
+    platforms: Sequence[Platform] = ()  # of the image; empty: unknown
+    key: KeyNeed | None = None  # if the tasks join an encrypted network
+    plugins: Sequence[str] = ()  # of their volumes
+    avoid: Sequence[Avoidance] = ()
+
+    def static_refusal(self, node: Node, refusals: Refusals, *, has_data: bool = False) -> Reason | None:
+        """Checks the properties of a node that do not change while tasks are placed.
+
+        `has_data`: the task's data is on this node. A full disk is better for the task than an empty volume elsewhere."""
+        if node.status.state != NODE_STATE_READY:
+            return Reason.DOWN
+        if node.spec.availability in _UNAVAILABLE or node.description.shutting_down:
+            return _UNAVAILABLE.get(node.spec.availability, Reason.SHUTTING_DOWN)
+        if not has_data and any(problem.kind == DISK_FULL for problem in node.description.problems):
+            return Reason.DISK
+        for constraint in self.constraints:
+            if not constraint.allows(node):
+                refusals.constraints[f"{constraint.key} {'==' if constraint.equal else '!='} {constraint.value}"] = None
+                return Reason.CONSTRAINT
+        if not runs_on(self.platforms, node.description):
+            refusals.platforms.add(show_platform(node.description))
+            return Reason.PLATFORM
+        is_old = self.version.level > level_of_node(node.description)
+        return Reason.VERSION if is_old else self._lacks_key(node, refusals) or self._lacks_plugin(node, refusals)
+
+    def _lacks_plugin(self, node: Node, refusals: Refusals) -> Reason | None:
+        for name in self.plugins:
+            driver = driver_on(node, name)
+            if not driver.ready:
+                refusals.missing_plugin = name
+                if driver.name and not refusals.plugin_error:
+                    refusals.plugin_error = f"{name} on {node_name(node)} {driver.error or 'is starting'}"
+                return Reason.PLUGIN
+        return None
+
+    def _lacks_key(self, node: Node, refusals: Refusals) -> Reason | None:
+        if self.key is None or self.key.is_met_by(node):
+            return None
+        if error := node.description.mesh.error:
+            refusals.encryption_error = refusals.encryption_error or f"{node_name(node)}: {error}"
+            return Reason.ENCRYPTION_ERROR
+        return Reason.NO_ENCRYPTION if is_too_old(node) else Reason.NO_KEY
+
+    def dynamic_refusal(self, tally: NodeTally, task: Task, refusals: Refusals) -> Reason | None:
+        """Checks the resources that placed tasks use up. A node that fails once also fails for all later tasks of the group."""
+        if (self.avoid or tally.avoided) and (names := tally.conflicts(task.service_name, self.avoid)):
+            refusals.avoided.update(names)
+            return Reason.AVOIDED
+        return self._lacks_room(tally, task, refusals)
+
+    def _lacks_room(self, tally: NodeTally, task: Task, refusals: Refusals) -> Reason | None:
+        if self.resources.nano_cpus > tally.nano_cpus:
+            refusals.most_cpus = max(refusals.most_cpus, tally.nano_cpus)
+            return Reason.CPU
+        if self.resources.memory_bytes > tally.memory_bytes:
+            refusals.most_memory = max(refusals.most_memory, tally.memory_bytes)
+            return Reason.MEMORY
+        if (self.resources.generic or self.resources.shared) and tally.choose(self.resources) is None:
+            return Reason.GENERIC
+        if any(port_key(port) in tally.host_ports for port in task.host_ports):
+            return Reason.HOST_PORT
+        if self.max_replicas_per_node and tally.by_service.get(task.service_id, 0) >= self.max_replicas_per_node:
+            return Reason.REPLICAS
+        return None
+
+
+def demand_of(spec: TaskSpec, key: KeyNeed | None = None) -> Demand:
+    return Demand(
+        [parse_constraint(text) for text in spec.placement.constraints],
+        spec.reservations,
+        spec.placement.max_replicas_per_node,
+        needed_level(spec),
+        spec.placement.platforms,
+        key,
+        avoid=spec.placement.avoid,
+    )
+
+
+def whole_demand(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> Demand:
+    """The demand of a task spec, including what the tasks' networks, volumes and team require."""
+    demand = replace(demand_of(spec, key_for_tasks(snapshot, service_id, spec)), plugins=plugins_of(snapshot, spec))
+    service = snapshot.services.get(service_id)
+    if service and has_low_priority(snapshot, service.spec.name):  # see `yielding`
+        demand = replace(
+            demand, resources=Resources(generic=spec.reservations.generic, shared=spec.reservations.shared)
+        )
+    if service and (label := declaration_of(service.spec)):
+        demand = replace(demand, version=max(demand.version, Need(DECLARATIONS, f"the label {label}")))
+    if service and any(is_singleton(each.spec) for each in sidecars_of(snapshot, service_id)):
+        demand = replace(demand, version=max(demand.version, Need(DECLARATIONS, f"the label {SINGLETON_LABEL}")))
+    team = snapshot.teams.owner_of(service.spec.name) if service else None
+    return _for_team(snapshot, demand, team.spec) if team else demand
+
+
+def _for_team(snapshot: Snapshot, demand: Demand, team: TeamSpec) -> Demand:
+    constraints = [*demand.constraints, *map(parse_constraint, team.constraints)]
+    version = demand.version
+    if task_limits(snapshot.cluster, team).ByteSize():
+        version = max(version, Need(features.TEAM_LIMITS, "the limits of teams"))
+    return replace(demand, constraints=constraints, version=version)
+
+
+def explain_one(reason: Reason, refusals: Refusals, demand: Demand) -> str:
+    """Why one node was refused, for example `has too little memory (100 MiB free of 1 GiB wanted)`."""
+    return reason.value[0] + _detail(reason, 1, refusals, demand)
+
+
+def explain(refusals: Refusals, demand: Demand) -> str:
+    """Says why no node is suitable.
+
+    For example `no suitable node: 2 nodes are drained, 1 node has too little memory (512 MiB free of 1 GiB wanted)`."""
+    if not refusals.counts:
+        return "no suitable node: the swarm has no nodes"
+    parts = []
+    for reason, count in sorted(refusals.counts.items(), key=lambda item: (-item[1], item[0].name)):
+        words = f"1 node {reason.value[0]}" if count == 1 else f"{count} nodes {reason.value[1]}"
+        parts.append(words + _detail(reason, count, refusals, demand))
+    return f"no suitable node: {', '.join(parts)}"
+
+
+def _detail(reason: Reason, count: int, refusals: Refusals, demand: Demand) -> str:
+    most = "" if count == 1 else "at most "
+    detail = ""
+    match reason:
+        case Reason.MEMORY:
+            free, wanted = max(0, refusals.most_memory), demand.resources.memory_bytes
+            detail = f"{most}{format_bytes(free)} free of {format_bytes(wanted)} wanted"
+        case Reason.CPU:
+            free, wanted = max(0, refusals.most_cpus), demand.resources.nano_cpus
+            detail = f"{most}{free / 1e9:g} free of {wanted / 1e9:g} wanted"
+        case Reason.GENERIC:
+            names = [*map(show_resource, demand.resources.generic), *map(show_shared, demand.resources.shared)]
+            detail = f"{', '.join(names)} wanted"
+        case Reason.AVOIDED:
+            detail = some_of(sorted(refusals.avoided), 3)
+        case Reason.CONSTRAINT:
+            detail = ", ".join(refusals.constraints)
+        case Reason.PLATFORM:
+            detail = ", ".join(sorted(refusals.platforms))
+            if demand.platforms:
+                detail += f"; the image has {show_platforms(demand.platforms)}"
+        case Reason.REPLICAS:
+            detail = str(demand.max_replicas_per_node)
+        case Reason.VERSION:
+            detail = f"it does not know {demand.version.field}"
+        case Reason.PLUGIN:
+            detail = refusals.plugin_error or f"{refusals.missing_plugin} is not installed or not enabled"
+        case Reason.ENCRYPTION_ERROR:
+            detail = refusals.encryption_error
+        case Reason.NO_ENCRYPTION | Reason.NO_KEY if demand.key is not None:
+            detail = f'network "{demand.key.network}" is encrypted'
+    return f" ({detail})" if detail else ""
+
+
+def format_bytes(count: int) -> str:
+    """Formats a size, for example `512 MiB` or `1.5 GiB`."""
+    for unit, size in (("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)):
+        if count >= size:
+            return f"{round(count / size, 1):g} {unit}"
+    return f"{count} B"

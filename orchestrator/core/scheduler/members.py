@@ -1,0 +1,60 @@
+"""Keeps the members of a quorum apart: on different nodes, and then in different zones.
+
+The scheduler, drains and rebalancing all rank nodes by `Crowds`. It is only a preference, so a member that has no node to
+itself still runs.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Mapping
+
+from swarm.v1.types_pb2 import Node, Service
+
+from orchestrator.core.queries.quorums import Member, MemberId, is_member, members_in, peers_of
+from orchestrator.core.scheduler.spread import Spread
+from orchestrator.core.scheduler.volumes.placement import volumes_with_primary
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import is_live
+from orchestrator.core.store.tables import zone_of
+
+
+def destination_of(snapshot: Snapshot, member: Member) -> str:
+    """The node where the member will be when its move has ended. Empty if it has none yet."""
+    spec = member.service.spec
+    for volume in volumes_with_primary(snapshot, spec.task, spec.name, member.slot):
+        if node_id := volume.home.next_node_id or volume.home.node_id:
+            return node_id
+    return next((task.node_id for task in reversed(member.tasks) if is_live(task) and task.node_id), member.node_id)
+
+
+def destinations(snapshot: Snapshot, service: Service) -> dict[MemberId, str]:
+    """The destination of each slot of the service and of its peers."""
+    members = (member for peer in peers_of(snapshot, service) for member in members_in(snapshot, peer))
+    return {member.id: destination_of(snapshot, member) for member in members}
+
+
+class Crowds:
+    """Counts the members on each node and in each zone, `without` those that look for a node."""
+
+    def __init__(self, snapshot: Snapshot, places: Mapping[MemberId, str], without: Iterable[MemberId]) -> None:
+        left_out = set(without)
+        self._nodes = Counter(node_id for id_, node_id in places.items() if id_ not in left_out)
+        self._zones = Counter(filter(None, (zone_of(snapshot.nodes.get(id_)) for id_ in self._nodes.elements())))
+
+    def at(self, node: Node) -> tuple[int, int]:
+        """The number of members on the node, and in its zone. A node without a zone is one by itself."""
+        return self._nodes[node.id], self._zones[zone_of(node)] or self._nodes[node.id]
+
+
+def ranking_for_move(
+    snapshot: Snapshot, service: Service, leaving: Collection[MemberId]
+) -> Callable[[Node], list[int]]:
+    """Ranks nodes for slots that move with their volumes, as the scheduler ranks them for a new task. The lowest is best.
+
+    The other members of a quorum count first, and then the service's other replicas."""
+    places = destinations(snapshot, service)
+    crowds = Crowds(snapshot, places if is_member(snapshot, service) else {}, leaving)
+    replicas = (node_id for id_, node_id in places.items() if node_id and id_[0] == service.id and id_ not in leaving)
+    spread = Spread(snapshot, service.spec.task.placement.spread, replicas)
+    return lambda node: [*crowds.at(node), *spread.crowding(node)]

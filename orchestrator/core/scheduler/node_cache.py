@@ -1,0 +1,117 @@
+"""The scheduler's cache between steps, so that placing a task need not look at every node.
+
+It holds the tally of each node, and the most recently used spread trees. If a node or one of its tasks changes, the next
+step counts this node again. A tree is updated when it is next used. An empty cache decides the same, only more slowly.
+
+Small services with the same placement share a tree. Their rankings differ only in the few nodes that have their tasks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterator
+from contextlib import contextmanager
+
+from orchestrator.core.scheduler.filters import Demand, Refusals
+from orchestrator.core.scheduler.nodes import NodeTally, tally
+from orchestrator.core.scheduler.spread import PlacementRequest, SpreadTree
+from orchestrator.core.store import Snapshot, kinds
+from orchestrator.core.store.faults import STRICT, Faults
+
+MAX_TREES = 32  # a tree of 3,000 nodes takes 1 MiB
+SMALL = 1 / 8  # of all nodes; a service with tasks on more has a tree of its own
+STEP = "the scheduler"
+
+
+class NodeCache:
+    def __init__(self, small: float = SMALL) -> None:
+        self.small = small
+        self.tallies: dict[str, NodeTally] = {}
+        self.explanations: dict[Hashable, str] = {}  # why no node is suitable; valid until a tally changes
+        self._touched: set[str] = set()
+        self._nodes_of: dict[str, set[str]] = {}  # service → the nodes with its live tasks
+        self.avoided: set[str] = set()  # the names of services that placed tasks avoid or avoided
+        # Each with the nodes that have changed since. The tree that was used last comes last.
+        self._trees: dict[Hashable, tuple[SpreadTree, set[str]]] = {}
+
+    def touch(self, node_id: str) -> None:
+        """Marks a node to be counted again, because it or one of its tasks has changed."""
+        self._touched.add(node_id)
+
+    def count(self, snapshot: Snapshot, faults: Faults = STRICT) -> None:
+        """Brings the tallies up to date. A node that cannot be counted gets no tasks."""
+        for node_id in self._touched if self.tallies else snapshot.nodes.ids():
+            node, old = snapshot.nodes.get(node_id), self.tallies.get(node_id)
+            new = None
+            with faults.guard(STEP, kinds.NODE, node_id):
+                new = None if node is None else tally(snapshot, node)
+            if new == old:
+                continue
+            if old is not None:
+                for service_id in self.tallies.pop(node_id).by_service:
+                    self._nodes_of[service_id].remove(node_id)
+                    if not self._nodes_of[service_id]:
+                        del self._nodes_of[service_id]
+            if new is not None:
+                self.tallies[node_id] = new
+            self.changed(node_id, *(new.by_service if new is not None else ()))
+        self._touched = set()
+
+    @contextmanager
+    def undone_on_error(self) -> Iterator[None]:
+        """Makes the next step count all nodes again if the block raises an exception.
+
+        Until then the nodes may count tasks that they did not get."""
+        try:
+            yield
+        except Exception:
+            self._trees.clear()
+            self._touched.update(self.tallies)
+            raise
+
+    def changed(self, node_id: str, *service_ids: str) -> None:
+        """Records that the tally of the node has changed, and now has tasks of these services."""
+        self.explanations.clear()
+        if node_id in self.tallies:
+            self.avoided.update(self.tallies[node_id].avoided)
+        for service_id in service_ids:
+            self._nodes_of.setdefault(service_id, set()).add(node_id)
+        for _, outdated in self._trees.values():
+            outdated.add(node_id)
+
+    def put(self, found: NodeTally) -> None:
+        """Ranks a changed node again in the tree that was used last."""
+        tree, outdated = next(reversed(self._trees.values()))
+        tree.put(found)
+        outdated.discard(found.node.id)
+
+    def nodes_with(self, service_id: str) -> list[NodeTally]:
+        """The nodes with live tasks of the service."""
+        return [self.tallies[node_id] for node_id in self._nodes_of.get(service_id, ())]
+
+    def tree(self, request: PlacementRequest, demand: Demand) -> SpreadTree:
+        """The suitable nodes, ranked for `request`. Valid until the next call."""
+        revision = request.revision
+        is_small = len(self._nodes_of.get(revision.service_id, ())) <= self.small * len(self.tallies)
+        shares = is_small and revision.spec.name not in self.avoided
+        owner = revision.spec.task.placement.SerializeToString(), "" if shares else revision.id
+        needs = tuple(demand.constraints), demand.version.level, demand.key and demand.key.generation
+        key = owner, request.companions, needs
+        known = self._trees.pop(key, None)
+        tree, outdated = self._trees[key] = known or (SpreadTree(request), set(self.tallies))
+        if len(self._trees) > MAX_TREES:
+            del self._trees[next(iter(self._trees))]
+        before, tree.request = tree.request, request
+        outdated.update(node_id for node_id, _ in before.avoided.items() ^ request.avoided.items())
+        if (before.revision, before.ports) != (revision, request.ports):  # sidecars may change what a revision needs
+            outdated.update(
+                tree.refused, *(self._nodes_of.get(each.revision.service_id, ()) for each in (before, request))
+            )
+        unread = Refusals()
+        for node_id in outdated:
+            found = self.tallies.get(node_id)
+            if found is None or demand.static_refusal(found.node, unread):
+                tree.remove(node_id)
+            else:
+                tree.put(found)
+        outdated.clear()
+        return tree

@@ -1,0 +1,125 @@
+"""Counts the tasks and free resources of a node. The scheduler updates these counts while it places tasks."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+
+from swarm.specs.containers.cdi import ANY_GPU, GPU_DRIVERS, is_gpu
+from swarm.specs.networking.ports import PortKey, port_key
+from swarm.v1.types_pb2 import Avoidance, GenericResource, Node, Resources, Task
+
+from orchestrator.core.scheduler.priority import has_low_priority
+from orchestrator.core.store import Snapshot
+
+
+@dataclass
+class NodeTally:
+    """A node with its free resources, its numbers of tasks, and its used host ports."""
+
+    node: Node
+    nano_cpus: int  # free
+    memory_bytes: int  # free
+    tasks: int
+    by_service: dict[str, int] = field(default_factory=dict)  # live tasks
+    by_revision: dict[str, int] = field(default_factory=dict)  # live tasks
+    host_ports: dict[PortKey, str] = field(default_factory=dict)  # the id of the task that uses each port
+    held: list[GenericResource] = field(default_factory=list)  # generic resources in use
+    # The next two include stopping tasks.
+    services: set[str] = field(default_factory=set)  # by name
+    avoided: dict[str, set[tuple[str, bool]]] = field(default_factory=dict)  # name → who avoids it, and `preferred`
+
+    def conflicts(self, service: str, avoid: Iterable[Avoidance], *, preferred: bool = False) -> list[str]:
+        """The services on this node that `service` avoids, or that avoid it: by a rule, or else by a preference."""
+        names = {each.service for each in avoid if each.preferred == preferred and each.service in self.services}
+        names.update(name for name, is_preferred in self.avoided.get(service, ()) if is_preferred == preferred)
+        return sorted(names)
+
+    def add_service(self, service: str, avoid: Iterable[Avoidance]) -> None:
+        self.services.add(service)
+        for each in avoid:
+            self.avoided.setdefault(each.service, set()).add((service, each.preferred))
+
+    def offer(self, kind: str) -> GenericResource:
+        """What the node has of a kind. `ANY_GPU` means NVIDIA's if there are several, because the others are often built in."""
+        offers = {each.kind: each for each in self.node.description.resources.generic}
+        if kind == ANY_GPU:
+            kind = next((each for each in (*GPU_DRIVERS.values(), *offers) if each in offers and is_gpu(each)), kind)
+        return offers.get(kind, GenericResource(kind=kind))
+
+    def free(self, kind: str, given_up: Iterable[GenericResource] = ()) -> tuple[int, list[str]]:
+        """The number of free generic resources of a kind, and their ids if they have any.
+
+        `given_up` contains resources of a stopping task, which count as free."""
+        held = [each for each in self.held if each.kind == kind and each.count]
+        for each in given_up:
+            if each in held:
+                held.remove(each)
+        offer, taken = self.offer(kind), {id_ for each in held for id_ in each.ids}
+        ids = [id_ for id_ in offer.ids if id_ not in taken]
+        return len(ids) if offer.ids else offer.count - sum(each.count for each in held), ids
+
+    def choose(self, wanted: Resources, given_up: Iterable[GenericResource] = ()) -> list[GenericResource] | None:
+        """Chooses the generic resources for a task. None if the node lacks some."""
+        chosen = []
+        for each in wanted.shared:
+            offer = self.offer(each.kind)
+            ids = [each.wanted_id] if each.wanted_id else self._least_used(offer.kind, offer.ids)[: each.count]
+            if len(ids) < each.count or not {*offer.ids, *offer.aliases}.issuperset(ids):
+                return None
+            chosen.append(GenericResource(kind=offer.kind, ids=ids))
+        for kind in dict.fromkeys(self.offer(each.kind).kind for each in wanted.generic):
+            alike = [each for each in wanted.generic if self.offer(each.kind).kind == kind]
+            count, named = sum(each.count for each in alike), {each.wanted_id for each in alike} - {""}
+            free, ids = self.free(kind, given_up)
+            if count > free or not named.issubset(ids):
+                return None
+            ids = [*sorted(named), *(id_ for id_ in self._least_used(kind, ids) if id_ not in named)]
+            chosen.append(GenericResource(kind=kind, count=count, ids=ids[:count]))
+        return chosen
+
+    def _least_used(self, kind: str, ids: Iterable[str]) -> list[str]:
+        """Sorts the ids of a generic resource by the number of tasks that use each."""
+        users = Counter(id_ for each in self.held if each.kind == kind for id_ in each.ids)
+        return sorted(ids, key=users.__getitem__)
+
+    def take(self, task: Task, wanted: Resources, avoid: Iterable[Avoidance]) -> None:
+        """Adds a task that was just placed on this node."""
+        self.add_service(task.service_name, avoid)
+        self.held += task.resources
+        self.nano_cpus -= wanted.nano_cpus
+        self.memory_bytes -= wanted.memory_bytes
+        self.tasks += 1
+        self.by_service[task.service_id] = self.by_service.get(task.service_id, 0) + 1
+        self.by_revision[task.revision_id] = self.by_revision.get(task.revision_id, 0) + 1
+        for port in task.host_ports:
+            self.host_ports[port_key(port)] = task.id
+
+
+def tally(snapshot: Snapshot, node: Node, without: str = "") -> NodeTally:
+    """Counts the tasks and free resources of one node. Stopping tasks hold their resources until they have exited.
+
+    The tasks of the revision `without` hold nothing. For those with low priority, see `yielding`."""
+    resources = node.description.resources
+    made = NodeTally(node, resources.nano_cpus, resources.memory_bytes - node.description.memory_reserve_bytes, 0)
+    for (revision_id, is_wanted), count in snapshot.tasks.loads(node.id).items():
+        made.tasks += count * is_wanted
+        revision = snapshot.revisions.get(revision_id)
+        if revision is None or revision_id == without:
+            continue
+        made.add_service(revision.spec.name, revision.spec.task.placement.avoid)
+        if is_wanted:
+            made.by_revision[revision_id] = count
+            made.by_service[revision.service_id] = made.by_service.get(revision.service_id, 0) + count
+        wanted = revision.spec.task.reservations
+        if (wanted.nano_cpus or wanted.memory_bytes) and not has_low_priority(snapshot, revision.spec.name):
+            made.nano_cpus -= wanted.nano_cpus * count
+            made.memory_bytes -= wanted.memory_bytes * count
+    for task in sorted(snapshot.tasks.with_claims(node.id), key=lambda task: task.meta.created_index):
+        if task.revision_id == without:
+            continue
+        made.held += task.resources
+        for port in task.host_ports:
+            made.host_ports[port_key(port)] = task.id
+    return made

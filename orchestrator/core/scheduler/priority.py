@@ -1,0 +1,11 @@
+"""Says which services have low priority. `yielding` explains what that means for their tasks. Pure."""
+
+from __future__ import annotations
+
+from orchestrator.core.queries.clones import clone_owning
+from orchestrator.core.store import Snapshot
+
+
+def has_low_priority(snapshot: Snapshot, service_name: str) -> bool:
+    """Whether its tasks must never keep another task from a node. That holds for the services of clones."""
+    return clone_owning(snapshot, service_name) is not None

@@ -1,0 +1,492 @@
+"""Assigns PENDING tasks to nodes.
+
+The scheduler groups tasks by revision and filters the nodes once for each group. If no node has room for a task, the task
+may still get the node of its predecessor in the slot. Then it starts after its predecessor has stopped (desired state READY),
+even if the service's tasks should start first.
+
+A task with volumes or host directories returns to the node where its slot ran last, because its data is there. If that node
+cannot run it, a task with a named volume waits, and others get another node (`primaries`). A new task joins the services
+that volumes link it to, or waits for room there (`companions`).
+
+Volumes with copies or backups have one primary node for all tasks (`volumes.placement`). The first task's node becomes it.
+
+The members of a quorum prefer nodes and zones without other members (`members`).
+
+Whatever chose the node, a task waits for the task that it replaces (`writers`) and for the current contents (`admission`).
+
+The main task of a pod is placed with the volumes, constraints and reservations of all its sidecars, which come first in the
+next step. A loose sidecar goes to a node with a task of its partner. These are placed last, so their partners have nodes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from itertools import groupby
+from operator import itemgetter
+
+from swarm.basics.clock import timestamp
+from swarm.rules.feature_levels import DECLARATIONS, level_of_node
+from swarm.specs.networking.networks import partner_of
+from swarm.specs.networking.ports import PortKey, port_key
+from swarm.specs.storage.volumes import keeps_data
+from swarm.v1.types_pb2 import (
+    NODE_STATE_READY,
+    TASK_CAUSE_NO_SUITABLE_NODE,
+    TASK_STATE_ASSIGNED,
+    TASK_STATE_COMPLETE,
+    TASK_STATE_PENDING,
+    TASK_STATE_READY,
+    TASK_STATE_SHUTDOWN,
+    GenericResource,
+    Resources,
+    Service,
+    ServiceRevision,
+    Task,
+    Volume,
+)
+
+from orchestrator.core.queries.pods import listed_sidecars, pod_of_task, sidecar_task, sidecars_of, whole_pod
+from orchestrator.core.queries.quorums import MemberId, is_member, member_id
+from orchestrator.core.scheduler.avoidance import break_deadlock
+from orchestrator.core.scheduler.filters import Refusals, explain, explain_one, whole_demand
+from orchestrator.core.scheduler.members import Crowds, destinations
+from orchestrator.core.scheduler.node_cache import STEP, NodeCache
+from orchestrator.core.scheduler.nodes import NodeTally
+from orchestrator.core.scheduler.priority import has_low_priority
+from orchestrator.core.scheduler.spread import PlacementRequest, SpreadTree, avoided_nodes, failing_node
+from orchestrator.core.scheduler.volumes.admission import admit
+from orchestrator.core.scheduler.volumes.companions import Companions, companions
+from orchestrator.core.scheduler.volumes.contents import awaited_node
+from orchestrator.core.scheduler.volumes.placement import NEEDS, set_primary, volumes_with_primary
+from orchestrator.core.scheduler.volumes.primaries import (
+    is_excluded_by_name,
+    local_volumes,
+    may_start_elsewhere,
+    primary_of,
+    waits_for,
+    why_missing,
+)
+from orchestrator.core.scheduler.volumes.remedies import waits_for_primary, why_not_on_primary, why_undecided
+from orchestrator.core.scheduler.volumes.writers import OldWriters
+from orchestrator.core.scheduler.yielding import displaced_by
+from orchestrator.core.store import Change, Decision, SetDesiredState, Snapshot, Update, copy_of, kinds
+from orchestrator.core.store.decisions import Waiting, waiting_because
+from orchestrator.core.store.faults import STRICT, Faults
+from orchestrator.core.store.states import is_live
+from orchestrator.core.store.tables import node_name
+from orchestrator.core.store.task_table import slot_key
+
+
+def step(
+    snapshot: Snapshot,
+    now: float,
+    cache: NodeCache | None = None,
+    allocated: Iterable[Task] = (),
+    faults: Faults = STRICT,
+) -> Decision:
+    """Assigns all PENDING tasks. If no node is suitable, the task's status says why. `now` is the wall-clock time.
+
+    `allocated` are further PENDING tasks, which the snapshot still has as NEW."""
+    waiting = [task for task in snapshot.tasks.unplaced() if task.status.state == TASK_STATE_PENDING]
+    waiting += allocated
+    if not waiting:
+        return Decision()
+    groups = _groups(snapshot, waiting, faults)
+    cache = cache or NodeCache()
+    cache.count(snapshot, faults)
+    changes: list[Change] = []
+    sharing: Mapping[str, Companions] = {}
+    with faults.guard(STEP):  # otherwise each group looks for its own
+        sharing = companions(snapshot, (revision for revision, _ in groups))
+    new_primaries: dict[str, Volume] = {}
+    displaced: set[str] = set()
+    members: dict[MemberId, str] = {}
+    tried: set[str] = set()  # no task may stop for one that was set aside
+    for revision, tasks in groups:
+        with faults.guard(STEP, kinds.SERVICE, revision.service_id), cache.undone_on_error():
+            shared = (sharing or companions(snapshot, [revision]))[revision.id]
+            group = _Group(snapshot, revision, cache, now, shared, dict(new_primaries), members)
+            changes += list(group.place(tasks))
+            displaced |= group.displaced
+            new_primaries = group.new_primaries
+            tried.update(task.id for task in tasks)
+    changes += (SetDesiredState(id_, TASK_STATE_SHUTDOWN) for id_ in sorted(displaced))
+    changes += map(Update, new_primaries.values())
+    with faults.guard(STEP):
+        changes += list(break_deadlock(snapshot, [task for task in waiting if task.id in tried], changes, cache))
+    return Decision(tuple(changes))
+
+
+def _groups(snapshot: Snapshot, waiting: Iterable[Task], faults: Faults) -> list[tuple[ServiceRevision, list[Task]]]:
+    """The tasks that are alike, with their revision, in the order in which they are placed."""
+    by_pod: dict[tuple[str, ...], list[Task]] = {}
+    for task in sorted(waiting, key=_order):
+        by_pod.setdefault((task.revision_id, *task.sidecars), []).append(task)
+    groups = []
+    for tasks in by_pod.values():
+        with faults.guard(STEP, kinds.SERVICE, tasks[0].service_id):
+            if (whole := _whole(snapshot, tasks[0])) is not None:
+                groups.append((_turn(snapshot, whole, tasks[0]), whole, tasks))
+    return [(whole, tasks) for _, whole, tasks in sorted(groups, key=itemgetter(0))]
+
+
+def _whole(snapshot: Snapshot, task: Task) -> ServiceRevision | None:
+    """The task's revision, with what its sidecars need. That includes those that will join it later."""
+    revision, listed = snapshot.revisions.get(task.revision_id), listed_sidecars(snapshot, task)
+    sidecars = sidecars_of(snapshot, task.service_id)
+    return revision and whole_pod(
+        revision, (listed.get(each.id) or snapshot.revisions[each.revision_id] for each in sidecars)
+    )
+
+
+def _turn(snapshot: Snapshot, revision: ServiceRevision, task: Task) -> tuple[bool, int]:
+    comes_last = has_low_priority(snapshot, task.service_name)
+    return comes_last, -1 if task.partner_id else int(bool(partner_of(revision.spec.task)))
+
+
+def _order(task: Task) -> tuple[int, str, int, str]:
+    """Sorts the oldest tasks first. Tasks that are not committed yet have no index and come last."""
+    return task.meta.created_index or 1 << 63, task.service_id, task.slot, task.id
+
+
+def _is_among(node_ids: Collection[str], found: NodeTally) -> bool:
+    return found.node.id in node_ids
+
+
+@dataclass
+class _Group:
+    """The tasks of one revision."""
+
+    snapshot: Snapshot
+    revision: ServiceRevision
+    cache: NodeCache
+    now: float
+    sharing: Companions
+    new_primaries: dict[
+        str, Volume
+    ]  # the volumes that got their first primary node in this step; the group adds to them
+    members: dict[MemberId, str]  # the same for the members of quorums, with their nodes
+
+    def __post_init__(self) -> None:
+        self.tallies = self.cache.tallies
+        self.displaced: set[str] = set()  # ids of the tasks with low priority that must stop
+        self.at = timestamp(self.now)
+        spec = self.revision.spec.task
+        self.demand = whole_demand(self.snapshot, self.revision.service_id, spec)
+        service = self.snapshot.services.get(self.revision.service_id)
+        has_quorum = service is not None and is_member(self.snapshot, service)
+        self.places = destinations(self.snapshot, service) if service and has_quorum else {}
+        self.places.update((id_, node_id) for id_, node_id in self.members.items() if id_ in self.places)
+
+    def place(self, tasks: Sequence[Task]) -> Iterable[Change]:
+        spec, others, demand = self.revision.spec.task, [], self.demand
+        if not spec.container.mounts:
+            yield from self._place_all(tasks)
+            return
+        self.demand, writers = replace(demand, version=max(demand.version, NEEDS)), OldWriters(self.snapshot)
+        awaited = awaited_node(self.snapshot) if any(local_volumes(self.snapshot, spec, with_fresh=False)) else None
+        unreported = "" if awaited is None else f"waits for {node_name(awaited)} to report its volumes after a recovery"
+        for task in tasks:  # one by one, because the first may choose the primary node of the others
+            found = volumes_with_primary(self.snapshot, spec, task.service_name, task.slot)
+            volumes = [self.new_primaries.get(volume.id, volume) for volume in found]
+            if message := unreported or writers.why_wait(task, spec):
+                yield from self._wait(task, Waiting(message))
+            elif reason := why_undecided(self.snapshot, volumes):
+                yield from self._wait(task, reason)
+            elif volumes:
+                yield from self._place_on_primary(task, volumes)
+            else:
+                others.append(task)
+        self.demand = demand
+        yield from self._admitted(others, self._place_all(others))
+
+    def _wait(self, task: Task, reason: Waiting) -> Iterable[Change]:
+        return waiting_because(self.snapshot, self.now, task, reason)
+
+    def _admitted(self, tasks: Sequence[Task], changes: Iterable[Change]) -> Iterable[Change]:
+        """Passes on the changes, except assignments to nodes where the tasks must not use their volumes."""
+        waiting = {task.id: task for task in tasks}
+        for change in changes:
+            if isinstance(change, Update) and isinstance(assigned := change.object, Task):
+                admission = admit(
+                    self.snapshot, assigned, self.revision.spec.task, self.snapshot.nodes[assigned.node_id]
+                )
+                if admission.refusal:
+                    self.cache.touch(assigned.node_id)  # its tally has counted the task
+                    yield from self._wait(waiting[assigned.id], admission.refusal)
+                    continue
+                assigned.supersedes.extend(admission.supersedes)
+            yield change
+
+    def _place_on_primary(self, task: Task, volumes: Sequence[Volume]) -> Iterable[Change]:
+        placed = [volume for volume in volumes if volume.home.node_id]
+        changes = list(self._admitted([task], self._return_to(placed, task) if placed else self._place_all([task])))
+        assigned = (each.object for each in changes if isinstance(each, Update))
+        node_id = next((obj.node_id for obj in assigned if isinstance(obj, Task)), "")
+        for volume in volumes:
+            if node_id and not volume.home.node_id:
+                self.new_primaries[volume.id] = copy_of(volume)
+                set_primary(self.snapshot, self.new_primaries[volume.id], node_id, self.now, keeps_own=True)
+        return changes
+
+    def _return_to(self, volumes: Sequence[Volume], task: Task) -> Iterable[Change]:
+        """Assigns a task to the primary node of its volumes, or says why it waits."""
+        primary, refusals = self.tallies.get(volumes[0].home.node_id), Refusals()
+        if waiting := why_not_on_primary(self.snapshot, task, volumes):
+            return self._wait(task, waiting)
+        if primary is not None:
+            assigned = self._assign_to(task, primary, refusals, has_data=True)
+            if assigned is not None:
+                return [assigned]
+        reasons = [explain_one(reason, refusals, self.demand) for reason in refusals.counts]
+        why = next(iter(reasons), "was removed from the swarm")
+        return self._wait(task, waits_for_primary(self.snapshot, task, volumes[0], why))
+
+    def _place_all(self, tasks: Sequence[Task]) -> Iterable[Change]:
+        bound = [task for task in tasks if task.node_id]  # global services and rebalancing choose the node themselves
+        free = [task for task in tasks if not task.node_id]
+        yield from (change for task in bound for change in self._place_bound(task))
+        if keeps_data(self.revision.spec.task):
+            primaries = {task.id: changes for task in free if (changes := self._return_to_primary(task)) is not None}
+            yield from (change for changes in primaries.values() for change in changes)
+            free = [task for task in free if task.id not in primaries]
+        partner = self.snapshot.services.by_name(partner_of(self.revision.spec.task))
+        if partner is not None:
+            yield from (change for task in free for change in self._place_beside(task, partner))
+            return
+        if self.sharing.linked.ids:
+            yield from (change for task in free for change in self._place_linked(task))
+            return
+        for ports, alike in groupby(free, key=lambda task: tuple(map(port_key, task.host_ports))):
+            yield from self._place_free(list(alike), ports)
+
+    def _linked_nodes(self) -> list[NodeTally]:
+        """The nodes of the linked services, as far as the revision's constraints allow them."""
+        linked = self.sharing.linked
+        ids = {linked.last_node, *(found.node.id for each in linked.ids for found in self.cache.nodes_with(each))}
+        used = filter(linked.are_on, (self.tallies[node_id] for node_id in sorted(ids) if node_id in self.tallies))
+        return [found for found in used if all(each.allows(found.node) for each in self.demand.constraints)]
+
+    def _place_linked(self, task: Task) -> Iterable[Change]:
+        """Assigns a task to the node of the linked services, or lets it wait for room there."""
+        allowed = self._linked_nodes()
+        if not allowed:
+            return self._place_free([task], tuple(map(port_key, task.host_ports)))
+        nearest, refusals = min(map(self.sharing.distance, allowed)), Refusals()
+        nodes = [found for found in allowed if self.sharing.distance(found) == nearest]
+        for found in sorted(nodes, key=lambda found: found.by_service.get(task.service_id, 0)):
+            if (assigned := self._assign_to(task, found, refusals, has_data=True)) is not None:
+                return [assigned]
+        why = explain_one(next(reversed(refusals.counts)), refusals, self.demand)
+        reason = f"it shares volumes with services on {node_name(found.node)}, which {why}"
+        service = self.snapshot.services.get(task.service_id) or self.revision
+        return self._wait(task, may_start_elsewhere(self.snapshot, reason, service.spec, found.node))
+
+    def _place_beside(self, task: Task, partner: Service) -> Iterable[Change]:
+        """Assigns a loose sidecar to the node where most tasks of `partner` lack one."""
+
+        def rank(found: NodeTally) -> tuple[int, str]:
+            return found.by_revision.get(self.revision.id, 0) - found.by_service[partner.id], found.node.id
+
+        refusals = Refusals()
+        for found in sorted(self.cache.nodes_with(partner.id), key=rank):
+            if (assigned := self._assign_to(task, found, refusals)) is not None:
+                return [assigned]
+        why = explain(refusals, self.demand) if refusals.counts else "no node has one"
+        return self._wait(task, Waiting(f"must run beside a task of {partner.spec.name}; {why}"))
+
+    def _place_bound(self, task: Task) -> Iterable[Change]:
+        refusals = Refusals()
+        found = self.tallies.get(task.node_id)
+        if found is None:
+            yield from self._wait(task, Waiting("its node is no longer part of the swarm"))
+            return
+        if waiting := self._why_missing(task, found):
+            yield from self._wait(task, waiting)
+            return
+        assigned = self._assign_to(task, found, refusals, has_data=keeps_data(self.revision.spec.task))
+        if assigned is not None:
+            yield assigned
+        else:
+            yield from self._wait(task, Waiting(explain(refusals, self.demand), TASK_CAUSE_NO_SUITABLE_NODE))
+
+    def _return_to_primary(self, task: Task) -> Sequence[Change] | None:
+        """Assigns a task to the node where its slot ran last, or lets it wait for its data there. None: any node will do."""
+        primary = primary_of(self.snapshot, task, self.revision.spec.task)
+        if primary is None or (not primary.volume and self._linked_nodes()):
+            return None
+        found, refusals = self.tallies[primary.node_id], Refusals()
+        if not is_excluded_by_name(found.node, self.demand) and (waiting := self._why_missing(task, found)):
+            return list(self._wait(task, waiting))
+        assigned = self._assign_to(task, found, refusals, has_data=True)
+        if assigned is not None:
+            return [assigned]
+        if not primary.volume or is_excluded_by_name(found.node, self.demand):
+            return None
+        (reason,) = refusals.counts
+        service = self.snapshot.services.get(task.service_id) or self.revision
+        why = explain_one(reason, refusals, self.demand)
+        return list(self._wait(task, waits_for(self.snapshot, found.node, why, primary.volume, service.spec)))
+
+    def _why_missing(self, task: Task, found: NodeTally) -> Waiting | None:
+        is_up = found.node.status.state == NODE_STATE_READY  # the remedies need the node
+        return why_missing(self.snapshot, task, self.revision.spec.task, found.node) if is_up else None
+
+    def _assign_to(self, task: Task, found: NodeTally, refusals: Refusals, *, has_data: bool = False) -> Change | None:
+        """Assigns a task to a given node. If the node cannot run it, adds the reason to `refusals` and returns None."""
+        if self._came_with_partner(task, found):
+            return self._assign(task, found)
+        static = self.demand.static_refusal(found.node, refusals, has_data=has_data)
+        reason = static or self.demand.dynamic_refusal(found, task, refusals)
+        if reason is None:
+            return self._assign(task, found)
+        leaving = None if static else self._predecessor_with_room(task, lambda other: other is found)
+        if leaving is not None:
+            return self._take_over(task, found, leaving)
+        self.displaced.update(displaced_by(self.snapshot, task, self.demand, [found]))
+        refusals.add(reason)
+        return None
+
+    def _came_with_partner(self, task: Task, found: NodeTally) -> bool:
+        """Whether the node was chosen for this sidecar too. Its predecessor may still hold its generic resources."""
+        partner = self.snapshot.tasks.get(task.partner_id)
+        is_listed = partner is not None and task.revision_id in partner.sidecars
+        if not is_listed or found.conflicts(task.service_name, self.demand.avoid):
+            return False
+        if task.lease and level_of_node(found.node.description) < DECLARATIONS:  # the label is newer than its pod
+            return False
+        return found.choose(self.demand.resources) is not None
+
+    def _place_free(self, tasks: Sequence[Task], ports: tuple[PortKey, ...]) -> Iterable[Change]:
+        """Places tasks that any node may get, and that need the same host ports."""
+        demand, unread, why_not = self.demand, Refusals(), self.cache.explanations
+        retries = any(task.consecutive_failures for task in tasks)
+        avoided = avoided_nodes(self.snapshot, self.revision, self.now) if retries else {}
+        tree = self.cache.tree(PlacementRequest(self.revision, avoided, self.sharing, ports), demand)
+        for task in tasks:
+            if self.places and (assigned := self._place_apart(task, tree.request)) is not None:
+                yield assigned
+                continue
+            found = tree.best(
+                lambda each: demand.dynamic_refusal(each, tasks[0], unread) is not None,
+                last_resort=failing_node(self.snapshot, task),
+            )
+            if found is not None:
+                yield self._assign(task, found)
+                self.cache.put(found)
+                continue
+            leaving = self._predecessor_with_room(task, lambda each: not demand.static_refusal(each.node, unread))
+            if leaving is not None:
+                yield self._take_over(task, self.tallies[leaving.node_id], leaving)
+            else:
+                if task is tasks[-1]:  # once for the group; later steps make room for the others
+                    self.displaced.update(displaced_by(self.snapshot, task, demand, self.tallies.values()))
+                key = self.revision.id, tuple(task.sidecars), ports, demand.version, demand.key
+                if key not in why_not:
+                    why_not[key] = self._explain(task)
+                yield from self._wait(task, Waiting(why_not[key], TASK_CAUSE_NO_SUITABLE_NODE))
+
+    def _place_apart(self, task: Task, request: PlacementRequest) -> Change | None:
+        """Assigns a member to the best of the nodes with the fewest other members. None if no node can run it."""
+        crowds, unread = Crowds(self.snapshot, self.places, [member_id(task)]), Refusals()
+        tree, last_resort = SpreadTree(request), failing_node(self.snapshot, task)
+        suitable = [each for each in self.tallies.values() if not self.demand.static_refusal(each.node, unread)]
+        ranks = {each.node.id: (each.node.id == last_resort, crowds.at(each.node)) for each in suitable}
+        for rank in sorted(set(ranks.values())):
+            alike = {node_id for node_id, each in ranks.items() if each == rank}
+            for each in suitable:
+                tree.put(each)
+            if found := tree.best(partial(self._is_refused, task, alike)):
+                return self._assign(task, found)
+            if leaving := self._predecessor_with_room(task, partial(_is_among, alike)):
+                return self._take_over(task, self.tallies[leaving.node_id], leaving)
+        return None
+
+    def _is_refused(self, task: Task, allowed: Collection[str], found: NodeTally) -> bool:
+        return not _is_among(allowed, found) or self.demand.dynamic_refusal(found, task, Refusals()) is not None
+
+    def _explain(self, task: Task) -> str:
+        """Why no node can run the task."""
+        refusals = Refusals()
+        for _, found in sorted(self.tallies.items()):
+            if reason := self.demand.static_refusal(found.node, refusals) or self.demand.dynamic_refusal(
+                found, task, refusals
+            ):
+                refusals.add(reason)
+        return explain(refusals, self.demand)
+
+    def _predecessor_with_room(self, task: Task, is_suitable: Callable[[NodeTally], bool]) -> Task | None:
+        """The predecessor of a task in its slot, if its node will have room for the task after the predecessor has stopped."""
+        for other in self.snapshot.tasks.in_slot(task.service_id, slot_key(task)):
+            found = self.tallies.get(other.node_id)
+            holds_place = TASK_STATE_ASSIGNED <= other.status.state < TASK_STATE_COMPLETE
+            if other.id == task.id or found is None or not holds_place or not is_suitable(found):
+                continue
+            yields = bool(other.resources) and has_low_priority(self.snapshot, task.service_name)
+            if (yields or task.desired_state != TASK_STATE_READY) and not is_live(other):
+                continue  # it is stopping already, and the task gets the place like any other
+            if self._fits_without(task, other, found):
+                return other
+        return None
+
+    def _fits_without(self, task: Task, other: Task, found: NodeTally) -> bool:
+        old = pod_of_task(self.snapshot, other)
+        if old is None:
+            return False
+        held, wanted = old.spec.task.reservations, self.demand.resources
+        if (
+            wanted.nano_cpus > found.nano_cpus + held.nano_cpus
+            or wanted.memory_bytes > found.memory_bytes + held.memory_bytes
+        ):
+            return False
+        if found.choose(wanted, self._pod_resources(other)) is None:
+            return False
+        if found.conflicts(task.service_name, self.demand.avoid):
+            return False
+        limit = self.demand.max_replicas_per_node
+        counted = found.by_service.get(task.service_id, 0) - (1 if is_live(other) else 0)
+        if limit and counted >= limit:
+            return False
+        return all(found.host_ports.get(port_key(port), other.id) == other.id for port in task.host_ports)
+
+    def _pod_resources(self, task: Task) -> list[GenericResource]:
+        """The generic resources that the task and its sidecars hold."""
+        sidecars = (sidecar_task(self.snapshot, id_, task) for id_ in listed_sidecars(self.snapshot, task))
+        return [resource for each in (task, *sidecars) if each is not None for resource in each.resources]
+
+    def _take_over(self, task: Task, found: NodeTally, leaving: Task) -> Change:
+        """Gives a task the place of its predecessor, so that it starts after that one has stopped."""
+        if task.desired_state == TASK_STATE_READY:
+            return self._assign(task, found, leaving)
+        if task.meta.created_index:
+            # A stored desired state never goes back. The next round creates another task, which gets the place.
+            return SetDesiredState(task.id, TASK_STATE_SHUTDOWN)
+        refusals = Refusals()
+        reason = self.demand.dynamic_refusal(found, task, refusals)
+        prepared = copy_of(task)
+        prepared.desired_state = TASK_STATE_READY
+        if reason is not None:
+            prepared.stop_first_reason = f"{node_name(found.node)} {explain_one(reason, refusals, self.demand)}"
+        return self._assign(prepared, found, leaving)
+
+    def _assign(self, task: Task, found: NodeTally, leaving: Task | None = None) -> Change:
+        """Assigns a task to a node. It may take over the resources of `leaving`."""
+        assigned = copy_of(task)
+        if self.demand.resources.generic or self.demand.resources.shared:
+            own = self.snapshot.revisions[task.revision_id].spec.task.reservations
+            assigned.resources.extend(found.choose(own, leaving.resources if leaving is not None else ()) or ())
+            # The sidecars take theirs in the next step. Until then no other task of this step may get them.
+            found.held += found.choose(Resources(generic=self.demand.resources.generic[len(own.generic) :])) or ()
+        assigned.node_id = found.node.id
+        if self.places:
+            self.places[member_id(task)] = self.members[member_id(task)] = found.node.id
+        status = assigned.status
+        status.state, status.message = TASK_STATE_ASSIGNED, "assigned to a node"
+        status.ClearField("cause")
+        status.ClearField("remedy")
+        status.at.CopyFrom(self.at)
+        found.take(assigned, self.demand.resources, self.demand.avoid)
+        self.cache.changed(assigned.node_id, assigned.service_id)
+        return Update(assigned)

@@ -1,0 +1,62 @@
+"""Explains for each node whether it can take another task of a service. Uses the filters of the scheduler itself."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from swarm.v1.types_pb2 import PUBLISH_MODE_HOST, Node, Service, ServiceRevision, Task
+
+from orchestrator.core.scheduler.filters import Refusals, explain_one, whole_demand
+from orchestrator.core.scheduler.nodes import NodeTally, tally
+from orchestrator.core.scheduler.spread import PlacementRequest, SpreadTree, avoided_nodes
+from orchestrator.core.scheduler.volumes.companions import companions
+from orchestrator.core.store import Snapshot
+
+
+@dataclass(frozen=True)
+class Verdict:
+    """Whether one node can take another task of a service.
+
+    `refusal` completes a sentence that begins with the node. It is empty if the node can take another task."""
+
+    node: Node
+    tasks: int  # live tasks of the service
+    all_tasks: int
+    refusal: str
+    next: bool = False  # whether the scheduler would choose this node
+
+
+def verdicts(snapshot: Snapshot, service: Service, revision: ServiceRevision, now: float) -> Sequence[Verdict]:
+    """One verdict for each node, in the order of their ids. `now` is the wall-clock time."""
+    demand = whole_demand(snapshot, service.id, revision.spec.task)
+    ports = [port for port in service.spec.ports if port.mode == PUBLISH_MODE_HOST and port.published_port]
+    another = Task(service_id=service.id, service_name=service.spec.name, revision_id=revision.id, host_ports=ports)
+    refused: dict[str, str] = {}
+    tallies = [tally(snapshot, node) for node in sorted(snapshot.nodes, key=lambda node: node.id)]
+    for found in tallies:
+        refusals = Refusals()
+        reason = demand.static_refusal(found.node, refusals) or demand.dynamic_refusal(found, another, refusals)
+        refused[found.node.id] = explain_one(reason, refusals, demand) if reason is not None else ""
+    chosen = _best([found for found in tallies if not refused[found.node.id]], snapshot, revision, now)
+    return [
+        Verdict(
+            found.node,
+            found.by_service.get(service.id, 0),
+            found.tasks,
+            refused[found.node.id],
+            next=found is chosen,
+        )
+        for found in tallies
+    ]
+
+
+def _best(suitable: Sequence[NodeTally], snapshot: Snapshot, revision: ServiceRevision, now: float) -> NodeTally | None:
+    tree = SpreadTree(
+        PlacementRequest(
+            revision, avoided_nodes(snapshot, revision, now), companions(snapshot, [revision])[revision.id]
+        )
+    )
+    for found in suitable:
+        tree.put(found)
+    return tree.best(lambda _: False)

@@ -1,0 +1,131 @@
+"""Finds the services that volumes link, directly or through other services.
+
+Each node has its own volumes, so these services see the same files only if they run on one node. The first task chooses a
+node that the constraints of all allow, and the others follow it.
+
+Some links are only a preference, and do not extend to further services: caches, and the volumes of global services and of
+services that ask to spread.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import NamedTuple
+
+from swarm.basics.clock import seconds_of
+from swarm.basics.names import STACK_LABEL
+from swarm.specs.scheduling.constraints import Constraint, parse_constraint
+from swarm.specs.scheduling.modes import mode_name
+from swarm.specs.storage.volumes import asks_to_spread
+from swarm.v1.stacks_pb2 import RELEASE_STATE_PENDING
+from swarm.v1.types_pb2 import Service, ServiceRevision, ServiceSpec
+
+from orchestrator.core.queries.team_rules import constraints_of
+from orchestrator.core.scheduler.nodes import NodeTally
+from orchestrator.core.scheduler.volumes.primaries import local_volumes
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import is_live
+
+
+class Services(NamedTuple):
+    """Some services, and where they are."""
+
+    ids: frozenset[str] = frozenset()
+    revisions: frozenset[str] = frozenset()  # those that mount the volumes; tasks of earlier ones may be anywhere
+    last_node: str = ""  # where one of them ran last, if none has a node now; for example a job that prepares the data
+
+    def are_on(self, found: NodeTally) -> bool:
+        return found.node.id == self.last_node or any(found.by_revision.get(each) for each in self.revisions)
+
+
+class Companions(NamedTuple):
+    """The services beside which the tasks of a service should run."""
+
+    direct: Services = Services()  # the others that use one of its volumes
+    linked: Services = Services()  # those that must share a node, including itself; empty if it is alone
+    constraints: frozenset[Constraint] = frozenset()  # of `linked`
+
+    def distance(self, found: NodeTally) -> int:
+        """Ranks a node by how well it suits the companions. The best nodes get 0."""
+        if not (self.direct.ids or self.linked.ids):
+            return 0
+        suits_all = all(constraint.allows(found.node) for constraint in self.constraints)
+        return 4 * (not self.linked.are_on(found)) + 2 * (not self.direct.are_on(found)) + (not suits_all)
+
+
+def companions(snapshot: Snapshot, revisions: Iterable[ServiceRevision]) -> Mapping[str, Companions]:
+    """The companions of each revision, by its id."""
+    wanted = [(revision, _shared_names(snapshot, revision.spec)) for revision in revisions]
+    users: dict[str, list[Service]] = {}
+    if any(names for _, names in wanted):  # most services have no volumes
+        stacks = {revision.spec.labels.get(STACK_LABEL, "") for revision, names in wanted if names}
+        for service in (*snapshot.services, *_unwritten(snapshot, stacks)):
+            for name in _shared_names(snapshot, service.spec):
+                users.setdefault(name, []).append(service)
+    return {
+        revision.id: _companions(snapshot, revision, users) if names else Companions() for revision, names in wanted
+    }
+
+
+def linked_services(snapshot: Snapshot, service: Service) -> list[Service]:
+    """The services that must share a node, including `service`. Empty if it is alone."""
+    (found,) = companions(snapshot, [ServiceRevision(service_id=service.id, spec=service.spec)]).values()
+    return [snapshot.services[id_] for id_ in sorted(found.linked.ids) if id_ in snapshot.services]
+
+
+def _unwritten(snapshot: Snapshot, stacks: Iterable[str]) -> Iterator[Service]:
+    """Stand-ins for the services that releases are about to create. A large release takes several transactions."""
+    for release in (each for stack in stacks for each in snapshot.releases.named(stack)):
+        if release.state != RELEASE_STATE_PENDING:
+            continue
+        for spec in release.contents.services:
+            if snapshot.services.by_name(spec.name) is None:
+                yield Service(id=spec.name, spec=spec)
+
+
+def _companions(snapshot: Snapshot, revision: ServiceRevision, users: Mapping[str, list[Service]]) -> Companions:
+    mounted = _shared_names(snapshot, revision.spec)
+    direct = {user.id for name in mounted for user in users.get(name, ())}
+    own = snapshot.services.get(revision.service_id) or revision  # scaling does not change the revision
+    linked = {revision.service_id: own.spec}
+    names = list(_linking_names(snapshot, own.spec))
+    for name in names:  # the list grows
+        for user in users.get(name, ()):
+            if user.id in linked or user.removing:
+                continue
+            if name in (more := _linking_names(snapshot, user.spec)):
+                linked[user.id] = user.spec
+                names += more.difference(names)
+    if len(linked) == 1:
+        linked.clear()
+    return Companions(
+        _located(snapshot, direct - {revision.service_id}, mounted),
+        _located(snapshot, set(linked), set(names)),
+        frozenset(parse_constraint(text) for spec in linked.values() for text in constraints_of(snapshot, spec)),
+    )
+
+
+def _located(snapshot: Snapshot, ids: set[str], volumes: set[str]) -> Services:
+    known = (revision for service in ids for revision in snapshot.revisions.of_service(service))
+    revisions = frozenset(revision.id for revision in known if volumes & _shared_names(snapshot, revision.spec))
+    tasks = [
+        task
+        for service in ids
+        for task in snapshot.tasks.of_service(service)
+        if task.node_id and task.revision_id in revisions
+    ]
+    ran = [task for task in tasks if task.status.HasField("running_since")]
+    if not ran or any(map(is_live, tasks)):
+        return Services(frozenset(ids), revisions)
+    last = max(ran, key=lambda task: (seconds_of(task.status.running_since), task.id))
+    return Services(frozenset(ids), revisions, last.node_id)
+
+
+def _linking_names(snapshot: Snapshot, spec: ServiceSpec) -> set[str]:
+    is_spread = mode_name(spec).startswith("global") or asks_to_spread(spec)
+    return set() if is_spread else _shared_names(snapshot, spec, with_fresh=False)
+
+
+def _shared_names(snapshot: Snapshot, spec: ServiceSpec, *, with_fresh: bool = True) -> set[str]:
+    """The names of the service's local volumes. A name with placeholders differs from task to task."""
+    return {name for name in local_volumes(snapshot, spec.task, with_fresh=with_fresh) if "{{" not in name}

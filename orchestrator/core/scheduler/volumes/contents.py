@@ -1,0 +1,263 @@
+"""All contents of a volume that the managers know, and whether tasks may use those of a node.
+
+The one rule: nothing uses, copies or backs up contents while newer or diverged ones are known (`versions`). The knowledge
+comes from the nodes' reports, also those of nodes that are down, and from the latest backup.
+
+A conflict stops running tasks, because each further write would have to be merged by hand. The managers never switch to the
+newer contents: a node only reports them, and the operator may have restored the old state on purpose.
+A backup alone only keeps new tasks from starting, because another swarm may have written it.
+
+Any node can report anything. So if a node that was given the volume has data, the reports of the other nodes do not count
+(`ignored_nodes`). Otherwise they do: a standalone container may have filled the volume, and a task must not start empty then.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+
+from swarm.basics.clock import seconds_of
+from swarm.basics.errors import FailedPrecondition
+from swarm.rules import volume_versions as versions
+from swarm.rules.volume_versions import Relation, Source
+from swarm.specs.scheduling.schedules import show_time
+from swarm.specs.storage.volumes import copy_holders
+from swarm.v1.types_pb2 import NODE_STATE_DOWN, NODE_STATE_READY, Contents, Node, Term, UsedVolume, Volume
+
+from orchestrator.core.scheduler.volumes.writers import volume_names
+from orchestrator.core.store import Snapshot, kinds
+from orchestrator.core.store.tables import node_name
+
+
+@dataclass(frozen=True)
+class Candidate:
+    """One set of contents. Without a node, it is the latest backup."""
+
+    contents: Contents
+    node: Node | None = None
+    used: UsedVolume | None = None  # of a node's own volume
+
+    @property
+    def node_id(self) -> str:
+        return "" if self.node is None else self.node.id
+
+    @property
+    def is_own(self) -> bool:
+        """Whether it is a node's volume, and no copy or backup."""
+        return self.node is not None and not self.contents.HasField("contents_at")
+
+    @property
+    def is_empty(self) -> bool:
+        return self.used is not None and self.used.empty
+
+    @property
+    def is_standalone(self) -> bool:
+        """Whether no task has used it."""
+        return self.used is not None and self.used.by_hand
+
+    @property
+    def is_reachable(self) -> bool:
+        return self.node is None or self.node.status.state == NODE_STATE_READY
+
+    def __str__(self) -> str:
+        """What and where it is, with its date."""
+        at = show_time(seconds_of(self.contents.contents_at), "")
+        if self.node is None:
+            return f"the backup of {at}"
+        if not self.is_own:
+            return f"the copy of {at} on {node_name(self.node)}"
+        if self.node.status.state == NODE_STATE_DOWN:  # its last report may be months older than its last write
+            return (
+                f"the volume on {node_name(self.node)}, down since {show_time(seconds_of(self.node.status.since), '')}"
+            )
+        since = f", last used {show_time(seconds_of(self.used.used_at), '')}" if self.used is not None else ""
+        return f"the volume on {node_name(self.node)}{since}"
+
+
+def candidates(snapshot: Snapshot, name: str, *, also: str = "") -> list[Candidate]:
+    """The contents of the volume that count, sorted by node. The backup comes last.
+
+    `also`: the id of a node whose report counts in any case, because the question is about that node."""
+    return list(_contents(snapshot, name, without=ignored_nodes(snapshot, name) - {also}))
+
+
+def _contents(snapshot: Snapshot, name: str, *, without: set[str]) -> Iterator[Candidate]:
+    for node in sorted(snapshot.nodes.with_contents(name), key=lambda node: node.id):
+        if node.id not in without:
+            yield from reported_by(node, name)
+    volume = snapshot.table(kinds.VOLUME).by_name(name)
+    if volume is not None and volume.spec.backups.target and volume.backup.HasField("contents_at"):
+        backup = volume.backup
+        if backup.stored_in in ("", volume.spec.backups.target):
+            yield Candidate(backup.newest if backup.HasField("newest") else Contents(contents_at=backup.contents_at))
+
+
+def nodes_with(snapshot: Snapshot, name: str) -> list[Node]:
+    """The nodes that report a volume of this name, and whose reports count."""
+    ignored = ignored_nodes(snapshot, name)
+    return [node for node in snapshot.nodes.with_volume(name) if node.id not in ignored]
+
+
+def not_given(snapshot: Snapshot, name: str) -> set[str]:
+    """The ids of the nodes that report contents of the volume, although the managers gave them neither it nor a copy."""
+    ids = set(snapshot.nodes.ids_not_given(name))
+    volume = snapshot.table(kinds.VOLUME).by_name(name) if ids else None
+    return ids if volume is None else ids - copy_holders(volume)  # their records follow with their next reports
+
+
+def ignored_nodes(snapshot: Snapshot, name: str) -> set[str]:
+    """The ids of the nodes whose reports of the volume do not count."""
+    ids = not_given(snapshot, name)
+    given = _contents(snapshot, name, without=ids) if ids else ()
+    return ids if any(not each.is_empty or _has_task(snapshot, each.node_id, name) for each in given) else set()
+
+
+def _has_task(snapshot: Snapshot, node_id: str, name: str) -> bool:
+    """Whether a task on the node mounts the volume. It may have stopped."""
+    return any(
+        name in volume_names(revision.spec.task, task.service_name, task.slot)
+        for task in snapshot.tasks.on_node(node_id)
+        if (revision := snapshot.revisions.get(task.revision_id)) is not None
+    )
+
+
+def reported_by(node: Node, name: str) -> Iterator[Candidate]:
+    """The node's own volume and its copy. Agents before feature level 5 report no versions."""
+    description = node.description
+    used = next((each for each in description.used_volumes if each.name == name), None)
+    by_kind = {} if used is None else {False: Contents(name=name)}  # by whether it is a copy
+    for held in description.volumes:
+        if held.name == name:
+            at = held.contents_at if held.HasField("contents_at") else None
+            by_kind[at is not None] = Contents(
+                name=name, volume_id=held.volume_id, generation=held.generation, contents_at=at
+            )
+    by_kind |= {each.HasField("contents_at"): each for each in description.contents if each.name == name}
+    return (Candidate(each, node, None if is_copy else used) for is_copy, each in sorted(by_kind.items()))
+
+
+def on_node(found: Sequence[Candidate], node_id: str, *, own: bool) -> Candidate | None:
+    """The node's own volume, or its copy."""
+    return next((each for each in found if each.node_id == node_id and each.is_own == own), None)
+
+
+def rivals(ours: Contents, found: Sequence[Candidate]) -> list[Candidate]:
+    """The candidates that conflict with `ours`: newer or diverged ones."""
+    return [
+        each
+        for each in found
+        if each.contents is not ours and not each.is_empty and versions.conflicts_with(ours, each.contents)
+    ]
+
+
+def is_current(candidate: Candidate, found: Sequence[Candidate]) -> bool:
+    """Whether no known contents have writes that the candidate should have."""
+    return not rivals(candidate.contents, found) and not versions.is_left_behind(candidate.contents)
+
+
+def best_first(found: Sequence[Candidate]) -> list[Candidate]:
+    """Sorts candidates by how many others they contain or supersede, then by how far they got."""
+
+    def beaten(one: Candidate) -> tuple[int, int, float]:
+        relations = [versions.compare(one.contents, other.contents) for other in found if other is not one]
+        at = one.contents.contents_at if one.used is None else one.used.used_at
+        position = max((branch.position for branch in one.contents.version.branches), default=0)
+        return relations.count(Relation.OLDER) + relations.count(Relation.SUPERSEDED), position, seconds_of(at)
+
+    return sorted(found, key=beaten, reverse=True)
+
+
+def terms_of(found: Sequence[Candidate]) -> list[Term]:
+    """The terms that a choice among these candidates supersedes."""
+    return [term for each in found for term in (each.contents.version.term, each.contents.successor.term)]
+
+
+# ---------------------------------------------------------------------------------------------------------- conflicts
+
+
+@dataclass(frozen=True)
+class Conflict:
+    """Why the contents of a node must not be used."""
+
+    node_name: str
+    ours: Contents
+    chosen: Candidate | None  # None: the node would start with an empty volume
+    rivals: Sequence[Candidate]
+
+    @property
+    def may_be_late_report(self) -> bool:
+        """Whether all conflicting contents may be copies of what running tasks write, and only their node's report is late."""
+        return not versions.is_left_behind(self.ours) and all(map(self._may_be_ours, self.rivals))
+
+    @property
+    def stops_tasks(self) -> bool:
+        on_nodes = (each for each in self.rivals if each.node is not None)
+        return versions.is_left_behind(self.ours) or not all(map(self._may_be_ours, on_nodes))
+
+    def _may_be_ours(self, other: Candidate) -> bool:
+        branches = {each.id for each in other.contents.version.branches}
+        is_same_term = other.contents.version.term == self.ours.version.term
+        ours = self.ours.version.branches
+        return not other.is_own and is_same_term and (not ours or ours[-1].id in branches)
+
+    def __str__(self) -> str:
+        """Completes a sentence that begins with the volume."""
+        if not self.rivals:
+            successor = self.ours.successor
+            since = show_time(seconds_of(successor.since), "")
+            taken = f"{successor.node_name} took it over at {since}"
+            return f"on {self.node_name} is outdated: {taken}, so bring that node back if you can"
+        others = " and ".join(f"{each} ({versions.compare(self.ours, each.contents).value})" for each in self.rivals)
+        return f"on {self.node_name} lacks writes of {others}"
+
+
+def may_conflict(snapshot: Snapshot, name: str, also: str = "") -> bool:
+    """Whether any `candidates` are related to others. A quick check for volumes that thousands of nodes have."""
+    volume, related = snapshot.table(kinds.VOLUME).by_name(name), snapshot.nodes.with_history(name)
+    ignored = ignored_nodes(snapshot, name) - {also} if related else set()
+    return any(node.id not in ignored for node in related) or (volume is not None and volume.backup.HasField("newest"))
+
+
+def conflict_on(snapshot: Snapshot, name: str, node: Node) -> Conflict | None:
+    """Why tasks must not use the volume on this node. None if they may."""
+    if not may_conflict(snapshot, name, node.id):
+        return None
+    found, volume = candidates(snapshot, name, also=node.id), snapshot.table(kinds.VOLUME).by_name(name)
+    is_primary = volume is not None and volume.home.node_id == node.id
+    chosen = adopted_contents(volume, found) if volume is not None and is_primary else on_node(found, node.id, own=True)
+    ours = Contents()
+    if chosen is not None:
+        ours.CopyFrom(chosen.contents)
+    if volume is not None and is_primary:
+        if chosen is None or versions.has_version(ours):
+            epoch = snapshot.cluster.epoch if snapshot.cluster is not None else 0
+            ours.version.CopyFrom(versions.on_primary(ours.version, volume, epoch))
+        ours.volume_id, ours.generation = volume.id, max(ours.generation, volume.home.generation)
+        ours.ClearField("contents_at")
+    better = rivals(ours, [each for each in found if each is not chosen])
+    return Conflict(node_name(node), ours, chosen, better) if better or versions.is_left_behind(ours) else None
+
+
+def adopted_contents(volume: Volume, found: Sequence[Candidate]) -> Candidate | None:
+    """The contents that the volume's primary node uses, or is about to use. None: an empty volume."""
+    own, copy = (on_node(found, volume.home.node_id, own=is_own) for is_own in (True, False))
+    with suppress(FailedPrecondition):  # the agent says that its copy is gone
+        source = versions.choose(volume, own.contents if own else None, copy.contents if copy else None)
+        return own if source is Source.OWN or volume.home.filled else copy if source is Source.COPY else None
+    return None
+
+
+def awaited_node(snapshot: Snapshot) -> Node | None:
+    """A node that counts as ready, but has not reported its volumes since a recovery or a snapshot restore."""
+    epoch = snapshot.cluster.restored_epoch if snapshot.cluster is not None else 0
+    ready = [snapshot.nodes[id_] for id_ in snapshot.nodes.ids_in(NODE_STATE_READY)] if epoch else []
+    return min((node for node in ready if node.status.epoch != epoch), key=node_name, default=None)
+
+
+def has_unknown_backups(snapshot: Snapshot, volume: Volume) -> bool:
+    """Whether the managers have not yet checked the repository of a new volume, or of any after a recovery or restore."""
+    cluster = snapshot.cluster
+    if cluster is None or not volume.spec.backups.target or volume.backup.checked_epoch == cluster.epoch:
+        return False
+    return bool(cluster.restored_epoch) or not volume.home.generation

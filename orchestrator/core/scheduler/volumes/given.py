@@ -1,0 +1,121 @@
+"""Keeps the record of the volumes that the managers gave a node (`Node.given`). `contents` decides with it which reports count.
+
+A node is given a volume with a task that mounts it, as its primary node, with a copy or a clone, and when a user restores the
+volume there. The record outlasts these roles, because the contents do. It forgets a volume when the node stops reporting it.
+
+The managers cannot know the past of a node that joins, or that returns after the upgrade or after a restore of the swarm. So
+everything in its first report counts as given.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator
+
+from swarm.rules.reports import INCOMPLETE
+from swarm.specs.storage.volumes import copy_holders
+from swarm.specs.templates import expanded, values_of
+from swarm.v1.types_pb2 import NODE_STATE_READY, GivenVolumes, Node, Task
+
+from orchestrator.core.queries.clones import clone_owning
+from orchestrator.core.scheduler.volumes.primaries import local_volumes
+from orchestrator.core.scheduler.volumes.remedies import volume_named
+from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, features, kinds
+from orchestrator.core.store.states import has_run
+from orchestrator.core.store.tables import reported_volumes
+
+MAX_UNREPORTED = 64  # names in a record that the node does not report; the oldest go first
+
+
+def record_of(snapshot: Snapshot, node: Node) -> GivenVolumes | None:
+    """The node's record. A ready node that has none yet is given what it has reported. None: its next report is its first."""
+    if node.HasField("given"):
+        return node.given
+    return GivenVolumes(names=sorted(_held(node))) if _is_kept(snapshot) and _is_ready(node) else None
+
+
+def after_report(snapshot: Snapshot, old: Node, new: Node) -> GivenVolumes | None:
+    """The record of a node whose description or state changes. None if it has none yet."""
+    record, held = record_of(snapshot, old), _held(new)
+    if record is None and not (_is_kept(snapshot) and _is_ready(new)):
+        return None
+    names = list(record.names) if record is not None else []
+    added = held.difference(names)
+    if record is not None and old.status.epoch == new.status.epoch:
+        added = _with_role(snapshot, new, added)
+    is_complete = all(problem.kind != INCOMPLETE for problem in new.description.problems)
+    removed = _held(old) - held if is_complete else set()
+    return _bounded([name for name in (*names, *sorted(added)) if name not in removed], held)
+
+
+def give(snapshot: Snapshot, node_id: str, names: Collection[str]) -> list[Change]:
+    """Records volumes that the node may not have reported yet."""
+    node = snapshot.nodes.get(node_id)
+    record = None if node is None else record_of(snapshot, node)
+    if node is None or record is None or not (added := set(names).difference(record.names)):
+        return []
+    changed = copy_of(node)
+    changed.given.CopyFrom(_bounded([*record.names, *sorted(added)], _held(node)))
+    return [Update(changed)]
+
+
+def before_forgetting(before: Snapshot, after: Snapshot, changes: Iterable[Change]) -> list[Change]:
+    """Records the volumes of the tasks that `changes` remove, because the report of a short task's volume may come later."""
+    by_node: dict[str, list[Task]] = defaultdict(list)
+    for change in changes:
+        task = before.tasks.get(change.id) if isinstance(change, Remove) and change.kind is kinds.TASK else None
+        if task is not None and has_run(task):
+            by_node[task.node_id].append(task)
+    mounted = {node_id: set(_mounted(before, node_id, tasks)) for node_id, tasks in sorted(by_node.items())}
+    return [change for node_id, names in mounted.items() if names for change in give(after, node_id, names)]
+
+
+def _is_kept(snapshot: Snapshot) -> bool:
+    return features.level_of(snapshot.cluster) >= features.GIVEN_VOLUMES
+
+
+def _is_ready(node: Node) -> bool:
+    return node.status.state == NODE_STATE_READY
+
+
+def _held(node: Node) -> set[str]:
+    """The names of the volumes that the node holds.
+
+    This includes those whose files are missing, because their disk may be mounted late."""
+    return reported_volumes(node).union(node.description.missing_volumes)
+
+
+def _with_role(snapshot: Snapshot, node: Node, names: set[str]) -> set[str]:
+    """The volumes among `names` that a task of the node mounts, or for which the node was chosen."""
+    if not names:
+        return names
+    mounted = set(_mounted(snapshot, node.id, snapshot.tasks.on_node(node.id)))
+    return {name for name in names if name in mounted or node.id in _chosen_nodes(snapshot, name)}
+
+
+def _chosen_nodes(snapshot: Snapshot, name: str) -> set[str]:
+    clone = clone_owning(snapshot, name)
+    cloned = {each.node_id for each in clone.copy.volumes if each.name == name} if clone is not None else set()
+    return copy_holders(volume_named(snapshot, name)) | cloned
+
+
+def _mounted(snapshot: Snapshot, node_id: str, tasks: Iterable[Task]) -> Iterator[str]:
+    """The volumes that the node would report for these tasks. It reads the mounts once for all replicas of a revision."""
+    node = snapshot.nodes.get(node_id)
+    by_revision: dict[str, list[Task]] = defaultdict(list)
+    for task in tasks:
+        by_revision[task.revision_id].append(task)
+    for revision_id, replicas in by_revision.items():
+        revision = snapshot.revisions.get(revision_id)
+        if revision is None or node is None:
+            continue
+        for source in local_volumes(snapshot, revision.spec.task, with_fresh=False):
+            if "{{" in source:
+                yield from (expanded(source, values_of(task, revision.spec, node.description)) for task in replicas)
+            else:
+                yield source
+
+
+def _bounded(names: list[str], held: set[str]) -> GivenVolumes:
+    dropped = set([name for name in names if name not in held][:-MAX_UNREPORTED])
+    return GivenVolumes(names=[name for name in names if name not in dropped])

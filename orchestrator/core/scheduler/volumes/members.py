@@ -1,0 +1,105 @@
+"""Finds the volumes of members, and words what advice must say before it replaces one.
+
+A member's volume holds its votes and the writes that it has confirmed. With an older copy, it breaks these promises, and
+the program may crash or lose confirmed writes. An empty member can even make the others copy its empty state. So a declared
+member gets no older contents alone, and advice for a service that only looks like a member begins with a warning.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from swarm.specs.scheduling.declarations import Quorum, quorum_of
+from swarm.specs.storage.replication import lookalikes
+from swarm.specs.storage.writers import written_volumes
+from swarm.specs.templates import in_slot
+from swarm.v1.types_pb2 import ServiceSpec, Volume
+
+from orchestrator.core.queries.quorums import all_quorums, has_majority, members_of, services_of
+from orchestrator.core.scheduler.volumes.placement import slots_of, users_of
+from orchestrator.core.store import Snapshot
+
+STARTS_EMPTY = (
+    "this member then loses its data, and starts empty. The other members must have a majority, and you must first "
+    "prepare them as the program's manual says (etcd: remove the member, and add it again). Otherwise it may fail, or "
+    "destroy their data too. Then: "
+)
+MAY_REPLICATE = (
+    "this may be a member of a cluster that replicates its data; that is a guess from its volumes. If so, an empty or "
+    "older volume can destroy the data of the other members, so follow the program's manual first. "
+)
+
+
+class Seat(NamedTuple):
+    """The member that uses a volume."""
+
+    group: str  # the name of the group's first service
+    service: str
+    slot: int
+
+
+def group_of(snapshot: Snapshot, spec: ServiceSpec) -> list[ServiceSpec]:
+    """The services of its declared or guessed group, by name, and including it. Empty if it has none.
+
+    Advice, the forecast and backups follow this guess. Placement follows `queries.quorums.peers_of`, whose guess never
+    joins several services."""
+    if quorum := quorum_of(spec):
+        return [each.spec for each in services_of(snapshot, quorum)]
+    return lookalikes(spec, (each.spec for each in snapshot.services if not each.removing))
+
+
+def quorum_using(snapshot: Snapshot, volume: Volume) -> Quorum | None:
+    """The declared quorum of the member that writes to the volume. None for a quorum of one, which is whole by itself."""
+    quorums = (quorum_of(spec) for spec, _ in _writers(snapshot, volume))
+    return next((each for each in quorums if each and len(members_of(snapshot, each)) > 1), None)
+
+
+def why_needed(snapshot: Snapshot, volume: Volume) -> str:
+    """Warns that a quorum without a majority may need the volume to regain one. Empty for other volumes."""
+    quorum = quorum_using(snapshot, volume)
+    if quorum is None or has_majority(members_of(snapshot, quorum)):
+        return ""
+    return f"the quorum {quorum.name} has no majority, and may never regain it without the volume {volume.spec.name}"
+
+
+def volumes_of(snapshot: Snapshot, quorum: Quorum) -> set[str]:
+    """The names of the volumes that its members write to."""
+    return {name for each in members_of(snapshot, quorum) for name in _written(each.service.spec, each.slot)}
+
+
+def is_own_volume(snapshot: Snapshot, spec: ServiceSpec, name: str) -> bool:
+    """Whether the service declares a quorum, and the volume belongs to a single member, on whichever node that runs."""
+    quorum = quorum_of(spec)
+    if quorum is None or not spec.mode.HasField("replicated") or "{{" in name:
+        return False
+    return sum(name in _written(each.service.spec, each.slot) for each in members_of(snapshot, quorum)) == 1
+
+
+def volumes_by_quorum(snapshot: Snapshot) -> dict[Quorum, set[str]]:
+    return {quorum: volumes_of(snapshot, quorum) for quorum in all_quorums(snapshot)}
+
+
+def seat_of(snapshot: Snapshot, volume: Volume) -> Seat | None:
+    """The member that writes to the volume. None unless a declared or guessed member does."""
+    for spec, slot in _writers(snapshot, volume):
+        if peers := group_of(snapshot, spec):
+            return Seat(peers[0].name, spec.name, slot)
+    return None
+
+
+def _writers(snapshot: Snapshot, volume: Volume) -> Iterator[tuple[ServiceSpec, int]]:
+    for service in users_of(snapshot, volume):
+        slots = slots_of(snapshot, service)
+        yield from ((service.spec, slot) for slot in slots if volume.spec.name in _written(service.spec, slot))
+
+
+def _written(spec: ServiceSpec, slot: int) -> set[str]:
+    return {in_slot(name, spec.name, slot) for name in written_volumes(spec)}
+
+
+def caution(snapshot: Snapshot, spec: ServiceSpec) -> str:
+    """The text before a command that starts a task of the service with an empty volume. Empty unless it may be a member."""
+    if quorum_of(spec):
+        return STARTS_EMPTY
+    return f"{MAY_REPLICATE}To give up its data: " if group_of(snapshot, spec) else ""

@@ -1,0 +1,278 @@
+"""Volumes with a primary node: where their tasks may run, and which nodes have copies.
+
+A volume that has copies or backups, or was moved, has one primary node (`Volume.home`), and its tasks run only there. The
+first primary is the node with the contents. If there are none, the scheduler chooses it with the first task (`set_primary`).
+Later `orchestrator.core.controllers.volumes.primaries` changes it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from copy import deepcopy
+from dataclasses import dataclass
+
+from google.protobuf.timestamp_pb2 import Timestamp
+from swarm.basics.clock import seconds_of, timestamp
+from swarm.rules.copy_comparisons import MAX_PATH
+from swarm.rules.feature_levels import COMPARISONS, COPY_SETS, Need
+from swarm.rules.volume_versions import latest
+from swarm.specs.scheduling.constraints import parse_constraint
+from swarm.specs.storage.volumes import binds, has_lost, has_primary, volume_mounts
+from swarm.specs.templates import in_slot
+from swarm.text.advice import Origin, swarmctl
+from swarm.v1.types_pb2 import (
+    NODE_STATE_DOWN,
+    NODE_STATE_READY,
+    CopyComparison,
+    HeldVolume,
+    Node,
+    Rewind,
+    Service,
+    TaskSpec,
+    Volume,
+    VolumeHome,
+)
+
+from orchestrator.core.queries.advice import origin_of
+from orchestrator.core.scheduler.volumes.contents import (
+    Candidate,
+    best_first,
+    candidates,
+    is_current,
+    nodes_with,
+    on_node,
+    reported_by,
+    terms_of,
+)
+from orchestrator.core.scheduler.volumes.writers import volume_names
+from orchestrator.core.store import Snapshot, features, kinds
+
+RECENT = 300.0  # seconds
+MISSING = "is missing on"  # between a volume and a node that is up
+NEEDS = Need(4, "copies of volumes")  # older agents make no copies, and do not know that a volume has left them
+
+
+@dataclass(frozen=True)
+class Copy:
+    """A complete copy of a volume, as its node reported it."""
+
+    node: Node
+    held: HeldVolume
+
+    @property
+    def is_reachable(self) -> bool:
+        return self.node.status.state == NODE_STATE_READY
+
+
+def volumes_with_primary(snapshot: Snapshot, task: TaskSpec, service: str = "", slot: int = 0) -> Iterator[Volume]:
+    """The volumes of a task that have a primary node, or will have one as soon as a task uses them.
+
+    With the name of the service and a slot, also those with names like `data-{{.Task.Slot}}`."""
+    volumes = snapshot.table(kinds.VOLUME)
+    for mount in volume_mounts(task):
+        # By name, because it may have been declared after the service was created.
+        volume = volumes.by_name(in_slot(mount.source, service, slot))
+        if volume is not None and has_primary(volume):
+            yield volume
+
+
+def has_slot_volumes(task: TaskSpec) -> bool:
+    return any("{{" in mount.source for mount in task.container.mounts)
+
+
+def volume_sets(snapshot: Snapshot, service: Service) -> Iterator[list[Volume]]:
+    """The volumes with a primary node that tasks of the service need together: one set, or one for each slot."""
+    spec = service.spec
+    return (list(volumes_with_primary(snapshot, spec.task, spec.name, slot)) for slot in slots_of(snapshot, service))
+
+
+def uses(snapshot: Snapshot, service: Service, volume: Volume) -> bool:
+    """Whether a slot of the service mounts the volume. It need not be declared."""
+    spec = service.spec
+    return any(volume.spec.name in volume_names(spec.task, spec.name, slot) for slot in slots_of(snapshot, service))
+
+
+def slots_of(snapshot: Snapshot, service: Service) -> list[int]:
+    """One slot for each set of volumes that tasks of the service have."""
+    slots = snapshot.tasks.slots(service.id) if has_slot_volumes(service.spec.task) else ()
+    return sorted({tasks[0].slot for _, tasks in slots}) or [0]
+
+
+def stops_service(primary: VolumeHome, service_id: str) -> bool:
+    """Whether the service must not use the volume on its primary node any more."""
+    return primary.HasField("leaving_since") or (bool(primary.next_node_id) and service_id in primary.stopping_first)
+
+
+def users_of(snapshot: Snapshot, volume: Volume) -> Iterator[Service]:
+    return (each for each in snapshot.services if not each.removing and uses(snapshot, each, volume))
+
+
+def is_lost(snapshot: Snapshot, volume: Volume) -> bool:
+    """Whether the primary node is down, was removed from the swarm, or no longer has the contents."""
+    return has_lost(snapshot.nodes.get(volume.home.node_id), volume)
+
+
+def is_gone(snapshot: Snapshot, volume: Volume) -> bool:
+    """Whether the primary node is up, but no longer has the contents."""
+    node = snapshot.nodes.get(volume.home.node_id)
+    return node is not None and node.status.state != NODE_STATE_DOWN and has_lost(node, volume)
+
+
+def where_lost(snapshot: Snapshot, volume: Volume) -> str:
+    """Completes a sentence that begins with a lost volume."""
+    primary = volume.home.removed.hostname or snapshot.nodes.name_of(volume.home.node_id)
+    if is_gone(snapshot, volume):
+        return f"{MISSING} {primary}"
+    return f"is on {primary}, which is {'down' if volume.home.node_id in snapshot.nodes else 'gone'}"
+
+
+def report_of(node: Node | None, volume: Volume) -> HeldVolume:
+    """The node's report about its contents of the volume. Empty if there is none."""
+    reports = (held for held in (node or Node()).description.volumes if held.volume_id in ("", volume.id))
+    return next((held for held in reports if held.name == volume.spec.name), HeldVolume())
+
+
+def copies_of(snapshot: Snapshot, volume: Volume) -> Sequence[Copy]:
+    """All complete copies of a volume outside its primary node, the newest first. Some of their nodes may be down.
+
+    Only nodes that the managers chose count, so no other node can claim a volume."""
+    chosen = {volume.home.next_node_id, *(copy.node_id for copy in volume.copies)} - {volume.home.node_id}
+    nodes = (snapshot.nodes[node_id] for node_id in chosen if node_id in snapshot.nodes)
+    found = {node.id: Copy(node, held) for node in nodes if (held := report_of(node, volume)).HasField("contents_at")}
+    reports = (each for _, copy in sorted(found.items()) for each in reported_by(copy.node, volume.spec.name))
+    return [found[each.node_id] for each in best_first([each for each in reports if not each.is_own])]
+
+
+def others_in_set(snapshot: Snapshot, volume: Volume) -> Sequence[Volume]:
+    """The other volumes in the volume's copy set. During a failover, some of them may have their new primary node already."""
+    volumes = snapshot.table(kinds.VOLUME) if volume.copy_set else ()
+    return [each for each in volumes if each.copy_set == volume.copy_set and each.id != volume.id]
+
+
+def recent_for(volume: Volume) -> float:
+    """The seconds for which a copy of the volume counts as recent."""
+    return max(RECENT, 2 * seconds_of(volume.spec.copies.every))
+
+
+def has_difference(snapshot: Snapshot, volume: Volume, node: Node) -> bool:
+    """Whether the node's copy of the volume is known to differ, or that of another volume which must follow it."""
+    return any(report_of(node, each).comparison.differing for each in (volume, *others_in_set(snapshot, volume)))
+
+
+def avoided_for(snapshot: Snapshot, volume: Volume, copy: Copy, copies: Sequence[Copy]) -> list[Copy]:
+    """The copies with a known difference that rank below `copy`, although they may be a few rounds newer."""
+    if has_difference(snapshot, volume, copy.node):
+        return []
+    until = seconds_of(copy.held.contents_at) + recent_for(volume)
+    return [
+        each
+        for each in copies
+        if has_difference(snapshot, volume, each.node)
+        and each.held.generation == copy.held.generation
+        and seconds_of(each.held.contents_at) <= until
+    ]
+
+
+def newest_copy(snapshot: Snapshot, volume: Volume) -> Copy | None:
+    """The newest copy on a node that is up. If possible, the constraints of its services allow the node, and the copy has
+    no known difference."""
+    reachable = [copy for copy in copies_of(snapshot, volume) if copy.is_reachable]
+    avoided = {each.node.id for copy in reachable for each in avoided_for(snapshot, volume, copy, reachable)}
+    return min(
+        reachable,
+        key=lambda copy: (bool(to_allow_users(snapshot, volume, copy.node)), copy.node.id in avoided),
+        default=None,
+    )
+
+
+def default_copy(snapshot: Snapshot, volume: Volume, node_id: str = "") -> Copy | None:
+    """The copy that `volume promote` takes by default: the newest, or that of this node.
+
+    None if the primary is not lost, or if anything but the primary and the other copies has writes that it lacks."""
+    copies = copies_of(snapshot, volume)
+    copy = (
+        next((each for each in copies if each.node.id == node_id), None) if node_id else newest_copy(snapshot, volume)
+    )
+    if copy is None or not is_lost(snapshot, volume):
+        return None
+    found, kept = candidates(snapshot, volume.spec.name), {each.node.id for each in copies}
+    others = [each for each in found if each.node_id not in ({volume.home.node_id} if each.is_own else kept)]
+    avoided = [] if node_id else avoided_for(snapshot, volume, copy, [each for each in copies if each.is_reachable])
+    for choice in (copy, *avoided):  # an avoided copy may be the only one that has all writes of the latest backup
+        reported = on_node(found, choice.node.id, own=False)
+        if reported is not None and is_current(reported, others):
+            return choice
+    return None
+
+
+def to_allow(service: Service, node: Node) -> str:
+    """The command that removes the constraints which keep a service off the node. Empty if there are none."""
+    unmet = [text for text in service.spec.task.placement.constraints if not parse_constraint(text).allows(node)]
+    return swarmctl("service update --detach --constraint-rm {} {}", unmet, service.spec.name) if unmet else ""
+
+
+def to_allow_users(snapshot: Snapshot, volume: Volume, node: Node) -> str:
+    """Like `to_allow`, for all services that use the volume."""
+    return " && ".join(sorted(filter(None, (to_allow(each, node) for each in users_of(snapshot, volume)))))
+
+
+def origin_of_constraints(snapshot: Snapshot, volume: Volume, node: Node) -> Origin:
+    """The origin of the constraints that `to_allow_users` removes. If some are those of a stack, it is that stack."""
+    users = (each for each in users_of(snapshot, volume) if to_allow(each, node))
+    return max((origin_of(snapshot, each.spec.labels) for each in users), default=Origin())
+
+
+def left_behind(snapshot: Snapshot, volume: Volume, node: Node) -> str:
+    """Another volume of its services that has no copies: it is on the same primary, but not on `node`. Empty if there is
+    none."""
+    for service in users_of(snapshot, volume):
+        for mount in service.spec.task.container.mounts:
+            declared = snapshot.table(kinds.VOLUME).by_name(mount.source) or Volume()
+            holders = {each.id for each in nodes_with(snapshot, mount.source)}
+            is_plain = not has_primary(declared) and binds(mount.volume.spec, declared.spec)
+            if is_plain and volume.home.node_id in holders and node.id not in holders:
+                return mount.source
+    return ""
+
+
+def set_primary(
+    snapshot: Snapshot,
+    volume: Volume,
+    node_id: str,
+    now: float,
+    contents_at: Timestamp | None = None,
+    *,
+    keeps_own: bool = False,
+    given_up: Sequence[Candidate] = (),
+) -> None:
+    """Makes a node the primary, in a generation that no known contents have. `VolumeHome` explains the other arguments."""
+    known = (each.contents.generation for each in candidates(snapshot, volume.spec.name, also=node_id))
+    primary = VolumeHome(
+        node_id=node_id,
+        generation=max(volume.home.generation, 0, *known) + 1,
+        since=timestamp(now),
+        contents_at=contents_at,
+        keeps_own=keeps_own,
+        supersedes=latest((*volume.home.supersedes, volume.home.removed.contents.version.term, *terms_of(given_up))),
+    )
+    is_copy = not keeps_own and (contents_at is None or contents_at.ToNanoseconds())
+    if is_copy and features.level_of(snapshot.cluster) >= COMPARISONS:
+        primary.comparison.CopyFrom(_last_comparison(snapshot.nodes[node_id], volume))
+    volume.home.CopyFrom(primary)
+    if contents_at is not None:
+        note_rewind(snapshot, volume, primary.contents_at)
+
+
+def _last_comparison(node: Node, volume: Volume) -> CopyComparison:
+    """The comparison that the node reports for its copy, cut to a bounded size.
+
+    The node stops reporting it when its copy becomes the volume."""
+    comparison = deepcopy(report_of(node, volume).comparison)
+    comparison.example, comparison.unreadable = comparison.example[: MAX_PATH + 1], ""
+    return comparison
+
+
+def note_rewind(snapshot: Snapshot, volume: Volume, to: Timestamp) -> None:
+    """Records that the new primary node of the volume has its contents of an earlier time."""
+    if features.level_of(snapshot.cluster) >= COPY_SETS:
+        volume.rewind.CopyFrom(Rewind(to=to, at=volume.home.since))

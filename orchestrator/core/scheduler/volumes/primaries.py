@@ -1,0 +1,259 @@
+"""Finds the node where a task's data is.
+
+A slot that has run with a named volume is bound to that node, because the volume exists only there. Caches are fresh volumes:
+their label `swarm.fresh=true` says that an empty one elsewhere will do. Volumes with options, such as NFS, bind nothing, and
+neither do anonymous volumes and directories of the host: the task only prefers the node where its slot ran last.
+
+Nodes report their volumes. So a new slot finds a volume that a removed service left, or that a user restored.
+They also report volumes whose files are gone, as after a change of the disk. Tasks that use those wait.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import NamedTuple
+
+from swarm.specs.scheduling.constraints import parse_constraint
+from swarm.specs.scheduling.declarations import quorum_of
+from swarm.specs.scheduling.modes import most_replicas
+from swarm.specs.storage.volumes import binds, is_directory, volume_mounts
+from swarm.specs.templates import expanded, in_slot, is_for_slot, values_of
+from swarm.text.advice import node_constraint, swarmctl
+from swarm.v1.types_pb2 import Node, NodeDescription, Service, ServiceSpec, Task, TaskSpec
+
+from orchestrator.core.queries.advice import origin_of, reference
+from orchestrator.core.queries.clones import clone_owning
+from orchestrator.core.queries.pods import pod_of_task
+from orchestrator.core.scheduler.filters import Demand, demand_of
+from orchestrator.core.scheduler.volumes.contents import conflict_on, ignored_nodes, nodes_with
+from orchestrator.core.scheduler.volumes.members import caution, is_own_volume
+from orchestrator.core.scheduler.volumes.placement import MISSING, copies_of, volume_sets, volumes_with_primary
+from orchestrator.core.scheduler.volumes.waits import Way, awaits_data
+from orchestrator.core.store import Snapshot, kinds
+from orchestrator.core.store.decisions import Waiting
+from orchestrator.core.store.states import has_run
+from orchestrator.core.store.tables import node_name
+from orchestrator.core.store.task_table import SlotKey, slot_key
+
+_NAMES_ONE = ("node.hostname==", "node.id==")
+
+
+class Primary(NamedTuple):
+    """Where a slot ran last."""
+
+    node_id: str
+    volume: str = ""  # the volume that binds the slot to the node
+
+
+def local_volumes(snapshot: Snapshot, task: TaskSpec, *, with_fresh: bool = True) -> Iterator[str]:
+    """The names of the volumes that are directories of their node, as the spec writes them.
+
+    `with_fresh`: also caches, for which no task waits."""
+    for mount in volume_mounts(task):
+        declared = snapshot.table(kinds.VOLUME).get(mount.declared.id)
+        specs = [mount.volume.spec, *([declared.spec] if declared is not None else [])]
+        if is_directory(*specs) if with_fresh else binds(*specs):
+            yield mount.source
+
+
+def primary_of(snapshot: Snapshot, task: Task, spec: TaskSpec) -> Primary | None:
+    """Where the slot of a task last used one of the volumes of `spec`, or else where it ran last. None if any node will do."""
+    earlier = _earlier(snapshot, task)
+    ran = [other for other in earlier if has_run(other) and other.node_id in snapshot.nodes]
+    volumes = list(local_volumes(snapshot, spec, with_fresh=False))
+    if volumes:
+        for other in reversed(ran):
+            revision = pod_of_task(snapshot, other)
+            used = volumes if revision is None else list(local_volumes(snapshot, revision.spec.task))
+            volume = next((name for name in volumes if name in used), "")
+            if volume:
+                return Primary(other.node_id, in_slot(volume, task.service_name, task.slot))
+    if task.slot and not task.node_id:
+        for volume in volumes:
+            if left := _left_behind(snapshot, task, spec, volume):
+                return left
+        if cloned := _cloned(snapshot, task, spec, volumes):
+            return cloned
+    return Primary(ran[-1].node_id) if ran else None
+
+
+def _cloned(snapshot: Snapshot, task: Task, spec: TaskSpec, sources: Sequence[str]) -> Primary | None:
+    """A node on which a clone got one of these volumes. Its further replicas and its checks would find no data elsewhere."""
+    stack = clone_owning(snapshot, task.service_name) if sources else None
+    if stack is None or (spec.placement.max_replicas_per_node and task.slot > spec.placement.max_replicas_per_node):
+        return None
+    for volume in stack.copy.volumes:
+        node = snapshot.nodes.get(volume.node_id)
+        if volume.name in sources and node and all(each.allows(node) for each in demand_of(spec).constraints):
+            return Primary(node.id, volume.name)
+    return None
+
+
+def _left_behind(snapshot: Snapshot, task: Task, spec: TaskSpec, source: str) -> Primary | None:
+    """A node that has the volume although no service uses it there. Slot 1 gets the best one.
+
+    Nodes whose reports do not count come last, so they only get slots that would start empty. Before them come outdated
+    volumes, empty ones, and those that no task has used. Of unrelated volumes, the one that was used last comes first."""
+    service = snapshot.services.get(task.service_id)
+    name = expanded(source, values_of(task, service.spec if service else ServiceSpec(), NodeDescription()))
+    place, holders = 0 if is_for_slot(source) else task.slot - 1, snapshot.nodes.with_volume(name)
+    if place >= len(holders):
+        return None
+    constraints, ignored = demand_of(spec).constraints, ignored_nodes(snapshot, name)
+    outdated = {node.id for node in holders if conflict_on(snapshot, name, node)}
+
+    def rank(node: Node) -> tuple[bool, bool, bool, bool, bool, int, str]:
+        used = next(used for used in node.description.used_volumes if used.name == name)
+        is_allowed = all(each.allows(node) for each in constraints)
+        return (
+            is_allowed,
+            node.id not in ignored,
+            node.id not in outdated,
+            not used.empty,
+            not used.by_hand,
+            used.used_at.ToNanoseconds(),
+            node.id,
+        )
+
+    node = sorted(holders, key=rank, reverse=True)[place]
+    return None if is_taken(snapshot, task, source, node.id) else Primary(node.id, name)
+
+
+def is_taken(snapshot: Snapshot, task: Task, source: str, node_id: str) -> bool:
+    """Whether the node's volume belongs to another slot or service than the task's. `source`: its name in the spec."""
+    if "{{" in source:
+        return False
+    for other in snapshot.tasks.on_node(node_id):
+        revision, owner = snapshot.revisions.get(other.revision_id), snapshot.services.get(other.service_id)
+        is_other = (other.service_id, other.slot) != (task.service_id, task.slot)
+        counts = is_other and owner is not None and not owner.removing and has_run(other)
+        if counts and revision is not None and source in local_volumes(snapshot, revision.spec.task):
+            return True
+    return False
+
+
+def has_single_slot(service: Service, name: str) -> bool:
+    """Whether the service uses the volume of this name in a single slot."""
+    mounts = service.spec.task.container.mounts
+    is_per_slot = any(is_for_slot(each.source) for each in mounts) and all(each.source != name for each in mounts)
+    return service.spec.mode.HasField("replicated") and (is_per_slot or most_replicas(service.spec) <= 1)
+
+
+def primaries_of(snapshot: Snapshot, service: Service, name: str) -> set[str]:
+    """The nodes where the tasks of a service last used the volume."""
+    volume = snapshot.table(kinds.VOLUME).by_name(name)
+    if volume is not None and volume.home.node_id:
+        return {volume.home.node_id}
+    found = set()
+    for _, tasks in snapshot.tasks.slots(service.id):
+        primary = primary_of(snapshot, tasks[-1], service.spec.task)
+        names = [
+            in_slot(each, service.spec.name, tasks[-1].slot) for each in local_volumes(snapshot, service.spec.task)
+        ]
+        if primary is not None and primary.volume and name in names:
+            holders = {node.id for node in nodes_with(snapshot, name)}
+            # The slot may have continued with its other volumes, or wait for that.
+            found |= holders if len(holders) == 1 and primary.volume != name else {primary.node_id}
+    return found
+
+
+def data_on(snapshot: Snapshot, node_id: str) -> Mapping[str, str]:
+    """The services that wait for this node or run on it, because only it has their data. Each with one of its volumes."""
+    found: dict[str, str] = {}
+    for service in snapshot.services:
+        primaries = [volume for each in volume_sets(snapshot, service) for volume in each if volume.home.node_id]
+        lost = [volume for volume in primaries if volume.home.node_id == node_id and not copies_of(snapshot, volume)]
+        if lost:
+            found[service.spec.name] = lost[0].spec.name
+        elif any(local_volumes(snapshot, service.spec.task, with_fresh=False)):
+            for _, tasks in snapshot.tasks.slots(service.id):
+                slot, spec = tasks[-1].slot, service.spec
+                is_plain = not any(
+                    volume in primaries for volume in volumes_with_primary(snapshot, spec.task, spec.name, slot)
+                )
+                primary = primary_of(snapshot, tasks[-1], spec.task) if slot and is_plain else None
+                if primary is not None and primary.volume and primary.node_id == node_id:
+                    found[service.spec.name] = primary.volume
+    return found
+
+
+def volumes_on(snapshot: Snapshot, node_id: str) -> list[str]:
+    """The sorted names of the volumes whose primary is this node, and of those that keep a service there."""
+    declared = {volume.spec.name for volume in snapshot.table(kinds.VOLUME) if volume.home.node_id == node_id}
+    return sorted(declared.union(data_on(snapshot, node_id).values()))
+
+
+def _earlier(snapshot: Snapshot, task: Task) -> Sequence[Task]:
+    """The tasks of the slot, oldest first; for a job those of all runs."""
+    service = snapshot.services.get(task.service_id)
+    keys: list[SlotKey] = [(run.number, task.slot) for run in service.runs] if service is not None else []
+    return [other for key in keys or [slot_key(task)] for other in snapshot.tasks.in_slot(task.service_id, key)]
+
+
+def is_excluded_by_name(node: Node, demand: Demand) -> bool:
+    """Whether a constraint on the node's name or id excludes it. Then the operator has decided where the task runs."""
+    return any(
+        constraint.key in ("node.id", "node.hostname") and not constraint.allows(node)
+        for constraint in demand.constraints
+    )
+
+
+def may_start_elsewhere(snapshot: Snapshot, reason: str, service: ServiceSpec, node: Node, volume: str = "") -> Waiting:
+    """The status of a task that only its data binds to `node`."""
+    if is_own_volume(snapshot, service, volume):
+        command = command_to_empty(snapshot, service, node, volume)
+    else:
+        command = origin_of(snapshot, service.labels).lasting(command_to_move(snapshot, service, node))
+    way = Way.CONTINUE_ELSEWHERE if quorum_of(service) else Way.START_ELSEWHERE  # the latter suggests a restore
+    return awaits_data(reason, way, caution(snapshot, service) + command)
+
+
+def waits_for(snapshot: Snapshot, node: Node, why: str, volume: str, service: ServiceSpec) -> Waiting:
+    """The status of a task that waits for its data. `why` completes a sentence that begins with the node."""
+    reason = f"its volume {volume} is on {node_name(node)}, which {why}"
+    return may_start_elsewhere(snapshot, reason, service, node, volume)
+
+
+def why_missing(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> Waiting | None:
+    """The status of a task whose node has lost the files of one of its volumes. None if it has lost none."""
+    names = (
+        in_slot(source, task.service_name, task.slot) for source in local_volumes(snapshot, spec, with_fresh=False)
+    )
+    name = next((name for name in names if name in node.description.missing_volumes), "")
+    if not name:
+        return None
+    there = reference(snapshot, node)
+    remove = swarmctl("volume rm --node {} {}", there, name)
+    restore = swarmctl("volume restore --node {} {} < ARCHIVE", there, name)
+    problem = f"its volume {name} {MISSING} {node_name(node)}"
+    service = (snapshot.services.get(task.service_id) or Service()).spec
+    commands = remove if quorum_of(service) else f"{remove}, or with a backup: {restore}"
+    return awaits_data(problem, Way.START_EMPTY, caution(snapshot, service) + commands, lacks_files=True)
+
+
+def command_to_empty(snapshot: Snapshot, service: ServiceSpec, source: Node, volume: str) -> str:
+    """The command that starts a member empty on another node than `source`, and supersedes its old contents.
+
+    It adds no constraint, because that would keep all members off the node when it returns."""
+    promote = swarmctl("volume promote --empty --node NODE {}", volume)
+    pins = [text for text in _pins(service) if parse_constraint(text).allows(source)]
+    if not pins:
+        return promote
+    release = swarmctl("service update --detach --constraint-rm {} {}", pins, service.name)
+    return origin_of(snapshot, service.labels).lasting(f"{release} && {promote}")
+
+
+def _pins(service: ServiceSpec) -> list[str]:
+    """The constraints that tie the service to one node."""
+    return [text for text in service.task.placement.constraints if text.replace(" ", "").startswith(_NAMES_ONE)]
+
+
+def command_to_move(snapshot: Snapshot, service: ServiceSpec, source: Node) -> str:
+    """The command that lets the tasks of a service leave `source`. It replaces a constraint that names the node."""
+    named = _pins(service)
+    if not named and most_replicas(service) > 1:  # naming one node would take all slots from their data
+        key, value = node_constraint(source, snapshot.nodes)
+        if key == "node.id" and value:
+            return swarmctl("service update --constraint-add node.id!={} {}", value, service.name)
+        return swarmctl("service update --constraint-add node.hostname!={} {}", value or "NODE", service.name)
+    return swarmctl("service update --constraint-rm {} --constraint-add node.hostname==NODE {}", named, service.name)

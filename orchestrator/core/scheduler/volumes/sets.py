@@ -1,0 +1,97 @@
+"""Finds the volumes whose data must match, because rows in one may name files in another.
+
+Volumes are related if services of one stack use them, or one service does, also through further volumes. Related volumes with
+copies and the same primary node are a set (`Volume.copy_set`): the node copies them at one moment, and they fail over together.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+
+from swarm.basics.clock import seconds_of
+from swarm.basics.names import STACK_LABEL
+from swarm.rules.feature_levels import COPY_SETS, has_defaults
+from swarm.specs.storage.volumes import binds, volume_mounts
+from swarm.specs.templates import in_slot
+from swarm.v1.types_pb2 import NODE_STATE_DOWN, Mount, Rewind, Service, Volume
+
+from orchestrator.core.scheduler.volumes.members import group_of, quorum_using
+from orchestrator.core.scheduler.volumes.placement import others_in_set, report_of, slots_of
+from orchestrator.core.scheduler.volumes.remedies import volume_named
+from orchestrator.core.store import Snapshot, features, kinds
+
+
+def _mounts(snapshot: Snapshot) -> Iterator[tuple[Service, int, str, Mount]]:
+    """The mounts of local volumes that are no caches, each with its service, its slot and the volume's name."""
+    for service in snapshot.services:
+        for mount in () if service.removing else volume_mounts(service.spec.task):
+            for slot in slots_of(snapshot, service):
+                name = in_slot(mount.source, service.spec.name, slot)
+                if "{{" not in name and binds(mount.volume.spec, volume_named(snapshot, name).spec):
+                    yield service, slot, name, mount
+
+
+def _related(snapshot: Snapshot) -> Mapping[str, frozenset[str]]:
+    """The names of the related volumes, by each of these names."""
+    used: defaultdict[object, set[str]] = defaultdict(set)
+    for service, slot, name, _ in _mounts(snapshot):
+        used[service.spec.labels.get(STACK_LABEL) or (service.id, slot)].add(name)
+    related: dict[str, frozenset[str]] = {}
+    for names in used.values():
+        merged = frozenset(names).union(*{related[name] for name in names if name in related})
+        related |= dict.fromkeys(merged, merged)
+    return related
+
+
+def copy_sets(snapshot: Snapshot) -> Mapping[str, str]:
+    """The value of `Volume.copy_set` by volume id, for the volumes that are not alone. It is the lowest id in the set."""
+    copied = [each for each in snapshot.table(kinds.VOLUME) if each.spec.copies.count and each.home.node_id]
+    if len(copied) <= 1 or features.level_of(snapshot.cluster) < COPY_SETS:
+        return {}
+    related, sets = _related(snapshot), defaultdict(list)
+    for volume in copied:
+        if volume.spec.name in related:
+            sets[related[volume.spec.name], volume.home.node_id].append(volume.id)
+    return {id_: min(ids) for ids in sets.values() if len(ids) > 1 for id_ in ids}
+
+
+def promoted_with(snapshot: Snapshot, volume: Volume) -> Sequence[Volume]:
+    """The others of its set that a promotion takes along. It leaves the volumes of a quorum's members behind.
+
+    If the volume has a lease, the operator does not confirm that its node is off. Then the others need a lease too."""
+    node = snapshot.nodes.get(volume.home.node_id)
+    others = others_in_set(snapshot, volume) if has_defaults(snapshot.cluster, COPY_SETS) else ()
+    others = [each for each in others if not quorum_using(snapshot, each)]
+    return [each for each in others if report_of(node, each).leased or not report_of(node, volume).leased]
+
+
+def failover_time(snapshot: Snapshot, volume: Volume) -> float:
+    """The longest in its set, in seconds. Otherwise a node that returns in between would keep only some volumes."""
+    return max(seconds_of(each.spec.copies.failover) for each in (volume, *promoted_with(snapshot, volume)))
+
+
+def ahead_of(snapshot: Snapshot, name: str, rewind: Rewind) -> Mapping[str, float]:
+    """The related volumes that have writes which this one loses by `rewind`, sorted by name. Each has the time up to which it
+    has them, in seconds since the epoch.
+
+    The volumes of other replicas and members do not count, because their program synchronizes them itself."""
+    to, mounts = seconds_of(rewind.to), list(_mounts(snapshot))
+    own = {(service.id, slot) for service, slot, used, _ in mounts if used == name}
+    specs = [snapshot.services[service_id].spec for service_id, _ in own]
+    users = {each.name for spec in specs for each in (spec, *group_of(snapshot, spec))}
+    written = {
+        used
+        for service, slot, used, mount in mounts
+        if not mount.read_only and (service.spec.name not in users or (service.id, slot) in own)
+    }
+    ahead = {}
+    for other in sorted(written.intersection(_related(snapshot).get(name, ())) - {name}) if to else ():
+        volume, until = volume_named(snapshot, other), seconds_of(rewind.at)
+        if seconds_of(volume.rewind.at) > to:
+            until = min(until, seconds_of(volume.rewind.to))
+        if (node := snapshot.nodes.get(volume.home.node_id)) and node.status.state == NODE_STATE_DOWN:
+            until = min(until, seconds_of(node.status.since))
+        if until > to and any(snapshot.nodes.with_volume(other)):
+            ahead[other] = until
+    return ahead

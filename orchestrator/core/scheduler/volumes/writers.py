@@ -1,0 +1,62 @@
+"""Keeps a new task from writing to a volume while the task that it replaces is still stopping."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from functools import cached_property
+
+from swarm.specs.storage.volumes import volume_mounts
+from swarm.specs.storage.writers import written_paths
+from swarm.specs.templates import in_slot
+from swarm.v1.types_pb2 import NODE_STATE_READY, TASK_STATE_ASSIGNED, TASK_STATE_RUNNING, ServiceSpec, Task, TaskSpec
+
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import is_confirmed_stopped, is_wanted
+from orchestrator.core.store.task_table import slot_key
+
+
+def volume_names(task: TaskSpec, service: str, slot: int) -> set[str]:
+    """The named volumes of a task, whatever their options."""
+    return {in_slot(mount.source, service, slot) for mount in volume_mounts(task)}
+
+
+def _data_of(spec: TaskSpec, task: Task) -> set[str]:
+    """The task's named volumes, and the paths that it writes to on its host."""
+    return volume_names(spec, task.service_name, task.slot) | written_paths(ServiceSpec(task=spec))
+
+
+class OldWriters:
+    """The tasks of one snapshot that should stop and may still run. Those of lost nodes do not count."""
+
+    def __init__(self, snapshot: Snapshot) -> None:
+        self._snapshot = snapshot
+
+    def why_wait(self, task: Task, spec: TaskSpec) -> str:
+        """Why the task must wait for an old task that uses the same data.
+
+        Empty if it need not wait. A prepared task does not start before its own slot is free."""
+        names = _data_of(spec, task)
+        in_its_slot = self._snapshot.tasks.in_slot(task.service_id, slot_key(task))
+        own = self._stopping(in_its_slot) if names and task.desired_state == TASK_STATE_RUNNING else ()
+        if names:
+            for old, used in (*own, *self._of_removed_services):
+                if names & used:
+                    return f"waits for its old task on {self._snapshot.nodes.name_of(old.node_id)} to stop"
+        return ""
+
+    @cached_property
+    def _of_removed_services(self) -> Sequence[tuple[Task, set[str]]]:
+        snapshot = self._snapshot
+        kept = {service.id for service in snapshot.services if not service.removing}
+        removed = sorted(set(snapshot.tasks.service_ids()) - kept)
+        return [each for id_ in removed for each in self._stopping(snapshot.tasks.of_service(id_), removed=True)]
+
+    def _stopping(self, tasks: Iterable[Task], *, removed: bool = False) -> list[tuple[Task, set[str]]]:
+        found = []
+        for task in sorted(tasks, key=lambda task: task.id):
+            node, revision = self._snapshot.nodes.get(task.node_id), self._snapshot.revisions.get(task.revision_id)
+            may_run = task.status.state >= TASK_STATE_ASSIGNED and not is_confirmed_stopped(task)
+            is_up = node is not None and node.status.state == NODE_STATE_READY
+            if may_run and is_up and revision is not None and (removed or not is_wanted(task)):
+                found.append((task, _data_of(revision.spec.task, task)))
+        return found

@@ -1,0 +1,37 @@
+"""Stops tasks with low `priority`, because they must never keep another task from a node. Pure.
+
+Their reservations of CPUs and memory do not count, because nodes give them only what others leave (`agent.runtime.order`).
+GPUs and other generic resources cannot be divided that way. So these tasks are placed last, and stop if another needs theirs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace
+
+from swarm.v1.types_pb2 import Task
+
+from orchestrator.core.scheduler.filters import Demand, Refusals
+from orchestrator.core.scheduler.nodes import NodeTally
+from orchestrator.core.scheduler.priority import has_low_priority
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import is_live
+
+
+def displaced_by(snapshot: Snapshot, task: Task, demand: Demand, nodes: Iterable[NodeTally]) -> list[str]:
+    """The ids of the tasks with low priority that must stop, so that `task` fits on one of the nodes."""
+    if not demand.resources.generic or has_low_priority(snapshot, task.service_name):
+        return []
+    for found in nodes:
+        if demand.static_refusal(found.node, Refusals()):
+            continue
+        wanted, held, leaving = {found.offer(each.kind).kind for each in demand.resources.generic}, list(found.held), []
+        for other in sorted(snapshot.tasks.with_claims(found.node.id), key=lambda each: (is_live(each), each.id)):
+            freed = [each for each in other.resources if each.count and each.kind in wanted]
+            if freed and has_low_priority(snapshot, other.service_name):
+                leaving.append(other)
+                for each in freed:
+                    held.remove(each)
+                if not demand.dynamic_refusal(replace(found, held=held), task, Refusals()):
+                    return [each.id for each in leaving if is_live(each)]
+    return []

@@ -1,0 +1,136 @@
+"""Decides the changes that start, resize, promote and end a canary. `controllers.canaries` runs its tasks."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from copy import deepcopy
+
+from swarm.basics.clock import timestamp
+from swarm.basics.errors import FailedPrecondition, InvalidArgument
+from swarm.specs.scheduling.autoscaling import keep_count
+from swarm.specs.scheduling.declarations import is_singleton
+from swarm.specs.scheduling.modes import MAX_REPLICAS, mode_name, most_replicas
+from swarm.specs.storage.volumes import volume_mounts
+from swarm.specs.templates import is_for_slot
+from swarm.v1 import types_pb2 as types
+from swarm.v1.control_pb2 import UpdateServiceRequest
+
+from orchestrator.core.services.gate import Admitted
+from orchestrator.core.services.single_writers import check_writers, writer_warnings
+from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of
+
+_UNFINISHED = (
+    types.UPDATE_STATE_UPDATING,
+    types.UPDATE_STATE_PAUSED,
+    types.UPDATE_STATE_ROLLBACK_STARTED,
+    types.UPDATE_STATE_ROLLBACK_PAUSED,
+)
+
+
+def as_canary(
+    snapshot: Snapshot, service: types.Service, update: Sequence[Change], request: UpdateServiceRequest, now: float
+) -> Admitted:
+    """Turns the changes of an update into those that give its new revision to a canary. Other settings, such as labels,
+    change as usual. Raises InvalidArgument, FailedPrecondition."""
+    after = snapshot.with_changes(update)
+    updated = after.services[service.id]
+    revision = after.revisions[updated.revision_id]
+    _check_service(service, request)
+    _check_change(service, updated)
+    if any(is_singleton(each.spec) for each in (service, updated)):
+        raise FailedPrecondition(
+            f'service "{service.spec.name}" is a singleton, and a canary would run beside it; update it without --canary'
+        )
+    together = deepcopy(updated.spec)
+    together.mode.replicated.replicas = most_replicas(together) + request.canary_tasks
+    together.ClearField("autoscale")
+    try:
+        check_writers(snapshot, together)
+    except FailedPrecondition:
+        raise FailedPrecondition(
+            f'service "{service.spec.name}": a canary would be a second writer of a volume that allows a single one; '
+            "update it without --canary"
+        ) from None
+    changed = copy_of(service)
+    changed.spec.CopyFrom(_with_tasks_of(updated.spec, service.spec))
+    keep_count(service, changed)
+    changed.ClearField("update_status")
+    canary = changed.canary
+    if canary.revision_id != revision.id:
+        canary.revision_id, canary.revision, canary.image = (
+            revision.id,
+            revision.number,
+            revision.spec.task.container.image,
+        )
+        canary.started_at.CopyFrom(timestamp(now))
+        canary.failure = ""
+    canary.tasks = request.canary_tasks
+    if request.HasField("canary_percent"):
+        canary.percent = request.canary_percent
+    changes: list[Change] = [*(change for change in update if isinstance(change, Create)), Update(changed)]
+    return Admitted(changes, writer_warnings(snapshot, together, service.spec))
+
+
+def _check_service(service: types.Service, request: UpdateServiceRequest) -> None:
+    name = service.spec.name
+    if request.canary_tasks > MAX_REPLICAS or request.canary_percent > 100:
+        raise InvalidArgument(f'service "{name}": a canary has at most {MAX_REPLICAS} tasks and 100 % of the requests')
+    if mode_name(service.spec) != "replicated":
+        raise InvalidArgument(
+            f'service "{name}" is {mode_name(service.spec)}, and only replicated services can have a canary; '
+            "update it without --canary"
+        )
+    if request.HasField("canary_percent") and not service.spec.routes:
+        raise InvalidArgument(
+            f'service "{name}" has no domain, so its canary gets connections by its number of tasks; leave out --canary-share'
+        )
+    if service.stopped or service.waiting or not request.spec.mode.replicated.replicas:
+        raise FailedPrecondition(f'service "{name}" has no replicas to compare a canary with; start it first')
+    if service.update_status.state in _UNFINISHED:
+        raise FailedPrecondition(
+            f'service "{name}" has an unfinished update, so a canary cannot start; wait for it, correct it, or roll it back'
+        )
+
+
+def _check_change(service: types.Service, updated: types.Service) -> None:
+    old, new, name = service.spec, updated.spec, service.spec.name
+    if updated.revision_id == service.revision_id:
+        raise InvalidArgument(
+            f'service "{name}": the canary would be like the other tasks; name a change of the tasks, such as --image'
+        )
+    shared = {
+        "domains": old.routes != new.routes,
+        "published ports": old.ports != new.ports,
+        "networks": old.task.networks != new.task.networks,
+        "endpoint mode": old.endpoint_mode != new.endpoint_mode,
+    }
+    for what, differs in shared.items():
+        if differs:
+            raise InvalidArgument(
+                f'service "{name}": a canary shares the {what} of its service; change that in an update without --canary'
+            )
+    for mount in volume_mounts(new.task):
+        if is_for_slot(mount.source):
+            raise FailedPrecondition(
+                f'service "{name}" has a volume for each slot ({mount.source}), so a canary would start without data; '
+                "update it without --canary"
+            )
+
+
+def as_promoted(snapshot: Snapshot, service: types.Service) -> types.Service:
+    """The service with the task spec of its canary. Raises FailedPrecondition if it has none."""
+    revision, name = snapshot.revisions.get(service.canary.revision_id), service.spec.name
+    if revision is None:
+        raise FailedPrecondition(
+            f'service "{name}" has no canary; start one with `swarmctl service update --canary 1 --image IMAGE {name}`'
+        )
+    promoted = copy_of(service)
+    promoted.spec.CopyFrom(_with_tasks_of(service.spec, revision.spec))
+    return promoted
+
+
+def _with_tasks_of(spec: types.ServiceSpec, other: types.ServiceSpec) -> types.ServiceSpec:
+    merged = deepcopy(spec)
+    merged.task.CopyFrom(other.task)
+    merged.image_ports[:] = other.image_ports or spec.image_ports
+    return merged

@@ -1,0 +1,114 @@
+"""Checks a service's name, dependencies and ports against the rest of the swarm."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+
+from swarm.basics.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
+from swarm.basics.names import STACK_LABEL, WIREGUARD_PORTS
+from swarm.specs.networking.ports import PortKey, port_key
+from swarm.v1.types_pb2 import PUBLISH_MODE_HOST, PortConfig, Service, ServiceSpec
+
+from orchestrator.core.allocator.networks import needs_mesh
+from orchestrator.core.store import Snapshot
+
+
+def check_name_free(snapshot: Snapshot, name: str, *, own: Service) -> None:
+    """Raises AlreadyExists if another service has the same name. Ignores case, because DNS does.
+
+    The store's own rule respects case, because older versions allowed names that differ only in case."""
+    if own.id:
+        return
+    for service in snapshot.services.named_in_any_case(name):
+        if service.spec.name == name:
+            raise AlreadyExists(f'service "{name}" exists already; choose another name, or update it')
+        raise AlreadyExists(
+            f'service "{name}": service "{service.spec.name}" exists already, and DNS does not tell upper from lower case; '
+            "choose another name"
+        )
+
+
+def check_dependencies(snapshot: Snapshot, spec: ServiceSpec, *, known: ServiceSpec) -> None:
+    """Raises NotFound if a dependency does not exist, and InvalidArgument if services would wait for each other.
+
+    The dependencies in `known`, the stored spec, may have been removed since."""
+    earlier = {each.service for each in known.depends_on}
+    for each in spec.depends_on:
+        if (
+            each.service not in earlier
+            and each.service != spec.name
+            and snapshot.services.by_name(each.service) is None
+        ):
+            raise NotFound(
+                f'service "{spec.name}" depends on service "{each.service}", which does not exist; create it first'
+            )
+    chains = [[spec.name, each.service] for each in spec.depends_on]
+    seen: set[str] = set()
+    while chains:
+        chain = chains.pop()
+        if chain[-1] == spec.name:
+            raise InvalidArgument(f"depends_on: services would wait for each other: {' → '.join(chain)}")
+        other = snapshot.services.by_name(chain[-1])
+        if other is not None and chain[-1] not in seen:
+            seen.add(chain[-1])
+            chains += [[*chain, each.service] for each in other.spec.depends_on]
+
+
+def check_published_ports(snapshot: Snapshot, spec: ServiceSpec, *, service_id: str) -> None:
+    """Raises AlreadyExists if another service publishes one of the ports, and FailedPrecondition if the mesh uses it.
+
+    A port of the routing mesh is used on every node, so no other service can publish it in any mode. Several services can
+    publish the same port in host mode. The scheduler then places their tasks on different nodes."""
+    check_mesh_ports_unused(snapshot, spec)
+    wanted = [port for port in spec.ports if port.published_port]
+    for port in wanted:
+        key = port_key(port)
+        if snapshot.cluster is not None and key == ("udp", snapshot.cluster.spec.data_path_port):
+            raise AlreadyExists(
+                f'service "{spec.name}": the swarm uses port {key[1]}/udp for overlay networks; choose another port'
+            )
+        holder = snapshot.services.publishing(key)
+        if (holder is None or holder.id == service_id) and port.mode != PUBLISH_MODE_HOST:
+            holder = _host_mode_holder(snapshot, key, service_id)
+        if holder is not None and holder.id != service_id:
+            raise AlreadyExists(
+                f'service "{spec.name}": port {key[1]}/{key[0]} is already published by service "{holder.spec.name}"; '
+                "choose another port or remove that one"
+            )
+
+
+def _host_mode_holder(snapshot: Snapshot, key: PortKey, service_id: str) -> Service | None:
+    for service in snapshot.services:
+        if service.id == service_id or service.removing:
+            continue
+        if key in _host_ports(service.spec.ports) or key in _host_ports(service.published_ports):
+            return service
+    return None
+
+
+def _host_ports(ports: Iterable[PortConfig]) -> Sequence[PortKey]:
+    return [port_key(port) for port in ports if port.published_port and port.mode == PUBLISH_MODE_HOST]
+
+
+def check_mesh_ports_unused(snapshot: Snapshot, spec: ServiceSpec) -> None:
+    """Raises FailedPrecondition if the service publishes a port that the mesh uses."""
+    port = mesh_port(spec.ports)
+    if port and needs_mesh(snapshot):
+        raise FailedPrecondition(
+            f'service "{spec.name}": {port}/udp is the swarm\'s own port, for encrypted networks; choose another'
+        )
+
+
+def mesh_port(ports: Iterable[PortConfig]) -> int | None:
+    keys = map(port_key, ports)
+    return next((number for protocol, number in keys if protocol == "udp" and number in WIREGUARD_PORTS), None)
+
+
+def avoidance_warnings(snapshot: Snapshot, spec: ServiceSpec, *, known: ServiceSpec) -> Iterator[str]:
+    """Warns if the service newly avoids a service that does not exist.
+
+    An unknown name is no error, because two services may avoid each other. A stack may be about to create it."""
+    for each in spec.task.placement.avoid:
+        is_of_stack = STACK_LABEL in spec.labels and each.service.startswith(f"{spec.labels[STACK_LABEL]}_")
+        if not (is_of_stack or each in known.task.placement.avoid or snapshot.services.by_name(each.service)):
+            yield f'service "{spec.name}" avoids service "{each.service}", which does not exist'

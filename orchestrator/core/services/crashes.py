@@ -1,0 +1,165 @@
+"""Recognizes crash loops from the history of a service's slots, for findings, updates and releases. Pure.
+
+A loop alternates between a running task and none. So nothing here depends on which of the two holds at the moment: a loop
+lasts until a task has clearly outlived the ones that crashed. So its finding keeps its kind and its severity.
+"""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from swarm.basics.clock import seconds_of
+from swarm.specs.scheduling.modes import is_job
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.core.services.restarts import (
+    STABLE_AFTER,
+    exited_by_itself,
+    failures_up_to,
+    restart_at,
+    running_seconds,
+)
+from orchestrator.core.services.verdicts import has_crashed
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import is_ended, is_live, is_wanted, running_since
+from orchestrator.core.store.task_table import SlotKey, slot_key
+
+CRASHES = 3  # in one slot for a loop, and in all slots for `late_crashes`
+CRASH_WINDOW = 1800.0  # seconds within which crashes belong together
+RECOVERY_FACTOR = 3  # a task has recovered if it runs this many times longer than those that crashed
+SHORT_RUN = 300.0  # seconds; a loop has a task that crashed sooner
+LONG_START = 40.0  # seconds; a task that crashes sooner may only be waiting for another service
+STOP_CODES = (128 + signal.SIGKILL, 128 + signal.SIGTERM)  # an operator may have ended the task
+RESTART_WINDOW = 3600.0  # seconds
+
+Slot = Sequence[types.Task]  # the oldest first
+
+
+class Loop(NamedTuple):
+    """A crash loop of one slot. `task` is the newest task that failed, if the slot still has it."""
+
+    reason: str
+    task: types.Task
+
+
+def crash_loop(service: types.Service, tasks: Sequence[types.Task], now: float) -> Loop | None:
+    """The loop of the first slot that has one. `now` is the wall-clock time."""
+    for slot in _troubled_slots(tasks):
+        for task in filter(is_wanted, slot):
+            if _fails_in_a_row(service, task, slot, now) or _crashes_again_and_again(task, slot, now):
+                if (failed := newest_failed(slot)) is not None:
+                    return Loop(failed.status.error, failed)
+                return Loop("its tasks exit soon after they start", task)
+    return None
+
+
+def last_crash(snapshot: Snapshot, service: types.Service, now: float) -> types.Task | None:
+    """The task that crashed last, if the current revision is in a loop by a fault of its own. Otherwise None."""
+    if is_job(service.spec) or not snapshot.tasks.failures(service.revision_id, now - CRASH_WINDOW, now):
+        return None
+    tasks = [task for task in snapshot.tasks.of_service(service.id) if task.revision_id == service.revision_id]
+    loop = crash_loop(service, tasks, now)
+    return loop.task if loop and has_crashed(loop.task) else None
+
+
+def has_steady_task(tasks: Sequence[types.Task], now: float) -> bool:
+    """Whether a task runs that is no part of a loop, because it replaces none that has exited recently."""
+    exited = set[SlotKey]()
+    for task in tasks:
+        if exited_by_itself(task) and _exited_at(task) > now - CRASH_WINDOW:
+            exited.add(slot_key(task))
+        elif is_live(task) and task.status.state == types.TASK_STATE_RUNNING and slot_key(task) not in exited:
+            return True
+    return False
+
+
+def late_crashes(service: types.Service, tasks: Sequence[types.Task], now: float) -> list[types.Task]:
+    """The tasks that crashed after a while, the newest last. Empty if they are few, or belong to a loop."""
+    crashed = [
+        task
+        for task in tasks
+        if has_crashed(task) and task.revision_id == service.revision_id and _exited_at(task) > now - RESTART_WINDOW
+    ]
+    late = sorted((task for task in crashed if running_seconds(task) >= STABLE_AFTER), key=_exited_at)
+    if len(late) < CRASHES or any(map(_is_loop, _troubled_slots(crashed))):
+        return []
+    may_become_loop = _exited_at(late[0]) > now - (CRASHES - 1) * SHORT_RUN
+    return [] if may_become_loop else late
+
+
+def newest_failed(tasks: Sequence[types.Task]) -> types.Task | None:
+    failed = [task for task in tasks if task.status.error and exited_by_itself(task)]
+    return max(failed, key=lambda task: task.meta.created_index, default=None)
+
+
+def _troubled_slots(tasks: Sequence[types.Task]) -> list[Slot]:
+    slots: dict[SlotKey, list[types.Task]] = {
+        slot_key(task): [] for task in tasks if task.consecutive_failures or exited_by_itself(task)
+    }
+    if not slots:
+        return []
+    for task in tasks:
+        if (slot := slots.get(slot_key(task))) is not None:
+            slot.append(task)
+    return list(slots.values())
+
+
+def _fails_in_a_row(service: types.Service, task: types.Task, slot: Slot, now: float) -> bool:
+    """Whether the slot is in a loop, by the count of failures that delays restarts.
+
+    That count needs no history, and includes tasks that never start."""
+    last = next(filter(exited_by_itself, reversed(slot)), None)
+    if last is not None and last.status.state == types.TASK_STATE_COMPLETE and _may_exit(service, last, slot):
+        return False
+    if exited_by_itself(task):
+        return failures_up_to(task) >= CRASHES
+    return task.consecutive_failures >= CRASHES and _ran(task, now) < STABLE_AFTER
+
+
+def _may_exit(service: types.Service, task: types.Task, slot: Slot) -> bool:
+    """Whether exit code 0 is intended. A service without clients may use the restart delay as its schedule."""
+    spec, policy = service.spec, service.spec.task.restart
+    is_periodic = seconds_of(policy.delay) > 0 and not spec.routes and not spec.ports
+    return is_job(spec) or is_periodic or restart_at(task, slot, policy) is None
+
+
+def _crashes_again_and_again(task: types.Task, slot: Slot, now: float) -> bool:
+    """Whether the slot is in a loop, by its history.
+
+    That also shows loops whose tasks run long enough to reset the count of `_fails_in_a_row`."""
+    opened = max((place for place, each in enumerate(slot) if each.opens_slot), default=0)
+    history = [each for each in slot[opened:] if each.revision_id == task.revision_id]
+    crashed = list(filter(has_crashed, history))
+    if task.status.state == types.TASK_STATE_COMPLETE or not _is_loop(crashed):
+        return False
+    # The first crash of a loop may have ended a run of months.
+    usual = min(SHORT_RUN, max(map(running_seconds, crashed[1:][1 - CRASHES :])))
+    later = history[history.index(crashed[-1]) + 1 :]
+    return all(_ran(each, now) < max(STABLE_AFTER, RECOVERY_FACTOR * usual) for each in later)
+
+
+def _is_loop(crashed: Slot) -> bool:
+    recent = [task for task in crashed if _exited_at(task) > _exited_at(crashed[-1]) - CRASH_WINDOW]
+    if len(recent) == 2:
+        return _repeats(*recent)
+    return len(recent) >= CRASHES and min(map(running_seconds, recent)) < SHORT_RUN
+
+
+def _repeats(first: types.Task, second: types.Task) -> bool:
+    """Whether two crashes are enough. A slow loop would need minutes for its third one."""
+    ended = second.status.container
+    may_be_killed = ended.exit_code in STOP_CODES and not ended.out_of_memory
+    is_alike = ended.exit_code == first.status.container.exit_code
+    return is_alike and not may_be_killed and LONG_START <= running_seconds(second) < SHORT_RUN
+
+
+def _ran(task: types.Task, now: float) -> float:
+    if is_ended(task) or not task.status.HasField("running_since"):
+        return running_seconds(task)
+    return now - running_since(task)
+
+
+def _exited_at(task: types.Task) -> float:
+    return seconds_of(task.status.recorded_at)

@@ -1,0 +1,53 @@
+"""Checks the services that declare a quorum: their volumes must not fail over, and they should have a health check."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+
+from swarm.basics.errors import FailedPrecondition
+from swarm.basics.names import QUORUM_LABEL
+from swarm.specs.containers.health import has_check
+from swarm.specs.scheduling.declarations import quorum_of
+from swarm.specs.scheduling.modes import is_job
+from swarm.v1.types_pb2 import Service, ServiceSpec, Volume
+
+from orchestrator.core.store import Change, Create, Snapshot, Update, kinds
+from orchestrator.validation.quorums import failover_refusals
+
+
+def check_failover(snapshot: Snapshot, changes: Collection[Change]) -> None:
+    """Raises FailedPrecondition if the changes give a member a volume with `failover`.
+
+    It takes a whole transaction, because a deployment may turn the failover off and add the label at once."""
+    written = [each.object for each in changes if isinstance(each, Create | Update)]
+    if not any(map(_matters, written)):
+        return
+    known = set(_refusals(snapshot))
+    if new := [each for each in _refusals(snapshot.with_changes(changes)) if each not in known]:
+        raise FailedPrecondition(new[0])
+
+
+def _matters(written: object) -> bool:
+    if isinstance(written, Volume):
+        return written.spec.copies.HasField("failover")
+    return isinstance(written, Service) and quorum_of(written.spec) is not None
+
+
+def _refusals(snapshot: Snapshot) -> Iterator[str]:
+    services = (each.spec for each in snapshot.services if not each.removing)
+    return failover_refusals(services, [each.spec for each in snapshot.table(kinds.VOLUME)])
+
+
+def health_warnings(old: ServiceSpec, new: ServiceSpec) -> Iterator[str]:
+    """Warns if a member of a quorum has no health check, when it is new or gets new tasks."""
+    if _is_unchecked(new) and (not _is_unchecked(old) or old.task != new.task):
+        yield (
+            f'service "{new.name}" has the label {QUORUM_LABEL}, but no health check. Unless its image has one, the next '
+            "member can stop before this one has caught up; add a readiness check (x-readiness, --ready-cmd) that passes "
+            "only in a working cluster. Unlike a health check, it restarts no member during an election"
+        )
+
+
+def _is_unchecked(spec: ServiceSpec) -> bool:
+    container = spec.task.container
+    return bool(quorum_of(spec)) and not (is_job(spec) or has_check(container.health) or has_check(container.readiness))

@@ -1,0 +1,38 @@
+"""Checks the settings of a singleton that promise something else than its label. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarm.basics.errors import FailedPrecondition
+from swarm.specs.scheduling.declarations import is_singleton
+from swarm.specs.scheduling.modes import mode_name, most_replicas
+from swarm.v1.types_pb2 import Service, ServiceSpec
+
+from orchestrator.validation.services import starts_first
+
+
+def check_no_canary(service: Service) -> None:
+    """Raises FailedPrecondition if a singleton has a canary, because a canary has a slot of its own."""
+    if service.canary.tasks and is_singleton(service.spec):
+        raise FailedPrecondition(
+            f'service "{service.spec.name}" cannot become a singleton while it has a canary; promote that, or roll it back'
+        )
+
+
+def singleton_warnings(spec: ServiceSpec, known: ServiceSpec) -> list[str]:
+    """The warnings about a singleton, except those that the service's `known` spec has caused already."""
+    given = set(_warnings(known))
+    return [warning for warning in _warnings(spec) if warning not in given]
+
+
+def _warnings(spec: ServiceSpec) -> Iterator[str]:
+    if not is_singleton(spec):
+        return
+    subject = f"service {spec.name} is a singleton"
+    if starts_first(spec):
+        yield f"{subject}, so its old task always stops first; the order start-first has no effect"
+    if mode_name(spec).startswith("global"):
+        yield f"{subject} on each node; for one task in the whole swarm, make it a replicated service"
+    elif most_replicas(spec) > 1:
+        yield f"{subject} in each of its slots; for one task in all, give it one replica"

@@ -1,0 +1,81 @@
+"""Announces that an update will take a service down for a moment, and says how to avoid that. Pure."""
+
+from __future__ import annotations
+
+from swarm.basics.names import STACK_LABEL
+from swarm.specs.scheduling.declarations import is_singleton
+from swarm.specs.scheduling.modes import is_job, replicas_of
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.core.queries.pods import main_of, sidecars_of
+from orchestrator.core.queries.quorums import is_member
+from orchestrator.core.queries.task_networks import is_ingress
+from orchestrator.core.services.revisions import meets, only_constrains, replaces
+from orchestrator.core.services.update_defaults import (
+    DATABASE_PORTS,
+    effective_update,
+    has_loose_sidecar,
+    must_stop_first,
+    open_ports,
+    parallelism,
+    serving_task,
+    why_not_twice,
+)
+from orchestrator.core.store import Snapshot
+
+_KEYS = "deploy: {update_config: {order: start-first, failure_action: rollback}}"
+_FLAGS = "--update-order start-first --update-failure-action rollback"
+
+
+def downtime_warnings(snapshot: Snapshot, spec: types.ServiceSpec) -> list[str]:
+    """Warns if an update will take the service down for a moment.
+
+    This applies to a stack's service, or one with a domain. `snapshot` is from before the update, and `spec` as it will be
+    stored."""
+    stored = snapshot.services.by_name(spec.name)
+    if stored is None or not _replaces_serving_task(snapshot, stored, spec):
+        return []
+    if (main := main_of(snapshot, stored.id)) is not None:  # the whole pod is replaced
+        stored, spec = main, main.spec
+    if is_job(spec) or spec.docker_defaults or not (spec.routes or STACK_LABEL in spec.labels):
+        return []
+    service = types.Service(id=stored.id, spec=spec)
+    ports = open_ports(snapshot, service)
+    if not (spec.routes or spec.ports or ports) or not _stops_all_tasks(snapshot, service):
+        return []
+    reason = why_not_twice(snapshot, service) or "its old task stops first"
+    warning = f"service {spec.name} will be down for a moment: {reason}."
+    mounts = (*spec.task.container.mounts, *stored.spec.task.container.mounts)
+    writes = any(mount.source and not mount.read_only for mount in mounts)
+    has_single_sidecar = any(map(must_stop_first, sidecars_of(snapshot, service.id)))
+    if (
+        writes
+        or is_singleton(spec)
+        or ports & DATABASE_PORTS
+        or has_single_sidecar
+        or has_loose_sidecar(snapshot, service)
+    ):
+        return [warning]  # start-first would do harm, or would not help
+    if not all(map(is_ingress, spec.ports)):
+        return [f"{warning}\n  To avoid that, publish its ports with `mode: ingress`."]
+    line = _KEYS if STACK_LABEL in spec.labels else _FLAGS
+    return [f"{warning}\n  If two of its tasks may run at once, this avoids it:\n    {line}"]
+
+
+def _replaces_serving_task(snapshot: Snapshot, service: types.Service, spec: types.ServiceSpec) -> bool:
+    task, new = serving_task(snapshot, service) or types.Task(), types.ServiceRevision(spec=spec)
+    running = snapshot.revisions.get(task.revision_id)
+    if running is None or not replaces(new, running):
+        return False
+    return not (only_constrains(snapshot, new, running) and meets(snapshot.nodes.get(task.node_id), spec.task))
+
+
+def _stops_all_tasks(snapshot: Snapshot, service: types.Service) -> bool:
+    """Whether an update stops all tasks of the service at once.
+
+    False if the user has chosen stop-first, and so knows it. The other members of a quorum keep serving."""
+    spec, config = service.spec, effective_update(snapshot, service)
+    if is_member(snapshot, service) or spec.update.order or config.order == types.UPDATE_ORDER_START_FIRST:
+        return False
+    slots = snapshot.tasks.running(service.id)[0] if (replicas := replicas_of(spec)) is None else replicas
+    return 0 < slots <= parallelism(config, slots)

@@ -1,0 +1,197 @@
+"""Tells a change of a service from the changes that others made after it. Pure.
+
+Each command and each requested release that changes a spec leaves an `Edit` on the service: who changed which settings.
+Automatic rollbacks leave none. An `OwnChange` is one command's or one release's view of these edits. Its settings are
+
+* *overtaken* if a later edit has changed one of them,
+* *undone* if an automatic rollback has,
+* and otherwise in place, whatever was changed beside them.
+
+Waits and rollbacks both decide by this. Below feature level 10 there are no edits, so nothing counts as overtaken.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+
+from swarm.basics.clock import seconds_of, timestamp
+from swarm.basics.names import some_of
+from swarm.rules.feature_levels import OWN_CHANGES
+from swarm.specs.comparison import RESTART, changed_settings
+from swarm.v1.stacks_pb2 import RELEASE_STATE_SUPERSEDED, Release
+from swarm.v1.types_pb2 import Edit, Service, ServiceSpec
+
+from orchestrator.core.store import Change, Snapshot, Update, copy_of, features
+from orchestrator.stacks.states import has_run
+
+KEPT_EDITS = 10  # of each service
+FAILURE_MEMORY = 600.0  # seconds for which a user's rollback belongs to that user's failed command
+MAX_NAMED = 3  # settings in a message
+
+
+@dataclass(frozen=True)
+class OwnChange:
+    """The change that one command or release made to a service, with the edits that came after it.
+
+    `revision_id` is the revision that the service had right after the change."""
+
+    service: Service
+    revision_id: str = ""
+    settings: frozenset[str] = frozenset()
+    later: Sequence[Edit] = ()
+
+    def overtaken(self) -> str:
+        """Says who has changed one of its settings. Empty if nobody has. A second restart does what the first one asked."""
+        for edit in self.later:
+            if lost := self.settings.intersection(edit.settings) - {RESTART}:
+                return described(edit, lost, self.service)
+        return ""
+
+    def is_undone(self, snapshot: Snapshot) -> bool:
+        written = snapshot.revisions.get(self.revision_id)
+        if written is None or written.id == self.service.revision_id:
+            return False
+        differing = changed_settings(ServiceSpec(task=written.spec.task), ServiceSpec(task=self.service.spec.task))
+        return bool(differing & self.settings - settings_of(self.later))
+
+
+def change_at(service: Service, version: int, revision_id: str = "") -> OwnChange:
+    """The change of the command that left the service at `version`, and at `revision_id` if that is known.
+
+    A command that changed no setting joins the change before it, unless a rollback had replaced that one's revision."""
+    own = _last_before(service, version)
+    if own is None or revision_id not in ("", own.revision_id):
+        own = Edit()
+    later = [edit for edit in service.edits if edit.index >= version]
+    return OwnChange(service, own.revision_id, frozenset(own.settings), later)
+
+
+def change_by(snapshot: Snapshot, release: Release, service: Service) -> OwnChange:
+    """The change of a release. It includes what earlier releases have changed, if none of them has served."""
+    earlier = (each for each in snapshot.releases.named(release.stack) if each.number < release.number)
+    served = max((each.number for each in earlier if has_run(each)), default=0)
+    own = [edit for edit in service.edits if served < edit.release <= release.number]
+    since = max([release.meta.created_index, *(edit.index for edit in own)])
+    later = [edit for edit in service.edits if edit.index >= since and edit not in own]
+    revision_id = next((each.revision_id for each in release.services if each.id == service.id), "")
+    return OwnChange(service, revision_id, frozenset(settings_of(own)), later)
+
+
+def commands_since(service: Service, index: int) -> list[Edit]:
+    """The edits that are not those of a release, from an index of the log on."""
+    return [edit for edit in service.edits if edit.index >= index and not edit.release]
+
+
+def after_first_change(service: Service, served: ServiceSpec) -> set[str]:
+    """Returns the settings of the later edits among those that make the tasks differ from `served`.
+
+    An edit counts if it came after the first of those edits, and after any of them that a release made."""
+    differing = changed_settings(ServiceSpec(task=served.task), ServiceSpec(task=service.spec.task)) - {RESTART}
+    later: set[str] = set()
+    for edit in reversed(service.edits):
+        if own := differing.intersection(edit.settings):
+            differing -= own
+            if edit.release or not differing:
+                break
+            later |= own
+    return later
+
+
+def settings_of(edits: Iterable[Edit]) -> set[str]:
+    return {name for edit in edits for name in edit.settings}
+
+
+def settings_of_others(snapshot: Snapshot, service: Service, user: str) -> set[str]:
+    """The settings that another user has changed last, and still answers for.
+
+    Nobody answers for those of a release that a command has superseded: its own rollback changes nothing."""
+    last = snapshot.releases.last_of(service)
+    abandoned = last.number if last and last.state == RELEASE_STATE_SUPERSEDED else None
+    edits = {name: edit for edit in service.edits for name in edit.settings}
+    return {name for name, edit in edits.items() if edit.user != user and edit.release != abandoned}
+
+
+def described(edit: Edit, settings: Iterable[str], service: Service) -> str:
+    """Says who changed which settings, for example `bob changed variable MODE of service web`."""
+    who = edit.user or "another command"
+    if edit.release:
+        who = f"release {edit.release}" + (f" by {edit.user}" if edit.user else "")
+    return f"{who} changed {some_of(sorted(settings), MAX_NAMED)} of service {service.spec.name}"
+
+
+# ---------------------------------------------------------------------------------------------------------- recording
+
+
+def with_edits(snapshot: Snapshot, changes: Iterable[Change], user: str = "", release: int = 0) -> list[Change]:
+    """The same changes, in which each service with another spec has one more edit."""
+
+    def noted(change: Change) -> Change:
+        if not (isinstance(change, Update) and isinstance(change.object, Service)):
+            return change
+        old = snapshot.services[change.object.id]
+        if not (settings := changed_settings(old.spec, change.object.spec)):
+            return change
+        new = copy_of(change.object)
+        forget_failures(new, user)
+        edit = new.edits.add(index=snapshot.index, user=user, release=release, settings=sorted(settings))
+        edit.revision_id = new.revision_id
+        edit.served_revision_id = new.revision_id if new.revision_id == old.revision_id else new.previous_revision_id
+        if len(new.edits) > KEPT_EDITS:
+            del new.edits[_least_needed(new.edits)]
+        return Update(new)
+
+    return list(map(noted, changes) if features.level_of(snapshot.cluster) >= OWN_CHANGES else changes)
+
+
+def _least_needed(edits: Sequence[Edit]) -> int:
+    """The place of the oldest edit whose settings were all changed again, or else of the oldest one."""
+    covered = (place for place, edit in enumerate(edits) if settings_of(edits[place + 1 :]).issuperset(edit.settings))
+    return next(covered, 0)
+
+
+def _last_before(service: Service, version: int) -> Edit | None:
+    return next((edit for edit in reversed(service.edits) if edit.index < version), None)
+
+
+# ----------------------------------------------------------------------------------------------------- failed commands
+
+
+def note_failure(service: Service, version: int, user: str, now: float) -> list[Change]:
+    """Records that the user's command has failed, which left the service at `version`."""
+    changed = copy_of(service)
+    edit = _last_before(changed, version)
+    if edit is None or edit.user != user or edit.release:
+        return []
+    forget_failures(changed, user)
+    edit.failed_at.CopyFrom(timestamp(now))
+    return [Update(changed)]
+
+
+def own_failure(service: Service, user: str, now: float) -> Edit | None:
+    """The edit of the user's last command, if that has just failed."""
+    failed = (edit for edit in service.edits if edit.user == user and edit.HasField("failed_at"))
+    return next((edit for edit in failed if now < seconds_of(edit.failed_at) + FAILURE_MEMORY), None)
+
+
+def is_failure_undone(snapshot: Snapshot, service: Service, failed: Edit) -> bool:
+    return change_at(service, failed.index + 1).is_undone(snapshot)
+
+
+def forget_undone_failure(snapshot: Snapshot, service: Service, user: str, now: float) -> list[Change]:
+    """Returns the changes that forget the user's failed command, if that is undone already.
+
+    Call it after a rollback that was refused or had nothing to do. The user's next rollback is then an ordinary one."""
+    failed = own_failure(service, user, now)
+    if failed is None or not is_failure_undone(snapshot, service, failed):
+        return []
+    changed = copy_of(service)
+    forget_failures(changed, user)
+    return [Update(changed)]
+
+
+def forget_failures(service: Service, user: str) -> None:
+    """Clears the failure marks from the user's edits. Changes `service`, which must be a copy."""
+    for edit in service.edits:
+        if edit.user == user:
+            edit.ClearField("failed_at")

@@ -1,0 +1,113 @@
+"""What happens to a service whose update has failed: it rolls back, or the update pauses. Pure."""
+
+from __future__ import annotations
+
+from swarm.basics.errors import FailedPrecondition, SwarmError
+from swarm.basics.ids import IdSource
+from swarm.specs.comparison import with_settings
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.core.queries.update_status import cause_of, reason_of, set_status
+from orchestrator.core.services.databases import endangers_data, is_database, is_other_version, opened_revision
+from orchestrator.core.services.edits import after_first_change
+from orchestrator.core.services.gate import Proposal, admit, check_transaction
+from orchestrator.core.services.revisions import next_revision
+from orchestrator.core.services.rollbacks import restored_spec
+from orchestrator.core.services.update_defaults import failure_action
+from orchestrator.core.store import Change, Create, Snapshot, copy_of
+
+
+def after_failure(
+    snapshot: Snapshot, service: types.Service, reason: str, now: float, *, has_old_spec: bool
+) -> types.Service:
+    """The changed service. `has_old_spec`: the tasks from before the update had another spec, and not only other ports."""
+    if service.update_status.state == types.UPDATE_STATE_ROLLBACK_STARTED:
+        return paused(snapshot, service, reason, now)
+    previous = rollback_target(snapshot, service)
+    if failure_action(snapshot, service.spec) == types.FAILURE_ACTION_ROLLBACK:
+        try:
+            if not has_old_spec:  # the previous revision belongs to an earlier update
+                raise FailedPrecondition("only ports changed")
+            return _rolled_back(snapshot, service, previous, reason, now)
+        except SwarmError as error:
+            reason += f"; not rolled back, because {error}"
+            if previous is not None and endangers_data(snapshot, service, previous.spec):
+                service = copy_of(service)
+                service.previous_revision_id = ""  # so `deploy || service rollback` does not do it either
+    if previous and snapshot.releases.one_way_between(previous, snapshot.revisions[service.revision_id]):
+        service = copy_of(service)
+        service.previous_revision_id = ""  # so no client advises a rollback
+    return paused(snapshot, service, reason, now)
+
+
+def keeping_later_edits(
+    snapshot: Snapshot, failed: types.Service, back: types.Service, now: float, ids: IdSource
+) -> list[Change]:
+    """What to do instead of the rollback to `back`, if the failed tasks had the changes of several commands. Empty otherwise.
+
+    Only the first change is undone. The later ones may be the cause, so they are an update again, which can fail in turn."""
+    if back.update_status.state != types.UPDATE_STATE_ROLLBACK_STARTED:
+        return []
+    if not (settings := after_first_change(failed, back.spec)):
+        return []
+    changed = copy_of(back)
+    changed.spec.CopyFrom(with_settings(back.spec, failed.spec, settings))
+    revision = next_revision(snapshot, failed, changed.spec, ids)
+    changed.revision_id, changed.previous_revision_id = revision.id, back.revision_id
+    set_status(
+        snapshot, changed, types.UPDATE_STATE_UPDATING, now, cause=types.UPDATE_CAUSE_FAILURE, reason=reason_of(back)
+    )
+    try:
+        changes = admit(snapshot, Proposal(failed, changed, [Create(revision)], is_rollback=True)).changes
+        check_transaction(snapshot, changes, None)
+    except SwarmError:
+        return []  # they cannot stand alone
+    return changes
+
+
+def paused(snapshot: Snapshot, service: types.Service, reason: str, now: float) -> types.Service:
+    """A copy whose update or rollback is paused."""
+    changed = copy_of(service)
+    if service.update_status.state == types.UPDATE_STATE_ROLLBACK_STARTED:
+        set_status(snapshot, changed, types.UPDATE_STATE_ROLLBACK_PAUSED, now, cause=cause_of(service), reason=reason)
+    else:
+        set_status(snapshot, changed, types.UPDATE_STATE_PAUSED, now, cause=types.UPDATE_CAUSE_FAILURE, reason=reason)
+    return changed
+
+
+def rollback_target(snapshot: Snapshot, service: types.Service) -> types.ServiceRevision | None:
+    """The previous revision, unless a later version of a database opened its data just as this update replaced it."""
+    previous = snapshot.revisions.get(service.previous_revision_id)
+    opened = opened_revision(snapshot, service) if is_database(snapshot, service) else None
+    is_between = (
+        previous and opened and opened.id != service.revision_id and is_other_version(opened.spec, previous.spec)
+    )
+    return opened if is_between else previous
+
+
+def _rolled_back(
+    snapshot: Snapshot, service: types.Service, previous: types.ServiceRevision | None, reason: str, now: float
+) -> types.Service:
+    """A copy of the service that rolls back to `previous`. Raises a SwarmError that says why the service cannot go back."""
+    if previous is None:
+        raise FailedPrecondition("no earlier revision has served")
+    if gone := snapshot.missing(previous.spec.task):
+        raise FailedPrecondition(f"{gone} of the previous version was removed")
+    if endangers_data(snapshot, service, previous.spec):
+        raise FailedPrecondition("the new version may have converted its data")
+    if one_way := snapshot.releases.one_way_between(previous, snapshot.revisions[service.revision_id]):
+        raise FailedPrecondition(f"release {one_way.number} is one-way")
+    back = copy_of(service)
+    restored, problem = restored_spec(snapshot, service, previous)
+    back.spec.CopyFrom(restored)
+    back.revision_id, back.previous_revision_id = previous.id, ""  # never roll back to the failed revision
+    failed = (task for task in snapshot.tasks.of_service(service.id) if task.revision_id == service.revision_id)
+    if any(task.status.data == types.DATA_OUTCOME_RESTORED for task in failed):
+        reason += "; it had answered no client, so its data returned to the snapshot"
+    if problem:
+        reason += f"; it keeps its routes, because {problem}"
+    set_status(
+        snapshot, back, types.UPDATE_STATE_ROLLBACK_STARTED, now, cause=types.UPDATE_CAUSE_FAILURE, reason=reason
+    )
+    check_transaction(snapshot, admit(snapshot, Proposal(service, back, is_rollback=True)).changes, None)
+    return back

@@ -1,0 +1,145 @@
+"""The gate that every change of a service passes: create, update, a release, and requested and automatic rollbacks.
+
+`admit` checks one service. Whoever commits then calls `check_transaction`, because a transaction may shrink one service
+so that another can grow.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from swarm.specs.scheduling.modes import current_replicas, is_autoscaled
+from swarm.specs.storage.volumes import volume_mounts
+from swarm.v1.types_pb2 import Service
+
+from orchestrator.core.images.trust import check_trust
+from orchestrator.core.services import checks
+from orchestrator.core.services.databases import downgrade_warning, endangers_data
+from orchestrator.core.services.declarations.labels import check_declarations, label_warnings
+from orchestrator.core.services.declarations.quorums import check_failover, health_warnings
+from orchestrator.core.services.declarations.singletons import check_no_canary, singleton_warnings
+from orchestrator.core.services.downtime import downtime_warnings
+from orchestrator.core.services.guard_warnings import guard_warnings
+from orchestrator.core.services.isolation import check_clones, yielded_domains
+from orchestrator.core.services.placement_warnings import placement_warnings
+from orchestrator.core.services.quotas import check_quotas
+from orchestrator.core.services.routes import check_routes
+from orchestrator.core.services.single_writers import check_regained_volumes, check_writers, writer_warnings
+from orchestrator.core.services.slot_volumes import declare_slot_volumes
+from orchestrator.core.services.splits import split_warnings
+from orchestrator.core.services.upgrades import snapshot_warnings
+from orchestrator.core.services.virtual_ips import check_virtual_ips
+from orchestrator.core.services.volume_changes import check_declared_options
+from orchestrator.core.store import Change, Create, Snapshot, Update
+from orchestrator.core.teams.admission import check_changes
+from orchestrator.validation.services import check_kernel_names
+
+
+class Admitted(NamedTuple):
+    changes: list[Change]
+    warnings: Sequence[str] = ()
+
+
+@dataclass(frozen=True)
+class Proposal:
+    """A change of one service, for the gate to check.
+
+    `old` is empty for a new service. The spec of `new` names its objects by id."""
+
+    old: Service
+    new: Service
+    revisions: Sequence[Change] = ()  # that are written with it
+    taken: Sequence[Change] = ()  # other services lose the routes that it takes
+    is_rollback: bool = False
+
+
+# Each raises a SwarmError.
+_CHECKS: Sequence[Callable[[Snapshot, Proposal], None]] = (
+    lambda snapshot, it: checks.check_name_free(snapshot, it.new.spec.name, own=it.old),
+    lambda snapshot, it: None if it.is_rollback else check_declarations(snapshot, it.new.spec, it.old.spec),
+    lambda snapshot, it: check_kernel_names(it.new.spec, known=it.old.spec),
+    lambda snapshot, it: checks.check_published_ports(snapshot, it.new.spec, service_id=it.old.id),
+    lambda snapshot, it: check_routes(snapshot, it.new.spec, it.old.spec),
+    lambda snapshot, it: check_writers(snapshot, it.new.spec),
+    lambda snapshot, it: check_no_canary(it.new),
+    lambda snapshot, it: check_regained_volumes(snapshot, it.old, it.new.spec) if it.is_rollback else None,
+    lambda snapshot, it: None if it.is_rollback else check_declared_options(snapshot, it.new.spec, it.old.spec),
+    lambda snapshot, it: check_virtual_ips(snapshot, it.new.spec),
+    lambda snapshot, it: checks.check_dependencies(snapshot, it.new.spec, known=it.old.spec),
+)
+
+
+def admit(snapshot: Snapshot, proposal: Proposal) -> Admitted:
+    """Checks a proposal, and returns its changes and warnings. Raises the error of the first check that refuses the change."""
+    old, new = proposal.old, proposal.new
+    if yielded := yielded_domains(snapshot, new.spec):
+        snapshot = snapshot.with_changes(yielded)
+    checked = snapshot.with_changes(proposal.taken) if proposal.taken else snapshot
+    for check in _CHECKS:
+        check(checked, proposal)
+    changes = [*proposal.taken, *proposal.revisions]
+    if new != old:
+        changes.append(Update(new) if old.id else Create(new))
+    volumes = () if proposal.is_rollback else declare_slot_volumes(snapshot, new)
+    return Admitted([*yielded, *changes, *volumes], list(_warnings(snapshot, proposal, changes)))
+
+
+def check_transaction(
+    snapshot: Snapshot, changes: Collection[Change], teams: Collection[str] | None, *, has_signatures: bool = True
+) -> None:
+    """Checks rights, signatures, quotas, quorums and the isolation of clones. Raises PermissionDenied, FailedPrecondition.
+
+    `teams`: those of a member who makes the changes; None for administrators and the managers themselves.
+    `has_signatures` is false for a trial whose images are verified afterwards."""
+    if teams is not None:
+        check_changes(snapshot, changes, teams)
+    if has_signatures:
+        check_trust(snapshot, changes)
+    check_quotas(snapshot, changes)
+    check_failover(snapshot, changes)
+    check_clones(snapshot, changes)
+
+
+def _warnings(snapshot: Snapshot, proposal: Proposal, changes: Sequence[Change]) -> Iterator[str]:
+    old, new = proposal.old, proposal.new
+    yield from writer_warnings(snapshot, new.spec, old.spec)
+    yield from guard_warnings(snapshot, old, new, rollback=proposal.is_rollback)
+    yield from checks.avoidance_warnings(snapshot, new.spec, known=old.spec)
+    yield from label_warnings(new.spec, old.spec)
+    yield from _autoscale_warnings(snapshot, old, new)
+    yield from health_warnings(old.spec, new.spec)
+    yield from singleton_warnings(new.spec, old.spec)
+    if volume_mounts(new.spec.task):
+        yield from split_warnings(snapshot.with_changes(changes), new)
+    if proposal.is_rollback and endangers_data(snapshot, old, new.spec):
+        yield downgrade_warning(new.spec)
+    if new.revision_id != old.revision_id:
+        yield from placement_warnings(snapshot, old, new)
+    if proposal.is_rollback or new.revision_id == old.revision_id:
+        return
+    if old.canary.tasks and new.revision_id != old.canary.revision_id:
+        canary = f'the canary of service "{old.spec.name}" (revision {old.canary.revision})'
+        yield f"this update ends {canary} without promoting it"
+    yield from downtime_warnings(snapshot, new.spec)
+    yield from snapshot_warnings(snapshot, old, new.spec)
+
+
+def _autoscale_warnings(snapshot: Snapshot, old: Service, new: Service) -> Iterator[str]:
+    spec = new.spec
+    if spec.autoscale.requests and not spec.routes:
+        yield f'service "{spec.name}" has no domain, so no proxy counts its requests, and autoscaling cannot shrink it'
+    cpus = spec.task.limits.nano_cpus or max(
+        (each.description.resources.nano_cpus for each in snapshot.nodes), default=0
+    )
+    if 0 < cpus <= spec.autoscale.nano_cpus:
+        yield (
+            f'service "{spec.name}" never grows by CPU time, because a task gets at most {cpus / 1e9:g} CPUs; '
+            f"lower the target of {spec.autoscale.nano_cpus / 1e9:g}, which counts CPUs and not percent"
+        )
+    if is_autoscaled(old.spec) and is_autoscaled(spec) and old.spec.mode != spec.mode:
+        yield (
+            f'service "{spec.name}" autoscales, so {spec.mode.replicated.replicas} is its minimum of replicas; '
+            f"it has {current_replicas(new)} now"
+        )

@@ -1,0 +1,117 @@
+"""Warns if a change removes a guard of a route, or if containers can get past one. Pure.
+
+A warning comes once, with the change that causes it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from functools import lru_cache
+from ipaddress import ip_network
+
+from swarm.basics.names import DEFAULT_NETWORK, some_of
+from swarm.specs.https.console import ENABLE
+from swarm.specs.https.guards import changed_guards, guards_of, has_guards_of, prefix_of, table_with
+from swarm.specs.https.routes import route_name
+from swarm.v1.routes_pb2 import Route
+from swarm.v1.types_pb2 import Cluster, Service, ServiceRevision, ServiceSpec
+
+from orchestrator.core.allocator.networks import DEFAULT_POOLS
+from orchestrator.core.queries.routes import closed_logins
+from orchestrator.core.queries.task_networks import networks_of
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.tables import node_name
+
+MAX_NAMED = 3  # routes in one warning
+BRIDGE_POOL = "172.16.0.0/12"  # contains the first subnets that nodes choose for bridge networks
+_network = lru_cache(maxsize=8192)(ip_network)  # each subnet of a route is compared with each node
+
+
+def guard_warnings(snapshot: Snapshot, before: Service, after: Service, *, rollback: bool = False) -> list[str]:
+    """Warns if the change removes a guard of a route, or lets containers get past one.
+
+    `before` is empty for a new service. `snapshot` is the state before the change."""
+    old, new = before.spec, after.spec
+    if not rollback and (old.routes, old.task.networks) == (new.routes, new.task.networks):
+        return []
+    known = set(_bypasses(snapshot, old))
+    return [
+        *(_kept(snapshot, after) if rollback else _removed(snapshot, old, new)),
+        *(warning for warning in _bypasses(snapshot, new) if warning not in known),
+        *console_warnings(snapshot, [new]),
+    ]
+
+
+def console_warnings(snapshot: Snapshot, specs: Iterable[ServiceSpec]) -> Iterator[str]:
+    for spec in specs:
+        if problem := closed_logins(snapshot, spec):
+            yield f'service "{spec.name}" {problem}; `{ENABLE}` turns it on'
+
+
+def removal_warnings(snapshot: Snapshot, spec: ServiceSpec) -> list[str]:
+    return list(_removed(snapshot, spec, ServiceSpec(name=spec.name))) if spec.routes else []
+
+
+def trusted_warnings(snapshot: Snapshot, trusted: Iterable[str]) -> Iterator[str]:
+    for subnet in trusted:
+        if own := _own_addresses(snapshot, subnet):
+            yield (
+                f"--proxy-trusted {subnet} contains {own}, so containers can claim any address and pass `allow`; "
+                "name only your load balancers"
+            )
+
+
+def _removed(snapshot: Snapshot, before: ServiceSpec, after: ServiceSpec) -> Iterator[str]:
+    routed = snapshot.services.routed()
+    lost: dict[str, list[str]] = {}
+    for prefix, old, new in changed_guards(table_with(before, routed), table_with(after, routed)):
+        for option in sorted(guards_of(old).keys() - guards_of(new).keys()):
+            lost.setdefault(option, []).append(str(prefix))
+    for option, names in lost.items():
+        yield f"{some_of(names, MAX_NAMED)} {'is' if len(names) == 1 else 'are'} no longer guarded by {option}"
+
+
+def _kept(snapshot: Snapshot, service: Service) -> Iterator[str]:
+    revision = snapshot.revisions.get(service.revision_id) or ServiceRevision()
+    earlier = {prefix_of(route): route for route in revision.spec.routes}
+    if names := [
+        route_name(route)
+        for route in service.spec.routes
+        if not has_guards_of(earlier.get(prefix_of(route), Route()), route)
+    ]:
+        yield f"the rollback keeps the guards of {some_of(names, MAX_NAMED)}; `service update --domain-add` changes them"
+
+
+def _bypasses(snapshot: Snapshot, spec: ServiceSpec) -> Iterator[str]:
+    guarded = [route_name(route) for route in spec.routes if guards_of(route)]
+    default = snapshot.networks.by_name(DEFAULT_NETWORK)
+    if guarded and default is not None and default.id in dict(networks_of(snapshot, spec.task)):
+        leave = f"--network-rm {DEFAULT_NETWORK} " if spec.task.networks else ""
+        yield (
+            f'other services on the network "{DEFAULT_NETWORK}" reach "{spec.name}" without the guards of '
+            f"{some_of(sorted(guarded), MAX_NAMED)}; give it a network of its own: "
+            f"swarmctl network create {spec.name} && "
+            f"swarmctl service update {leave}--network-add {spec.name} {spec.name}"
+        )
+    allowed = dict.fromkeys(subnet for route in spec.routes for subnet in route.allow)
+    for subnet in allowed:
+        if own := _own_addresses(snapshot, subnet):
+            yield f"allow={subnet} contains {own}, so containers of any network can pass it; name a smaller subnet"
+    if allowed:
+        yield from trusted_warnings(snapshot, (snapshot.cluster or Cluster()).spec.proxy.trusted)
+
+
+def _own_addresses(snapshot: Snapshot, subnet: str) -> str:
+    """Names addresses in `subnet` from which containers call the proxy. Empty if it has none."""
+    wanted = ip_network(subnet)
+    for pool in (*((snapshot.cluster or Cluster()).spec.address_pools or DEFAULT_POOLS), BRIDGE_POOL):
+        if wanted.overlaps(whole := ip_network(pool, strict=False)) and wanted.prefixlen <= whole.prefixlen:
+            return f"the address pool {pool}"
+    used = [(network.subnet, f'addresses of network "{network.spec.name}"') for network in snapshot.networks]
+    used += [(node.description.address, f"the address of node {node_name(node)}") for node in snapshot.nodes]
+    for addresses, name in used:
+        with suppress(ValueError):  # it has no address yet
+            if wanted.overlaps(_network(addresses)):
+                return name
+    return ""

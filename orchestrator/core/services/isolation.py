@@ -1,0 +1,83 @@
+"""Keeps the clones of stacks isolated, whichever command writes to them or to their originals."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from copy import deepcopy
+from typing import Any
+
+from swarm.basics.errors import FailedPrecondition
+from swarm.basics.names import STACK_LABEL
+from swarm.specs.https.guards import prefix_of
+from swarm.specs.https.routes import without_routes
+from swarm.v1.stacks_pb2 import Stack
+from swarm.v1.types_pb2 import ServiceSpec
+
+from orchestrator.core.queries.clones import clone_owning, stack_named
+from orchestrator.core.store import Change, Kind, Snapshot, Update, copy_of, kinds
+from orchestrator.core.store.changes import key_of_change
+from orchestrator.stacks.isolation import Confinement, leaves_node
+
+_CHECKED: Collection[Kind[Any]] = (kinds.SERVICE, kinds.NETWORK, kinds.VOLUME, kinds.SECRET, kinds.CONFIG)
+
+
+def yielded_domains(snapshot: Snapshot, spec: ServiceSpec) -> list[Change]:
+    """Takes the domains of `spec` from the clones of its stack, for the transaction that writes it."""
+    domains, changes = {route.domain for route in spec.routes}, list[Change]()
+    if not domains:
+        return []
+    for service in snapshot.services.routed():
+        clone = clone_owning(snapshot, service.spec.name)
+        if clone is None or clone.copy.source != spec.labels.get(STACK_LABEL):
+            continue
+        if lost := [
+            each for each in service.spec.routes if {each.domain, f"*.{each.domain.partition('.')[2]}"} & domains
+        ]:
+            changed = copy_of(service)
+            changed.spec.CopyFrom(without_routes(service.spec, set(map(prefix_of, lost))))
+            changes.append(Update(changed))
+    return changes
+
+
+def check_clones(before: Snapshot, changes: Collection[Change]) -> None:
+    """Raises FailedPrecondition if the changes give an object of a clone something that its isolation forbids."""
+    if not any(stack.HasField("copy") for stack in before.table(kinds.STACK)):
+        return
+    after = before.with_changes(changes)
+    for kind, id_ in dict.fromkeys(map(key_of_change, changes)):
+        old, new = before.get(kind, id_), after.get(kind, id_)
+        if kind not in _CHECKED or new is None or _specs(after, kind, new) == _specs(before, kind, old):
+            continue
+        stack = clone_owning(after, new.spec.name) or stack_named(after, new.spec.labels.get(STACK_LABEL, ""))
+        if not stack.HasField("copy"):
+            continue
+        lost = [each for spec in _specs(after, kind, new) for each in _forbidden(after, stack, kind, spec)]
+        if lost:
+            raise FailedPrecondition(
+                f'{kind.name} "{new.spec.name}" belongs to stack "{stack.spec.name}", an isolated clone of '
+                f'"{stack.copy.source}", so it cannot have {", ".join(dict.fromkeys(lost))}; leave that out'
+            )
+
+
+def _specs(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> list[Any]:
+    if obj is None:
+        return []
+    return list(snapshot.specs_of(obj)) if kind is kinds.SERVICE else [obj.spec]
+
+
+def _forbidden(snapshot: Snapshot, stack: Stack, kind: Kind[Any], spec: Any) -> Iterator[str]:
+    name = stack.spec.name
+    if not spec.name.startswith(f"{name}_"):
+        yield f"a name that does not begin with {name}_"
+    if spec.labels.get(STACK_LABEL, name) != name:
+        yield f"the label of the stack {spec.labels[STACK_LABEL]}"
+    if kind is kinds.NETWORK and not (spec.internal or stack.copy.egress):
+        yield "a way out (it must be --internal)"
+    if kind is kinds.VOLUME and leaves_node(spec):
+        yield "a driver, options, copies or backups"
+    if kind is kinds.SERVICE:
+        spec = deepcopy(spec)
+        for attachment in spec.task.networks:
+            if network := snapshot.networks.get(attachment.network):
+                attachment.network = network.spec.name
+        yield from Confinement(name, stack.copy, snapshot.services.routed()).apply(spec)

@@ -1,0 +1,30 @@
+"""Warns of a global service that fits no node. It gets no pending task that could say so."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarm.basics.names import UNFINISHED_DEPLOY
+from swarm.rules.feature_levels import EXPECTED_TASKS, has_defaults
+from swarm.specs.scheduling.constraints import parse_constraint
+from swarm.specs.scheduling.modes import is_job, mode_name
+from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, Service
+
+from orchestrator.core.queries.team_rules import constraints_of
+from orchestrator.core.store import Snapshot
+
+
+def placement_warnings(snapshot: Snapshot, old: Service, new: Service) -> Iterator[str]:
+    """Warns if no node meets the constraints of a global service. `old` is empty for a new service."""
+    texts = constraints_of(snapshot, new.spec)
+    if not mode_name(new.spec).startswith("global") or not texts or UNFINISHED_DEPLOY in texts:
+        return
+    constraints = [parse_constraint(text) for text in texts]
+    nodes = (node for node in snapshot.nodes if node.spec.availability != AVAILABILITY_DRAIN)
+    if any(all(each.allows(node) for each in constraints) for node in nodes):
+        return
+    result = "it gets no task until one does"
+    if not is_job(new.spec) and snapshot.tasks.running(old.id)[0]:
+        is_kept = has_defaults(snapshot.cluster, EXPECTED_TASKS)
+        result = "its old tasks continue until one does" if is_kept else "all its tasks stop"
+    yield f'no node meets the constraints of service "{new.spec.name}" ({", ".join(texts)}), so {result}'

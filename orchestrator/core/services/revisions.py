@@ -1,0 +1,80 @@
+"""Makes and compares the revisions of a service."""
+
+from __future__ import annotations
+
+from copy import deepcopy
+
+from swarm.basics.ids import IdSource
+from swarm.specs.containers.secret_variables import secrets_of
+from swarm.specs.containers.task_parts import containers_of
+from swarm.specs.manifests import clear_later_settings, is_of_manifest
+from swarm.specs.scheduling.constraints import parse_constraint
+from swarm.specs.scheduling.modes import is_job
+from swarm.v1.types_pb2 import Node, Service, ServiceRevision, ServiceSpec, TaskSpec
+
+from orchestrator.core.store import Snapshot, features
+
+KEPT_REVISIONS = 10  # newest revisions of each service, for `service history` and `service rollback --to`
+
+
+def next_revision(snapshot: Snapshot, service: Service, spec: ServiceSpec, ids: IdSource) -> ServiceRevision:
+    number = 1 + max((revision.number for revision in snapshot.revisions.of_service(service.id)), default=0)
+    return ServiceRevision(id=ids(), service_id=service.id, number=number, spec=spec)
+
+
+def replaces(new: ServiceRevision, old: ServiceRevision) -> bool:
+    """Whether the revisions differ so that new tasks must replace the old ones."""
+    after, before = _to_compare(new), _to_compare(old)
+    if is_of_manifest(new.spec) or is_of_manifest(old.spec):
+        after, before = deepcopy(after), deepcopy(before)
+        for task in (after, before):
+            task.container.ClearField("service_variables")  # as in Kubernetes, only new tasks learn of a new Service
+            if is_of_manifest(new.spec) != is_of_manifest(old.spec):  # the same files may just be translated better
+                clear_later_settings(task, guards=is_job(new.spec))
+    if after != before:
+        after = _without_new_declarations(after, before)
+    if after == before or before.placement.platforms or not after.placement.platforms:
+        return after != before
+    # If the only change is that the image's platforms are now known, the old tasks may stay.
+    filled = deepcopy(before)
+    filled.placement.platforms.extend(after.placement.platforms)
+    return after != filled
+
+
+def only_constrains(snapshot: Snapshot, new: ServiceRevision, old: ServiceRevision) -> bool:
+    """Whether only the constraints differ. As in Docker, a task then stays if its node `meets` the new ones."""
+    if features.level_of(snapshot.cluster) < features.CONSTRAINED_TASKS:
+        return False
+    constraints = new.spec.task.placement.constraints
+    if is_job(new.spec) or constraints == old.spec.task.placement.constraints:
+        return False
+    same = deepcopy(old)
+    same.spec.task.placement.constraints[:] = constraints
+    return not replaces(new, same)
+
+
+def meets(node: Node | None, spec: TaskSpec) -> bool:
+    return node is not None and all(parse_constraint(text).allows(node) for text in spec.placement.constraints)
+
+
+def _without_new_declarations(after: TaskSpec, before: TaskSpec) -> TaskSpec:
+    """Returns `after` without new declarations of volumes that the tasks use already."""
+    mounts = list(zip(after.container.mounts, before.container.mounts, strict=False))
+    if not any(mount.HasField("declared") and not old.HasField("declared") for mount, old in mounts):
+        return after
+    copy = deepcopy(after)
+    for mount, (_, old) in zip(copy.container.mounts, mounts, strict=False):
+        if not old.HasField("declared"):
+            mount.ClearField("declared")
+    return copy
+
+
+def _to_compare(revision: ServiceRevision) -> TaskSpec:
+    """The task spec. For a job without the versions of secrets, because a new password must not repeat what is done."""
+    spec = revision.spec
+    if not is_job(spec) or not secrets_of(*containers_of(spec.task)):
+        return spec.task
+    task = deepcopy(spec.task)
+    for secret in secrets_of(*containers_of(task)):
+        secret.ClearField("id")
+    return task

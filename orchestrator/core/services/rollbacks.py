@@ -1,0 +1,137 @@
+"""The spec to which a rollback returns, for requested and automatic rollbacks alike. Pure.
+
+A rollback restores the task spec, and undoes the changes of routes that came with the update. Routes that users changed
+since then stay, like all other settings.
+
+A rollback never removes or changes a guard (`basic-auth`, `allow`), even if it came with the update. It can bring a guard
+back, and then takes the newest version of its secret, so that a removed user stays removed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from copy import deepcopy
+
+from swarm.basics.errors import InvalidArgument
+from swarm.specs.https.conflicts import route_conflicts
+from swarm.specs.https.guards import changed_guards, guards_of, prefix_of, table_with, with_guards_of
+from swarm.specs.https.proxies import publishes_proxy_port
+from swarm.specs.https.routes import Routes, match_labels, needs_default_port, route_secrets, show_route
+from swarm.v1.routes_pb2 import Route
+from swarm.v1.stacks_pb2 import RELEASE_STATE_PENDING, RELEASE_STATE_UPDATING
+from swarm.v1.types_pb2 import (
+    UPDATE_ORDER_UNSPECIFIED,
+    UPDATE_STATE_UPDATING,
+    Cluster,
+    Service,
+    ServiceRevision,
+    ServiceSpec,
+    UpdateOrder,
+)
+
+from orchestrator.core.queries.routes import all_routed
+from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds
+
+
+def remember_routes(revision: ServiceRevision, service: Service) -> list[Change]:
+    """Writes the service's routes to the revision that an update is about to replace."""
+    changed = copy_of(revision)
+    _set_routes(changed.spec, service.spec.routes, service.spec.image_ports)
+    return [Update(changed)] if changed != revision else []
+
+
+def restored_spec(snapshot: Snapshot, service: Service, target: ServiceRevision) -> tuple[ServiceSpec, str]:
+    """The spec after a rollback to `target`. If the routes cannot be restored they stay, and the text says why."""
+    kept = deepcopy(service.spec)
+    kept.task.CopyFrom(target.spec.task)
+    ports = target.spec.image_ports or service.spec.image_ports
+    _set_routes(kept, service.spec.routes, ports)
+    restored = deepcopy(kept)
+    _set_routes(restored, _restored_routes(snapshot, service, target), ports)
+    match_labels(restored.routes)
+    problem = _problem(snapshot, service, restored) if restored.routes else ""
+    return (kept if problem else restored), problem
+
+
+def stack_rollback_order(snapshot: Snapshot, service: Service) -> UpdateOrder.ValueType:
+    """While its stack rolls back: the service's order for updates.
+
+    It may be healthy, and must not stop because another failed."""
+    release = snapshot.releases.last_of(service)
+    if release is not None and release.restores and release.state in (RELEASE_STATE_PENDING, RELEASE_STATE_UPDATING):
+        return service.spec.update.order
+    return UPDATE_ORDER_UNSPECIFIED
+
+
+def _restored_routes(snapshot: Snapshot, service: Service, target: ServiceRevision) -> Iterator[Route]:
+    latest = snapshot.revisions.get(service.revision_id) or ServiceRevision()
+    before, updated, now = (
+        {prefix_of(route): route for route in spec.routes} for spec in (target.spec, latest.spec, service.spec)
+    )
+    revisions = sorted(snapshot.revisions.of_service(service.id), key=lambda revision: revision.number)
+    last = {prefix_of(route): route for revision in revisions for route in revision.spec.routes}
+    table = table_with(service.spec, all_routed(snapshot))
+    earlier_ports = {
+        updated[prefix].port: route.port
+        for prefix, route in before.items()
+        if prefix in updated and not (route.redirect or updated[prefix].redirect)
+    }
+    for prefix in {**now, **before}:
+        current, route = now.get(prefix), before.get(prefix)
+        serving = table.serving(prefix) or Route()
+        if _changed_since(updated.get(prefix), current):
+            route = current
+        elif route is None or route.redirect:  # neither can have guards
+            if current is not None and guards_of(current):
+                route = deepcopy(current)
+                route.port = earlier_ports.get(route.port, route.port)
+        else:
+            if current is None or current.redirect:
+                route = with_guards_of(route, last.get(prefix, route))
+            route = with_guards_of(route, serving)
+            newest = snapshot.table(kinds.SECRET).by_name(route.basic_auth.name)
+            if newest is not None and not serving.basic_auth.name:
+                route.basic_auth.id = newest.id
+        if route is not None:
+            yield route
+
+
+def _changed_since(updated: Route | None, current: Route | None) -> bool:
+    """Whether users changed a route after the update. New guards do not count, because they stay in any case."""
+    if updated is None or current is None:
+        return updated != current
+    expected = with_guards_of(updated, current)
+    return (show_route(expected), expected.certificate) != (show_route(current), current.certificate)
+
+
+def _set_routes(spec: ServiceSpec, routes: Iterable[Route], ports: Iterable[int]) -> None:
+    del spec.routes[:]
+    spec.routes.extend(routes)
+    spec.image_ports[:] = ports if needs_default_port(spec) else ()
+
+
+def _problem(snapshot: Snapshot, service: Service, spec: ServiceSpec) -> str:
+    try:
+        Routes().check(spec)
+    except InvalidArgument as error:
+        return str(error)
+    if spec.routes == service.spec.routes:
+        return ""
+    for secret in route_secrets(spec.routes):
+        if snapshot.get(kinds.SECRET, secret.id) is None:
+            return f'secret "{secret.name}" of a route was removed'
+    routed = all_routed(snapshot)
+    if changed := next(changed_guards(table_with(service.spec, routed), table_with(spec, routed)), None):
+        prefix, _, _ = changed
+        return f"{prefix} would lose its basic-auth, login or allow"
+    holders = [other.spec for other in routed]
+    if not holders:
+        cluster = snapshot.cluster or Cluster()
+        for other in snapshot.services:
+            if not other.removing and (port := publishes_proxy_port(other.spec, cluster, snapshot.nodes)):
+                return f'service "{other.spec.name}" publishes port {port}, which the proxy needs'
+    # These services may roll back in the same transaction. The store would refuse it again and again.
+    updating = (other for other in snapshot.services if other.update_status.state == UPDATE_STATE_UPDATING)
+    earlier = [each.spec for other in updating if (each := snapshot.revisions.get(other.previous_revision_id))]
+    regained = ServiceSpec(name=spec.name, routes=[route for route in spec.routes if route not in service.spec.routes])
+    return next(map(str, (*route_conflicts(spec, holders), *route_conflicts(regained, earlier))), "")

@@ -1,0 +1,98 @@
+"""Checks the routes of a service against the rest of the swarm: other services, secrets, and ports 80 and 443."""
+
+from __future__ import annotations
+
+from collections.abc import Container
+
+from swarm.basics.errors import AlreadyExists, NotFound
+from swarm.basics.names import STACK_LABEL
+from swarm.specs.https.conflicts import route_conflicts
+from swarm.specs.https.guards import prefix_of
+from swarm.specs.https.proxies import publishes_proxy_port
+from swarm.specs.https.routes import ADMINS, route_secrets, without_routes
+from swarm.specs.https.secrets import check_contents
+from swarm.specs.syntax.checks import in_field
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.core.queries.lookup import find
+from orchestrator.core.queries.routes import all_routed
+from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds
+
+
+def name_secrets(snapshot: Snapshot, spec: types.ServiceSpec) -> None:
+    """Fills in the id and the name of each secret that the routes name. Raises NotFound."""
+    for secret in route_secrets(spec.routes):
+        try:
+            found = find(snapshot, kinds.SECRET, secret.id or secret.name)
+        except NotFound:
+            raise NotFound(
+                f'service "{spec.name}": secret "{secret.name}" of a route was not found; '
+                f"create it with `swarmctl secret create {secret.name} FILE`"
+            ) from None
+        secret.id, secret.name = found.id, found.spec.name
+
+
+def check_secrets(
+    snapshot: Snapshot, spec: types.ServiceSpec, before: types.ServiceSpec, *, skipped: Container[str] = ()
+) -> None:
+    """Checks the contents of the secrets of new and changed routes. Reading a key is slow, so call it in a thread.
+
+    `skipped` are names of secrets. Raises InvalidArgument, NotFound."""
+    new = types.ServiceSpec(name=spec.name, routes=[route for route in spec.routes if route not in before.routes])
+    name_secrets(snapshot, new)
+    for id_ in {secret.id for secret in route_secrets(new.routes) if secret.name not in skipped}:
+        secret = snapshot.table(kinds.SECRET)[id_]
+        users = [route for route in new.routes if id_ in (each.id for each in route_secrets([route]))]
+        with in_field(f'service "{spec.name}"'):
+            check_contents(users, {secret.spec.name: secret.spec})
+
+
+def release_routes(snapshot: Snapshot, spec: types.ServiceSpec) -> list[Change]:
+    """Takes the routes of `spec` from the other services of its stack, for the transaction that writes `spec`."""
+    stack, wanted = spec.labels.get(STACK_LABEL), set(map(prefix_of, spec.routes))
+    changes: list[Change] = []
+    for other in snapshot.services.routed():
+        is_sibling = stack and other.spec.name != spec.name and other.spec.labels.get(STACK_LABEL) == stack
+        if is_sibling and not wanted.isdisjoint(map(prefix_of, other.spec.routes)):
+            changed = copy_of(other)
+            changed.spec.CopyFrom(without_routes(other.spec, wanted))
+            changes.append(Update(changed))
+    return changes
+
+
+def check_routes(snapshot: Snapshot, spec: types.ServiceSpec, before: types.ServiceSpec) -> None:
+    """Raises AlreadyExists if another service has one of the routes, or if a service and the proxy would need one port.
+
+    `before` is the stored spec, which is empty for a new service. Raises NotFound if `login` names no team."""
+    for team in sorted(
+        {route.login for route in spec.routes} - {"", ADMINS, *(route.login for route in before.routes)}
+    ):
+        if snapshot.table(kinds.TEAM).by_name(team) is None:
+            raise NotFound(
+                f'service "{spec.name}": login={team} names no team; create it with `swarmctl team create {team}`, '
+                f"or write login={ADMINS}"
+            )
+    others = [service.spec for service in all_routed(snapshot) if service.spec.name != spec.name]
+    if conflict := next(route_conflicts(spec, others), None):
+        raise AlreadyExists(f'service "{spec.name}": {conflict}; {conflict.advice}')
+    if not others and not spec.routes:
+        return
+    cluster = snapshot.cluster or types.Cluster()
+    is_first = not others and not before.routes
+    port = publishes_proxy_port(spec, cluster, snapshot.nodes)
+    if port and (is_first or port != publishes_proxy_port(before, cluster, snapshot.nodes)):
+        domain = (spec if spec.routes else others[0]).routes[0].domain
+        raise AlreadyExists(
+            f'service "{spec.name}": the proxy needs port {port}/tcp for {domain}; '
+            "publish another port, or use only --domain"
+        )
+    if not is_first:
+        return
+    for other in snapshot.services:
+        if other.removing or other.spec.name == spec.name:
+            continue
+        if port := publishes_proxy_port(other.spec, cluster, snapshot.nodes):
+            raise AlreadyExists(
+                f'service "{spec.name}": a domain needs port {port}/tcp, which service "{other.spec.name}" publishes; '
+                "remove that port, or publish it in host mode on nodes that --proxy-constraint does not select"
+            )

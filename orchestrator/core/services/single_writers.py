@@ -1,0 +1,100 @@
+"""Finds services that would let two containers write to one volume at the same time.
+
+A volume with the label `swarm.single-writer=true` refuses that. For other volumes it causes a warning.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarm.basics.errors import FailedPrecondition
+from swarm.specs.scheduling.modes import is_job
+from swarm.specs.storage.volumes import binds, has_primary, is_single_writer, plugin_of, volume_mounts
+from swarm.specs.storage.writers import written_volumes
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.core.scheduler.volumes.remedies import volume_named
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import is_live
+from orchestrator.validation.services import check_sole_writer, starts_first, why_two_writers
+
+
+def check_writers(snapshot: Snapshot, spec: types.ServiceSpec) -> None:
+    """Raises FailedPrecondition if the service would be a second writer of a volume that allows one.
+
+    A one-off command conflicts only with services that have tasks now."""
+    is_one_off = spec.task.HasField("one_off")
+    for mount in _written(spec):
+        others = (
+            service.spec
+            for service in snapshot.services
+            if not service.removing and (not is_one_off or any(map(is_live, snapshot.tasks.of_service(service.id))))
+        )
+        check_sole_writer(spec, mount, volume_named(snapshot, mount.source).spec, others)
+
+
+def check_declaration(snapshot: Snapshot, volume: types.VolumeSpec) -> None:
+    """Raises FailedPrecondition if a volume that allows a single writer has several already."""
+    if not is_single_writer(volume):
+        return
+    users = [
+        (service.spec, mount)
+        for service in snapshot.services
+        for mount in _written(service.spec)
+        if mount.source == volume.name and not service.removing
+    ]
+    names = sorted({spec.name for spec, _ in users})
+    why = next(
+        (f'in service "{spec.name}" {why}' for spec, mount in users if (why := why_two_writers(spec, mount, volume))),
+        "",
+    )
+    if why or len(names) > 1:
+        why = why or f'services "{names[0]}" and "{names[1]}" write to it'
+        raise FailedPrecondition(f'volume "{volume.name}" cannot have a single writer: {why}; change that first')
+
+
+def check_regained_volumes(snapshot: Snapshot, service: types.Service, restored: types.ServiceSpec) -> None:
+    """Raises FailedPrecondition if a rollback would write to a volume that another service has taken over since."""
+    regained = written_volumes(restored) - written_volumes(service.spec)
+    if not regained or is_job(restored):
+        return
+    given_up_at = snapshot.revisions[service.revision_id].meta.created_index
+    for other in snapshot.services:
+        if other.removing or is_job(other.spec):
+            continue
+        earlier = (each for each in snapshot.revisions.of_service(other.id) if each.meta.created_index < given_up_at)
+        shared = {name for revision in earlier for name in written_volumes(revision.spec)}
+        if name := min(regained & written_volumes(other.spec) - shared, default=""):
+            raise FailedPrecondition(
+                f'service "{restored.name}" has handed the volume "{name}" over to service "{other.spec.name}"; '
+                "remove that service first, or roll back the whole stack"
+            )
+
+
+def writer_warnings(snapshot: Snapshot, spec: types.ServiceSpec, before: types.ServiceSpec) -> list[str]:
+    """Warns of second writers that the service did not have `before`."""
+    known = set(_warnings(snapshot, before))
+    return [warning for warning in _warnings(snapshot, spec) if warning not in known]
+
+
+def _warnings(snapshot: Snapshot, spec: types.ServiceSpec) -> Iterator[str]:
+    for mount in _written(spec):
+        volume = volume_named(snapshot, mount.source)
+        plugin = plugin_of(mount.volume.spec) or plugin_of(volume.spec)
+        if not (plugin or binds(mount.volume.spec, volume.spec)) or not (
+            why := why_two_writers(spec, mount, volume.spec)
+        ):
+            continue
+        if plugin:
+            yield (
+                f"two tasks may write to the volume {mount.source} at once, because {why}; "
+                f"if the plugin {plugin} attaches a disk, one task can take it from the other"
+            )
+        elif has_primary(volume) or starts_first(spec):
+            yield f"two tasks may write to the volume {mount.source} at once, because {why}"
+        else:
+            yield f"each node has its own volume {mount.source}, empty at first; replicas on one node write to it at once"
+
+
+def _written(spec: types.ServiceSpec) -> Iterator[types.Mount]:
+    return (mount for mount in volume_mounts(spec.task) if not mount.read_only)

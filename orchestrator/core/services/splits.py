@@ -1,0 +1,34 @@
+"""Warns of services that share volumes, but that their data holds on different nodes."""
+
+from __future__ import annotations
+
+from swarm.basics.names import some_of
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.core.scheduler.volumes.companions import linked_services
+from orchestrator.core.scheduler.volumes.placement import volumes_with_primary
+from orchestrator.core.scheduler.volumes.primaries import primary_of
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import is_live
+
+
+def split_warnings(snapshot: Snapshot, service: types.Service) -> list[str]:
+    """Warns if services that share volumes have their data on different nodes.
+
+    All services that are linked to each other get the same text."""
+    linked = linked_services(snapshot, service)
+    places = {(each.spec.name, node_id) for each in linked for node_id in _nodes_with_data(snapshot, each)}
+    if len({node_id for _, node_id in places}) < 2:
+        return []
+    shown = some_of(sorted(f"{name} on {snapshot.nodes.name_of(node_id)}" for name, node_id in places))
+    problem = f"services that share volumes have their data on different nodes ({shown}), so they see different files"
+    return [f"{problem}; constrain them to the node with the data that you need"]
+
+
+def _nodes_with_data(snapshot: Snapshot, service: types.Service) -> set[str]:
+    spec, tasks = service.spec.task, list(snapshot.tasks.of_service(service.id))
+    if homes := {volume.home.node_id for volume in volumes_with_primary(snapshot, spec)} - {""}:
+        return homes
+    current = list(filter(is_live, tasks)) or sorted(tasks, key=lambda task: task.meta.created_index)[-1:]
+    primaries = (primary_of(snapshot, task, spec) for task in current)
+    return {primary.node_id for primary in primaries if primary is not None and primary.volume}

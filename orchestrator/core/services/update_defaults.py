@@ -1,0 +1,223 @@
+"""The update settings of services that have none, if the swarm has safe updates. Pure.
+
+A failed update rolls back. The new task starts first if the service serves requests and two of its tasks cannot get in each
+other's way. Specs stay as users wrote them, so a change of the swarm's setting applies to all services at once.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterator
+from copy import deepcopy
+
+from swarm.basics.clock import seconds_of
+from swarm.basics.names import PREDEFINED_NETWORKS, STACK_LABEL
+from swarm.rules.feature_levels import SAFE_PARALLELISM, has_defaults
+from swarm.specs.containers.devices import is_cdi_kind
+from swarm.specs.manifests import is_hook
+from swarm.specs.networking.networks import partner_of
+from swarm.specs.scheduling.declarations import is_singleton
+from swarm.specs.scheduling.modes import is_job
+from swarm.text.advice import swarmctl
+from swarm.v1 import types_pb2 as types
+from swarm.v1.types_pb2 import UPDATE_STATE_ROLLBACK_PAUSED, UPDATE_STATE_ROLLBACK_STARTED, Service, UpdateConfig
+
+from orchestrator.core.queries.advice import origin_of
+from orchestrator.core.queries.pods import main_of, sidecars_of
+from orchestrator.core.queries.quorums import is_member
+from orchestrator.core.queries.task_networks import is_ingress
+from orchestrator.core.store import Snapshot, kinds
+from orchestrator.core.store.states import is_serving
+
+DEFAULT_MONITOR = 5.0  # seconds
+
+# SQL Server, Oracle, MQTT, ZooKeeper, etcd, MySQL, NATS, PostgreSQL, AMQP, CouchDB, Redis, Neo4j, Cassandra, Kafka,
+# Elasticsearch, Memcached, Beanstalk, CockroachDB, MongoDB
+DATABASE_PORTS = frozenset(
+    (1433, 1521, 1883, 2181, 2379, 3306, 4222, 5432, 5672, 5984, 6379, 7687, 9042, 9092, 9200, 11211, 11300, 26257, 27017)
+)  # fmt: skip
+METRICS_PORTS = range(9100, 10000)  # of Prometheus's exporters; workers have them too
+
+
+def is_safe_swarm(snapshot: Snapshot) -> bool:
+    return snapshot.cluster is not None and snapshot.cluster.spec.safe_updates
+
+
+def has_safe_updates(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
+    """Whether the swarm's setting is on and may apply to this service."""
+    return is_safe_swarm(snapshot) and not spec.docker_defaults and not is_job(spec)
+
+
+def has_safe_defaults(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
+    """Whether the service gets the swarm's safe defaults for updates.
+
+    Two update settings do not end them: users raise the monitor period to be safer, and the parallelism in an outage."""
+    harmless = ("monitor", "parallelism") if has_defaults(snapshot.cluster, SAFE_PARALLELISM) else ("monitor",)
+    is_tuned = any(field.name not in harmless for field, _ in spec.update.ListFields())
+    return bool(spec.routes or STACK_LABEL in spec.labels) and not is_tuned and has_safe_updates(snapshot, spec)
+
+
+def failure_action(snapshot: Snapshot, spec: types.ServiceSpec) -> types.FailureAction.ValueType:
+    """What a failed update leads to."""
+    return types.FAILURE_ACTION_ROLLBACK if has_safe_defaults(snapshot, spec) else spec.update.failure_action
+
+
+def default_order(snapshot: Snapshot, service: types.Service) -> types.UpdateOrder.ValueType:
+    """The default order of the service's updates, rollbacks and moves. Unspecified if the service has Docker's defaults."""
+    if is_member(snapshot, service):
+        return types.UPDATE_ORDER_STOP_FIRST  # two tasks of a slot would claim to be the same member
+    if not has_safe_defaults(snapshot, service.spec):
+        return types.UPDATE_ORDER_UNSPECIFIED
+    is_safe = not why_not_twice(snapshot, service) and serves_requests(snapshot, service)
+    return types.UPDATE_ORDER_START_FIRST if is_safe else types.UPDATE_ORDER_STOP_FIRST
+
+
+def effective_update(snapshot: Snapshot, service: types.Service) -> types.UpdateConfig:
+    """The service's update settings with the swarm's defaults."""
+    config = deepcopy(service.spec.update)
+    config.failure_action = failure_action(snapshot, service.spec)
+    config.order = config.order or default_order(snapshot, service)
+    if is_singleton(service.spec):
+        config.order = types.UPDATE_ORDER_STOP_FIRST
+    return config
+
+
+def serving_task(snapshot: Snapshot, service: types.Service) -> types.Task | None:
+    """Any serving task of the service that is no canary, or None."""
+    return next((task for task in snapshot.tasks.of_service(service.id) if is_serving(task) and not task.canary), None)
+
+
+def open_ports(snapshot: Snapshot, service: types.Service) -> set[int]:
+    """The TCP ports on which the service accepts connections now, except for metrics."""
+    task = serving_task(snapshot, service) or types.Task()
+    return {port for port in task.status.open_ports if port in DATABASE_PORTS or port not in METRICS_PORTS}
+
+
+def has_loose_sidecar(snapshot: Snapshot, service: types.Service) -> bool:
+    """Whether the service has a sidecar outside a pod.
+
+    That sidecar joins a new task only after the old one has exited. The open ports may be its own."""
+    users = (other for other in snapshot.services.sidecars() if partner_of(other.spec.task) == service.spec.name)
+    return any(main_of(snapshot, other.id) is None for other in users)
+
+
+def must_stop_first(sidecar: types.Service) -> bool:
+    """Whether it keeps its pod from running twice, whatever the order of the main service."""
+    is_allowed = sidecar.spec.update.order == types.UPDATE_ORDER_START_FIRST
+    return is_singleton(sidecar.spec) or (not is_allowed and any(_single_uses(sidecar.spec.task)))
+
+
+def _single_uses(task: types.TaskSpec) -> Iterator[str]:
+    yield from (f"writes to {mount.source}" for mount in task.container.mounts if mount.source and not mount.read_only)
+    kinds_of_resources = (each.kind for each in (*task.reservations.generic, *task.reservations.shared))
+    if task.container.devices or any(map(is_cdi_kind, kinds_of_resources)):
+        yield "uses a device"
+    if task.container.privileged or task.container.host_pid or task.container.host_ipc:
+        yield "has access to its host"
+
+
+def why_not_twice(snapshot: Snapshot, service: types.Service) -> str:
+    """Why an old and a new task should not run together. Empty if they may."""
+    return next(_conflicts(snapshot, service), "")
+
+
+def _conflicts(snapshot: Snapshot, service: types.Service) -> Iterator[str]:
+    spec = service.spec
+    if is_singleton(spec):
+        yield "it is a singleton"
+    old = snapshot.revisions.get((serving_task(snapshot, service) or types.Task()).revision_id)
+    for task in (spec.task, *([old.spec.task] if old else [])):
+        yield from (f"it {use}" for use in _single_uses(task))
+        if any(each.network in PREDEFINED_NETWORKS for each in task.networks):
+            yield "it has no network of its own"
+    for sidecar in sidecars_of(snapshot, service.id):
+        if is_singleton(sidecar.spec):
+            yield f"its sidecar {sidecar.spec.name} is a singleton"
+        yield from (f"its sidecar {sidecar.spec.name} {use}" for use in _single_uses(sidecar.spec.task))
+    if has_loose_sidecar(snapshot, service):
+        yield "another service uses its network"
+    if not all(map(is_ingress, spec.ports)):
+        yield "it uses a host port"
+    if found := DATABASE_PORTS & {*open_ports(snapshot, service), *(port.target_port for port in spec.ports)}:
+        yield f"port {min(found)} is that of a database"
+
+
+def serves_requests(snapshot: Snapshot, service: types.Service) -> bool:
+    """Whether the service has routes, published ports other than for metrics, or clients in its stack.
+
+    An open port alone does not show this: a worker may have one for its health check."""
+    is_published = any(port.target_port not in METRICS_PORTS for port in service.spec.ports)
+    return bool(service.spec.routes) or is_published or any(clients_of(snapshot, service))
+
+
+def clients_of(snapshot: Snapshot, service: types.Service) -> Iterator[types.Service]:
+    """The other services of its stack that depend on it, or that name its address.
+
+    Empty unless the service accepts connections."""
+    name, stack = service.spec.name, service.spec.labels.get(STACK_LABEL)
+    if not stack or not (ports := open_ports(snapshot, service)):
+        return
+    address = _address_pattern(service.spec, ports)
+    for other in snapshot.services:
+        if other.id != service.id and other.spec.labels.get(STACK_LABEL) == stack:
+            depends = not is_hook(other.spec) and any(each.service == name for each in other.spec.depends_on)
+            if depends or any(map(address.search, _settings(snapshot, other.spec.task.container))):
+                yield other
+
+
+def _address_pattern(spec: types.ServiceSpec, ports: Collection[int]) -> re.Pattern[bytes]:
+    """Matches `web:8000` and `http://web/`."""
+    names = "|".join(map(re.escape, (spec.name, *(alias for each in spec.task.networks for alias in each.aliases))))
+    mapped = (one.port for each in spec.task.networks for one in each.port_mappings if one.target_port in ports)
+    numbers = "|".join(map(str, (*ports, *mapped)))
+    return re.compile(rf"(?<![\w.-])({names}):({numbers})\b|://({names})(?![\w.:-])".encode())
+
+
+def _settings(snapshot: Snapshot, container: types.ContainerSpec) -> Iterator[bytes]:
+    yield from (text.encode() for text in (*container.command, *container.args, *container.env))
+    yield from (config.spec.data for each in container.configs if (config := snapshot.get(kinds.CONFIG, each.id)))
+
+
+def follows_rollback_settings(service: Service) -> bool:
+    return service.update_status.state in (UPDATE_STATE_ROLLBACK_STARTED, UPDATE_STATE_ROLLBACK_PAUSED)
+
+
+def config_of(service: Service) -> UpdateConfig:
+    """The settings in force: those for rollbacks during a rollback."""
+    return service.spec.rollback if follows_rollback_settings(service) else service.spec.update
+
+
+def to_set_parallelism(snapshot: Snapshot, service: Service, count: int) -> str:
+    """The advice that sets the parallelism in force, and nothing else. It does not wait, because replicas are missing."""
+    spec = service.spec
+    is_unpinned = not spec.task.container.image_digest  # a digest would begin another update
+    if follows_rollback_settings(service):
+        command = swarmctl(
+            "service update --detach --no-resolve-image? --rollback-parallelism {} {}", is_unpinned, count, spec.name
+        )
+    elif has_defaults(snapshot.cluster, SAFE_PARALLELISM) or not has_safe_defaults(snapshot, spec):
+        command = swarmctl(
+            "service update --detach --no-resolve-image? --update-parallelism {} {}", is_unpinned, count, spec.name
+        )
+    else:  # the setting ends the safe defaults, so the command repeats them
+        order = "start-first" if default_order(snapshot, service) == types.UPDATE_ORDER_START_FIRST else "stop-first"
+        command = swarmctl(
+            "service update --detach --no-resolve-image? --update-failure-action rollback --update-order {} "
+            "--rollback-order {} --update-parallelism {} {}",
+            is_unpinned,
+            order,
+            None if spec.rollback.order else order,
+            count,
+            spec.name,
+        )
+    return origin_of(snapshot, spec.labels).lasting(command)
+
+
+def monitor_period(config: UpdateConfig) -> float:
+    """For how many seconds the failure of a new task counts as a failure of the update."""
+    return seconds_of(config.monitor) if config.HasField("monitor") else DEFAULT_MONITOR
+
+
+def parallelism(config: UpdateConfig, slots: int) -> int:
+    """How many slots may be in flight at the same time."""
+    return max(1, slots) if config.all_at_once else config.parallelism or 1

@@ -1,0 +1,247 @@
+"""Judges whether an update has failed or served. Pure.
+
+The controllers, the progress of commands, releases and findings all ask here. The answers come from states, causes and times.
+
+* A task *fails its update* if it exits before it runs or within the monitor period, if its responses are errors (`judging`), or
+  if it stays unready for its start timeout. A later crash counts too, until the update and its release have ended. That does
+  not hold for a rollback, which has nothing better to return to, or for a canary, which may run for days.
+* A *passing failure*, such as an image that no node delivered, is retried within the start timeout, and counts only after that.
+* A revision *has served* if a rollback may return to it. That is decided when another revision replaces it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from math import inf
+
+from swarm.basics.clock import seconds_of
+from swarm.basics.names import STACK_LABEL, task_name
+from swarm.rules.task_causes import cause_of
+from swarm.specs.containers.health import start_timeout
+from swarm.specs.scheduling.modes import is_job
+from swarm.v1 import types_pb2 as types
+from swarm.v1.stacks_pb2 import Release
+
+from orchestrator.core.queries.servers import is_server
+from orchestrator.core.queries.update_status import is_paused, is_rollback
+from orchestrator.core.services.databases import has_opened_data, is_database
+from orchestrator.core.services.restarts import exited_by_itself, failures_up_to, restart_at, running_seconds
+from orchestrator.core.services.revisions import KEPT_REVISIONS
+from orchestrator.core.services.update_defaults import config_of, monitor_period
+from orchestrator.core.store import Snapshot, features
+from orchestrator.core.store.states import has_run, is_ended, is_serving, is_unready, is_wanted
+from orchestrator.core.store.task_table import slot_key
+
+MAX_FAILURES_IN_A_ROW = 5  # a change has failed if this many tasks of one slot exit in a row, which takes at least 7 s
+MAX_RETRIES = 20  # after passing failures; the history of a slot may be too short to show when they began
+_PASSING = (types.TASK_CAUSE_HOST_RESTARTED, types.TASK_CAUSE_IMAGE_UNDELIVERED)
+
+# ------------------------------------------------------------------------------------------------------ has it failed?
+
+
+def failed_task(service: types.Service, slot: Sequence[types.Task], now: float) -> types.Task | None:
+    """The task of a slot that has failed the service's current update or rollback."""
+    began, monitor = seconds_of(service.update_status.started_at), monitor_period(config_of(service))
+    for task in reversed(slot):
+        if task.revision_id != service.revision_id or seconds_of(task.meta.created_at) < began:
+            continue
+        if task.verdict.failure or (is_unready(task) and unready_until(service, task) <= now):
+            return task
+        if task.HasField("upgrade") and task.status.state == types.TASK_STATE_STARTING and task.status.error:
+            return task  # it is overdue, but its node does not stop a database
+        is_early = exited_by_itself(task) and running_seconds(task) <= monitor
+        counts = (is_early and not _is_meant_to_end(service, task, slot)) or _has_crashed_in_update(service, task)
+        if counts and not is_retried(service, task, slot):
+            return task
+    return None
+
+
+def _has_crashed_in_update(service: types.Service, task: types.Task) -> bool:
+    return has_crashed(task) and not task.canary and not is_rollback(service)
+
+
+def crash_after_update(snapshot: Snapshot, service: types.Service, before: types.UpdateStatus) -> str:
+    """Why an update has failed although it is complete. Only for its release, while that still waits for other services.
+
+    `before` is the update status right after the release changed the service."""
+    status = service.update_status
+    if status.state != types.UPDATE_STATE_COMPLETED or status.started_at == before.started_at:
+        return ""
+    began, slots = seconds_of(status.started_at), [tasks for _, tasks in snapshot.tasks.slots(service.id)]
+    crashed = {
+        slot_key(task): task
+        for slot in slots
+        for task in slot
+        if task.revision_id == service.revision_id and seconds_of(task.meta.created_at) >= began
+        if _has_crashed_in_update(service, task) and not is_retried(service, task, slot)
+    }
+    return update_failure(service, list(crashed.values()), sum(any(map(is_wanted, slot)) for slot in slots))
+
+
+def _is_meant_to_end(service: types.Service, task: types.Task, slot: Sequence[types.Task]) -> bool:
+    always = (types.RESTART_CONDITION_UNSPECIFIED, types.RESTART_CONDITION_ANY)
+    may_end = service.spec.task.restart.condition not in always and not is_server(service, slot)
+    return may_end and task.status.state == types.TASK_STATE_COMPLETE
+
+
+def is_retried(service: types.Service, task: types.Task, slot: Sequence[types.Task]) -> bool:
+    """Whether an exited task had a passing failure, and its slot gets another attempt that still counts as the first."""
+    spec, cause = service.spec, cause_of(task.status)
+    if cause not in _PASSING and not (cause == types.TASK_CAUSE_STEP_FAILED and spec.retries_steps):
+        return False
+    since = seconds_of(service.update_status.started_at)
+    attempts = (seconds_of(each.meta.created_at) for each in slot if each.revision_id == task.revision_id)
+    created = seconds_of(task.meta.created_at)
+    is_in_time = created <= min((at for at in attempts if at >= since), default=created) + start_timeout(spec)
+    is_restarted = restart_at(task, slot, spec.task.restart) is not None
+    return is_in_time and is_restarted and task.consecutive_failures < MAX_RETRIES
+
+
+def unready_until(service: types.Service, task: types.Task) -> float:
+    """When an update stops waiting for a new task to become ready again."""
+    return seconds_of(task.meta.updated_at) + (start_timeout(service.spec) or inf)
+
+
+def update_failure(service: types.Service, failed: Sequence[types.Task], slots: int) -> str:
+    """Why the failure action applies, if `failed` has one task for each failed slot. Empty if the update continues."""
+    config = config_of(service)
+    is_tolerated = not failed or len(failed) / max(1, slots) <= config.max_failure_ratio
+    if is_tolerated or config.failure_action == types.FAILURE_ACTION_CONTINUE:
+        return ""
+    task = failed[0]
+    why = task.verdict.failure or task.status.error or (task.status.message if is_unready(task) else "")
+    why = why or f"it ended with exit code {task.status.container.exit_code}"
+    count = f"{len(failed)} failed, first " if len(failed) > 1 else ""
+    return f"{count}{_name(task)}: {why}"
+
+
+def start_failure(
+    snapshot: Snapshot, service: types.Service, pending: Sequence[types.Task], ended: Sequence[types.Task]
+) -> str:
+    """Why a service does not converge outside of an update, for example after it was created. Empty if it still may.
+
+    Both lists have the newest task of some slots. `ended` have failed for good, and count only if all others are done."""
+    for task in pending:
+        if task.status.state == types.TASK_STATE_STARTING and task.status.error:
+            return f"task {_name(task)} is {task.status.error}"
+    failed = [
+        task
+        for task in pending
+        if exited_by_itself(task) and failures_up_to(task) >= MAX_FAILURES_IN_A_ROW
+        if not is_retried(service, task, snapshot.tasks.in_slot(service.id, slot_key(task)))
+    ]
+    if failed:
+        rest = f"{failures_up_to(failed[0])} times in a row; the swarm keeps restarting it"
+    elif ended:
+        failed = list(ended)
+        revision = snapshot.revisions.get(failed[0].revision_id) or service
+        rest = f"and is not restarted: {_why_not_restarted(failed[0], revision.spec.task.restart)}"
+    else:
+        return ""
+    first, others = failed[0], len(failed) - 1
+    verb = "was rejected" if first.status.state == types.TASK_STATE_REJECTED else "ended"
+    reason = first.status.error or f"exit code {first.status.container.exit_code}"
+    what = f"{verb} ({reason})" if is_ended(first) else "was lost with its node, where it may still run,"
+    more = f" (and {others} {'task' if others == 1 else 'tasks'} more)" if others else ""
+    return f"task {_name(first)} {what} {rest}{more}"
+
+
+def _why_not_restarted(task: types.Task, policy: types.RestartPolicy) -> str:
+    if policy.condition == types.RESTART_CONDITION_NONE:
+        return "its restart condition is none"
+    if policy.condition == types.RESTART_CONDITION_ON_FAILURE and task.status.state == types.TASK_STATE_COMPLETE:
+        return "its restart condition is on-failure"
+    attempts = "restart attempt" if policy.max_attempts == 1 else f"{policy.max_attempts} restart attempts"
+    return f"it has used up its {attempts}"
+
+
+def is_held_back(snapshot: Snapshot, service: types.Service) -> bool:
+    """Whether a paused update has left tasks that are old or do not work. Otherwise restarts have completed it."""
+    tasks = filter(is_wanted, snapshot.tasks.of_service(service.id))
+    return is_paused(service) and not all(task.revision_id == service.revision_id and _works(task) for task in tasks)
+
+
+def _works(task: types.Task) -> bool:
+    return is_serving(task) and not task.verdict.failure and cause_of(task.status) != types.TASK_CAUSE_PORT_CLOSED
+
+
+def has_crashed(task: types.Task) -> bool:
+    """Whether it has failed by a fault of its own."""
+    return task.status.state == types.TASK_STATE_FAILED and cause_of(task.status) not in _PASSING
+
+
+def _name(task: types.Task) -> str:
+    return task_name(task.service_name, task.slot, task.node_id)
+
+
+# ------------------------------------------------------------------------------------------------------ has it served?
+
+
+def last_served(snapshot: Snapshot, service: types.Service) -> str:
+    """The id of the current revision if it has served, else of the previous one. Empty if there is none."""
+    return service.revision_id if _has_served(snapshot, service) else service.previous_revision_id
+
+
+def with_served(snapshot: Snapshot, service: types.Service, revision_id: str) -> Sequence[int]:
+    """Returns `Service.served_revisions` with this revision added.
+
+    The list begins when no older leader can leave gaps in it."""
+    revision = snapshot.revisions.get(revision_id)
+    if revision is None or features.level_of(snapshot.cluster) < features.RELEASES:
+        return service.served_revisions
+    return sorted({*service.served_revisions, revision.number})[-KEPT_REVISIONS:]
+
+
+def outcomes(snapshot: Snapshot, service: types.Service) -> dict[str, bool]:
+    """Whether each revision has served, by its id. Leaves out the canary, and those from before the first known one."""
+    has_begun = any(map(has_run, snapshot.tasks.of_service(service.id)))
+    served = with_served(snapshot, service, last_served(snapshot, service) if has_begun else "")
+    return {
+        revision.id: revision.number in served
+        for revision in snapshot.revisions.of_service(service.id)
+        if served and revision.number >= served[0] and revision.id != service.canary.revision_id
+    }
+
+
+def crashing_release(snapshot: Snapshot, service: types.Service) -> Release | None:
+    """The release that has lost `served` because of the service's current revision."""
+    for release in reversed(snapshot.releases.of_stack(service.spec.labels.get(STACK_LABEL, ""))):
+        is_cause = release.is_crashing and release.failed_service == service.spec.name
+        if is_cause and any(each.revision_id == service.revision_id for each in release.services):
+            return release
+    return None
+
+
+def _has_served(snapshot: Snapshot, service: types.Service) -> bool:
+    if is_database(snapshot, service) and has_opened_data(snapshot, service):
+        return True  # so that no earlier version gets its data by accident
+    return crashing_release(snapshot, service) is None and _has_taken_over(snapshot, service)
+
+
+def _has_taken_over(snapshot: Snapshot, service: types.Service) -> bool:
+    status, tasks = service.update_status, list(snapshot.tasks.of_service(service.id))
+    if status.state in (types.UPDATE_STATE_ROLLBACK_STARTED, types.UPDATE_STATE_ROLLBACK_COMPLETED):
+        return True
+    ignores_failures = service.spec.update.failure_action == types.FAILURE_ACTION_CONTINUE
+    if status.state == types.UPDATE_STATE_COMPLETED and not ignores_failures:
+        return True
+    own = [task for task in tasks if task.revision_id == service.revision_id]
+    if status.state in (types.UPDATE_STATE_UPDATING, types.UPDATE_STATE_PAUSED):
+        # If only ports changed, the revision had tasks before the update.
+        began = seconds_of(status.started_at)
+        own = [task for task in own if seconds_of(task.meta.created_at) < began and not task.HasField("verdict")]
+    if any(_has_worked(service, task) for task in own):
+        return True
+    if tasks and service.previous_revision_id:
+        return False
+    # Nothing better is known, so it counts unless it was held back or has failed.
+    return not service.waiting and not any(map(exited_by_itself, own))
+
+
+def _has_worked(service: types.Service, task: types.Task) -> bool:
+    if is_job(service.spec):
+        return task.status.state == types.TASK_STATE_COMPLETE
+    if exited_by_itself(task):
+        return running_seconds(task) > monitor_period(service.spec.update)
+    has_started = task.status.state == types.TASK_STATE_RUNNING or task.status.HasField("running_since")
+    return has_started and not task.canary

@@ -1,0 +1,40 @@
+"""Checks the changes of a service's volume mounts. Only a node knows the options of its volumes, so it has the last word."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarm.basics.errors import InvalidArgument
+from swarm.specs.storage.volumes import binds, differences, volume_mounts
+from swarm.v1.types_pb2 import ServiceSpec
+
+from orchestrator.core.store import Snapshot, kinds
+
+
+def check_declared_options(snapshot: Snapshot, new: ServiceSpec, old: ServiceSpec) -> None:
+    """Raises InvalidArgument if a mount gets new options that differ from its volume's declaration.
+
+    The declaration would override them."""
+    known = [(mount.source, mount.volume.spec.options) for mount in volume_mounts(old.task)]
+    for mount in volume_mounts(new.task):
+        options, declared = mount.volume.spec.options, snapshot.table(kinds.VOLUME).by_name(mount.source)
+        if options and declared and options != declared.spec.options and (mount.source, options) not in known:
+            raise InvalidArgument(
+                f'volume "{mount.source}" is declared with other options than its mount has; '
+                "leave them out, or choose another name"
+            )
+
+
+def mount_warnings(old: ServiceSpec, new: ServiceSpec) -> Iterator[str]:
+    """Warns if an update or rollback of one service drops a volume or changes its options.
+
+    `stacks.checks` does the same for a deployment."""
+    kept = {mount.source: mount.volume.spec for mount in volume_mounts(new.task)}
+    for mount in volume_mounts(old.task):
+        name, before = mount.source, mount.volume.spec
+        if name not in kept and binds(before):
+            yield f"{new.name} no longer gets the volume {name} at {mount.target}; the data stays in that volume"
+        elif name in kept and differences(kept[name], before):
+            yield f"the volume {name} gets other options, which nodes that have it cannot apply; choose another name"
+        elif name in kept and before.options and not kept[name].options and not mount.declared.id:
+            yield f"the volume {name} keeps its options on nodes that have it, and is empty on others; choose another name"

@@ -1,0 +1,46 @@
+"""The longer watch of an update whose tasks have neither a port nor a check. Pure.
+
+A background worker counts as running at once, although it may still be loading its code. So the update gives up no further
+working task, and does not complete, until its first new task has run for WATCH_PERIOD. The later tasks get the usual monitor
+period, so the watch delays an update only once, however many replicas it has.
+"""
+
+from __future__ import annotations
+
+from swarm.basics.clock import seconds_of
+from swarm.rules.feature_levels import WATCHED_WORKERS, has_defaults
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import is_serving
+
+WATCH_PERIOD = 30.0  # seconds; on a busy host, a Celery worker with a missing import crashed after 21 s
+WHY_WATCHED = f"is watched for {WATCH_PERIOD:g} s, because it has neither a port nor a health check"
+
+
+def watched_until(snapshot: Snapshot, service: types.Service, now: float) -> float | None:
+    """When the watch ends, if one is under way. Both times are wall-clock times."""
+    if not _may_be_watched(snapshot, service):
+        return None
+    began, ends = seconds_of(service.update_status.started_at), []
+    for task in snapshot.tasks.of_service(service.id):
+        # A new task reports its ports a moment after its start, so those of the old version count too.
+        if task.status.open_ports and task.revision_id in (service.revision_id, service.previous_revision_id):
+            return None
+        if task.revision_id != service.revision_id or seconds_of(task.meta.created_at) < began or task.canary:
+            continue
+        if task.consecutive_failures:
+            return None  # the update has tolerated an exit; a worker that exits regularly would never pass
+        if is_serving(task):
+            ends.append(seconds_of(task.status.recorded_at) + WATCH_PERIOD)
+            if task.status.health or ends[-1] <= now:
+                return None
+    return min(ends, default=None)
+
+
+def _may_be_watched(snapshot: Snapshot, service: types.Service) -> bool:
+    spec = service.spec
+    is_on = has_defaults(snapshot.cluster, WATCHED_WORKERS) and not spec.docker_defaults
+    is_chosen = spec.update.HasField("monitor") or spec.update.failure_action == types.FAILURE_ACTION_CONTINUE
+    is_updating = service.update_status.state == types.UPDATE_STATE_UPDATING
+    return is_updating and is_on and not (is_chosen or spec.ports or spec.routes)

@@ -1,0 +1,49 @@
+"""What a controller, the allocator or the scheduler decides: changes to commit, and when to run again."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from swarm.basics.clock import timestamp
+from swarm.v1.types_pb2 import TASK_CAUSE_UNSPECIFIED, Remedy, Task, TaskCause
+
+from orchestrator.core.store.changes import Change, SetTaskStatus
+from orchestrator.core.store.features import REMEDIES, level_of, writes_causes
+from orchestrator.core.store.objects import copy_of
+from orchestrator.core.store.snapshot import Snapshot
+
+
+@dataclass(frozen=True)
+class Decision:
+    """Changes in order, and the wall-clock time (seconds) at which to decide again. None means only after events."""
+
+    changes: tuple[Change, ...] = ()
+    wake_at: float | None = None
+
+
+def earliest(times: Iterable[float | None]) -> float | None:
+    """The earliest of several wake-up times. None if there is none."""
+    return min((time for time in times if time is not None), default=None)
+
+
+@dataclass(frozen=True)
+class Waiting:
+    """Why a task waits: the sentence for users, and the cause for decisions."""
+
+    message: str
+    cause: TaskCause.ValueType = TASK_CAUSE_UNSPECIFIED
+    remedy: Remedy | None = None
+
+
+def waiting_because(snapshot: Snapshot, now: float, task: Task, reason: Waiting) -> Iterable[Change]:
+    """Writes into a task's status why the task waits, unless the status says so already."""
+    cause = reason.cause if writes_causes(snapshot.cluster) else TASK_CAUSE_UNSPECIFIED
+    if (task.status.message, task.status.cause) != (reason.message, cause):
+        status = copy_of(task).status
+        status.message, status.cause = reason.message, cause
+        status.ClearField("remedy")
+        if reason.remedy is not None and level_of(snapshot.cluster) >= REMEDIES:
+            status.remedy.CopyFrom(reason.remedy)
+        status.at.CopyFrom(timestamp(now))
+        yield SetTaskStatus(task.id, status)

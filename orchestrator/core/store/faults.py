@@ -1,0 +1,84 @@
+"""Keeps an exception in our own code from stopping the work on other objects.
+
+The control loop, the assignments and the findings work in rounds, and handle each object inside a `guard`. If that raises, the
+object is set aside: the round leaves it as it is, and continues with the others. The next round must try it again. So a fault
+ends with the first round in which it does not recur, for example after an update of the object.
+"""
+
+from __future__ import annotations
+
+import logging
+from types import TracebackType
+from typing import Any, NamedTuple
+
+from orchestrator.core.store.kinds import Kind
+
+log = logging.getLogger(__name__)
+
+
+class Fault(NamedTuple):
+    step: str  # for users, for example "the scheduler"
+    kind: Kind[Any] | None  # None: the whole step failed
+    id: str
+    error: str  # only the exception's type, because its text may hold anything
+
+
+class Faults:
+    """Collects the exceptions that guards catch in each round.
+
+    `found` has the faults of the last round, and any thread may read it. If `raises` is set, guards catch nothing."""
+
+    def __init__(self, *, raises: bool = False) -> None:
+        self.found: tuple[Fault, ...] = ()
+        self._raises = raises
+        self._new: dict[Fault, None] = {}
+        self._logged: set[tuple[str, str]] = set()  # one bug may hit thousands of objects in each round
+
+    def fork(self) -> Faults:
+        """A new `Faults` for one round that may run beside others. All forks together log each bug once."""
+        forked = Faults(raises=self._raises)
+        forked._logged = self._logged
+        return forked
+
+    def guard(self, step: str, kind: Kind[Any] | None = None, id_: str = "") -> Guard:
+        """A context manager that records an exception in its block as a fault.
+
+        The block must do what may raise before it changes any state that other objects share."""
+        return Guard(self, step, kind, id_)
+
+    def caught(self, fault: Fault, error: Exception) -> bool:
+        """Records a fault, and logs it if it is new. Returns whether the round continues."""
+        if self._raises:
+            return False
+        self._new[fault] = None
+        if (fault.step, fault.error) not in self._logged:
+            self._logged.add((fault.step, fault.error))
+            what = f"the {fault.kind.name} {fault.id}" if fault.kind else "its work"
+            log.error("%s failed, and sets %s aside: %s", fault.step, what, error, exc_info=error)
+        return True
+
+    def end_round(self) -> None:
+        self.found, self._new = tuple(self._new), {}
+        self._logged = {(fault.step, fault.error) for fault in self.found}
+
+
+class Guard(NamedTuple):
+    """The context manager that `Faults.guard` returns.
+
+    It is not a generator, which would cost several times as much for each task."""
+
+    faults: Faults
+    step: str
+    kind: Kind[Any] | None
+    id: str
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _: object, error: BaseException | None, traceback: TracebackType | None) -> bool:
+        if not isinstance(error, Exception):
+            return False
+        return self.faults.caught(Fault(self.step, self.kind, self.id, type(error).__name__), error)
+
+
+STRICT = Faults(raises=True)  # the default: only a manager's own loops continue after an exception

@@ -1,0 +1,36 @@
+"""Hashes of a snapshot, for comparing the states of managers. Pure.
+
+A kind's hash is the XOR of those of its objects. So the order does not matter, and the difference between two managers stays
+the same while only equal objects change. Two followers can therefore be compared through the leader, at different indexes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from hashlib import sha256
+from typing import Any
+
+import google.protobuf
+from swarm.version import VERSION
+
+from orchestrator.core.store.kinds import KINDS
+from orchestrator.core.store.snapshot import Snapshot
+
+# Other versions may write the same object as other bytes, for example if they do not know one of its fields.
+METHOD = f"{VERSION} with protobuf {google.protobuf.__version__}"
+
+Difference = frozenset[tuple[str, int]]  # the kinds that differ, each with the XOR of both hashes
+
+
+def hashes_of(snapshot: Snapshot) -> dict[str, int]:
+    """A hash of 64 bits for each kind, by its name. It reads every object, so it also notices one that was changed in place."""
+    hashes = dict.fromkeys(KINDS, 0)
+    obj: Any
+    for name, kind in KINDS.items():
+        for obj in snapshot.table(kind):
+            hashes[name] ^= int.from_bytes(sha256(obj.SerializeToString(deterministic=True)).digest()[:8])
+    return hashes
+
+
+def difference(one: Mapping[str, int], other: Mapping[str, int]) -> Difference:
+    return frozenset((name, own ^ other.get(name, 0)) for name, own in one.items() if own != other.get(name, 0))

@@ -1,0 +1,44 @@
+"""Removes hidden fields from responses. Each kind declares its hidden fields in `Kind.hidden`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+from google.protobuf.field_mask_pb2 import FieldMask
+
+from orchestrator.core.store import copy_of, kind_of
+
+
+def without_hidden(obj: Any, *, listed: bool = False) -> Any:
+    """The object without its hidden fields. If `listed` is set, also without the fields that lists leave out."""
+    kind = kind_of(obj)
+    hidden = kind.hidden + (kind.unlisted if listed else ())
+    if not hidden:
+        return obj
+    bare = copy_of(obj)
+    for path in hidden:
+        parent, field = _parent(bare, path)
+        parent.ClearField(field)
+    return bare
+
+
+def keep_hidden(new: Any, old: Any) -> None:
+    """Copies missing hidden fields from `old` to `new`. Clients cannot send them back, because they never see them."""
+    for path in kind_of(new).hidden:
+        parent, name = _parent(new, path)
+        if not any(field.name == name for field, _ in parent.ListFields()):
+            FieldMask(paths=[path]).MergeMessage(old, new)
+
+
+def values_at(obj: Any, paths: Iterable[str]) -> list[Any]:
+    """The values of the fields at `paths`."""
+    return [getattr(*_parent(obj, path)) for path in paths]
+
+
+def _parent(message: Any, path: str) -> tuple[Any, str]:
+    """The message that contains the field at `path`, and the field's name."""
+    *parents, field = path.split(".")
+    for name in parents:
+        message = getattr(message, name)
+    return message, field

@@ -1,0 +1,232 @@
+"""Declares the kinds of objects that the store holds.
+
+All generic code reads these declarations: snapshots, persistence, watches, lookup by name, lists, and the generic calls of
+the API. docs/internals/extending.md explains how to add a kind.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from typing import Any, Generic, Protocol
+
+from swarm.specs.containers.secret_variables import secrets_of
+from swarm.specs.containers.task_parts import configs_of, containers_of
+from swarm.specs.https.routes import route_secrets
+from swarm.v1 import types_pb2 as types
+from swarm.v1.plugins_pb2 import Plugin
+from swarm.v1.site_certificates_pb2 import SiteCertificate
+from swarm.v1.sources_pb2 import Source
+from swarm.v1.stacks_pb2 import Release, ReleaseFile, Stack
+from swarm.v1.teams_pb2 import Team
+from swarm.v1.trust_pb2 import TrustRule, VerifiedImage
+from swarm.v1.users_pb2 import Credential, IdentityProvider, User
+
+from orchestrator.core.store import features, rules, tables
+from orchestrator.core.store.objects import ObjectT, StoreObject
+from orchestrator.core.store.releases import ReleaseFileTable, ReleaseTable
+from orchestrator.core.store.tables import Table
+from orchestrator.core.store.task_table import TaskTable
+from orchestrator.core.store.teams import TeamTable, check_team
+
+
+class Reference(Protocol):
+    """A message in a spec that refers to an object. A request gives the name or the id, and the API fills in both."""
+
+    id: str
+    name: str
+
+
+@dataclass(frozen=True, eq=False)
+class Kind(Generic[ObjectT]):
+    """The properties of one kind. The defaults suit an object whose `spec` has a unique `name`."""
+
+    name: str  # used in messages and requests
+    message: type[ObjectT]
+    table: Callable[[], Table[ObjectT]] = Table  # defines the indexes
+    check: Callable[[Any, Any, Any], None] = rules.check_name  # see `orchestrator/core/store/rules.py`
+    hidden: tuple[str, ...] = ()  # paths of fields that the API never returns, for example "spec.data"
+    unlisted: tuple[str, ...] = ()  # further fields that lists leave out because they are large
+    # Fields that never change. An update of one of them creates a new object (`tables.VersionTable`).
+    versioned: tuple[str, ...] = ()
+    since: int = features.OTHER_KINDS  # the lowest feature level at which managers write this kind
+    # Returns the references of a task spec to objects of this kind. The task's node gets these objects. Users cannot remove an
+    # object while a service refers to it.
+    named_by: Callable[[types.TaskSpec], Iterable[Reference]] | None = None
+    on_disk: bool = True  # whether agents may write objects of this kind to their disks
+
+
+Key = tuple[Kind[Any], str]  # the kind and id of an object
+
+KINDS: dict[str, Kind[Any]] = {}  # by name
+_BY_MESSAGE: dict[type, Kind[Any]] = {}
+
+
+def declare(kind: Kind[ObjectT]) -> Kind[ObjectT]:
+    """Registers `kind` with the store."""
+    KINDS[kind.name] = _BY_MESSAGE[kind.message] = kind
+    return kind
+
+
+def forget(kind: Kind[Any]) -> None:
+    """Undoes `declare`."""
+    del KINDS[kind.name], _BY_MESSAGE[kind.message]
+
+
+CLUSTER = declare(
+    Kind(
+        "cluster",
+        types.Cluster,
+        tables.ClusterTable,
+        rules.check_cluster,
+        hidden=(
+            "ca.private_key_pem",
+            "join_secrets",
+            "unlock_key",
+            "notifications.url",
+            "site_keys",
+            "age_key",
+            "monitoring.token",
+            "monitoring.key_pem",
+        ),
+        since=features.FIRST,
+    )
+)
+NODE = declare(Kind("node", types.Node, tables.NodeTable, rules.check_node, since=features.FIRST))
+SERVICE = declare(Kind("service", types.Service, tables.ServiceTable, rules.check_service, since=features.FIRST))
+REVISION = declare(Kind("revision", types.ServiceRevision, tables.RevisionTable, rules.allow_all, since=features.FIRST))
+TASK = declare(Kind("task", types.Task, TaskTable, rules.check_task, since=features.FIRST))
+NETWORK = declare(Kind("network", types.Network, tables.NetworkTable, rules.check_network, since=features.FIRST))
+VOLUME = declare(
+    Kind(
+        "volume",
+        types.Volume,
+        named_by=lambda task: [mount.declared for mount in task.container.mounts if mount.HasField("declared")],
+    )
+)
+
+SECRET = declare(
+    Kind(
+        "secret",
+        types.Secret,
+        tables.VersionTable,
+        rules.check_version,
+        hidden=("spec.data",),
+        versioned=("spec.data", "spec.template_driver"),
+        named_by=lambda task: secrets_of(*containers_of(task)),
+        on_disk=False,
+    )
+)
+CONFIG = declare(
+    Kind(
+        "config",
+        types.Config,
+        tables.VersionTable,
+        rules.check_version,
+        unlisted=("spec.data",),
+        versioned=("spec.data", "spec.template_driver"),
+        named_by=configs_of,
+        on_disk=False,
+    )
+)
+
+
+LOGIN = declare(Kind("login", types.Login, hidden=("spec.password",), since=features.LOGINS, on_disk=False))
+
+# `dispatcher.assignments.tracker` sends them to the nodes with tasks of the service.
+SERVICE_LOGINS = declare(
+    Kind(
+        "service_login",
+        types.ServiceLogins,
+        tables.UnnamedTable,
+        rules.allow_all,
+        hidden=("logins",),
+        since=features.LOGINS,
+        on_disk=False,
+    )
+)
+
+# `dispatcher.assignments.tracker` sends them to their holders.
+IMAGE = declare(Kind("image", types.Image, tables.ImageTable, rules.allow_all, since=features.IMAGES))
+
+TRUST_RULE = declare(Kind("trust-rule", TrustRule, since=features.TRUST))
+VERIFIED_IMAGE = declare(
+    Kind("verified_image", VerifiedImage, tables.UnnamedTable, rules.allow_all, since=features.TRUST)
+)
+
+# All nodes get them with the settings of their sessions.
+PLUGIN = declare(Kind("plugin", Plugin, hidden=("spec.settings",), since=features.PLUGINS, on_disk=False))
+
+# Proxy nodes get those that are in use.
+SITE_CERTIFICATE = declare(
+    Kind("site_certificate", SiteCertificate, hidden=("private_key_pem",), since=features.ROUTES, on_disk=False)
+)
+
+TEAM = declare(Kind("team", Team, TeamTable, check_team, hidden=("notifications", "age_key"), since=features.TEAMS))
+
+STACK = declare(Kind("stack", Stack, since=features.RELEASES))
+RELEASE = declare(
+    Kind(
+        "release",
+        Release,
+        ReleaseTable,
+        rules.allow_all,
+        hidden=("logins", "opened"),
+        unlisted=("contents",),
+        since=features.RELEASES,
+    )
+)
+RELEASE_FILE = declare(
+    Kind("release_file", ReleaseFile, ReleaseFileTable, rules.allow_all, hidden=("data",), since=features.RELEASES)
+)
+SOURCE = declare(
+    Kind(
+        "source",
+        Source,
+        hidden=("spec.password", "spec.ssh_key", "spec.webhook_hash"),
+        unlisted=("status.log",),
+        since=features.SOURCES,
+    )
+)
+
+USER = declare(Kind("user", User, since=features.USERS))
+CREDENTIAL = declare(
+    Kind(
+        "credential",
+        Credential,
+        tables.UnnamedTable,
+        rules.allow_all,
+        hidden=("secret_hash", "site_cookies"),
+        since=features.USERS,
+    )
+)
+PROVIDER = declare(
+    Kind("provider", IdentityProvider, hidden=("spec.client_secret", "spec.device_client_secret"), since=features.USERS)
+)
+
+
+def kind_of(obj: StoreObject) -> Kind[Any]:
+    return _BY_MESSAGE[type(obj)]
+
+
+def key_of(obj: StoreObject) -> Key:
+    return _BY_MESSAGE[type(obj)], obj.id
+
+
+def references(task: types.TaskSpec) -> Iterator[tuple[Kind[Any], Reference]]:
+    """All references of a task spec to objects, each with the object's kind."""
+    for kind in KINDS.values():
+        if kind.named_by is not None:
+            for reference in kind.named_by(task):
+                yield kind, reference
+
+
+def named_by(task: types.TaskSpec) -> Iterator[Key]:
+    """The keys of all objects that a stored task spec refers to."""
+    return ((kind, reference.id) for kind, reference in references(task))
+
+
+def used_by(spec: types.ServiceSpec) -> Iterator[Key]:
+    """The keys of all objects that a stored service spec refers to: those of its tasks, and the secrets of its routes."""
+    yield from named_by(spec.task)
+    yield from ((SECRET, secret.id) for secret in route_secrets(spec.routes))

@@ -1,0 +1,148 @@
+"""Writes a snapshot as a stream of bytes and reads it back.
+
+A stream is a sequence of frames. Each frame has 4 bytes of length (big endian) and a `SnapshotFrame`. The last frame says
+how many objects there are. `load` accepts the stream in chunks of any size. Objects are ordered by id. The entries of
+their maps are not, so equal states may give different bytes; `hashes` compares states.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from google.protobuf.message import DecodeError
+from swarm.basics.errors import InternalError
+from swarm.v1.store_pb2 import RequestRecord, SnapshotFrame
+
+from orchestrator.core.store import features
+from orchestrator.core.store.encoding import unwrap, unwrap_key, wrap, wrap_key
+from orchestrator.core.store.kinds import KINDS, Key, Kind, kind_of
+from orchestrator.core.store.objects import StoreObject
+from orchestrator.core.store.snapshot import Snapshot
+from orchestrator.core.store.tables import Editor
+
+# A frame with a single larger object may exceed this. Frames are small because the writer can pause only between frames, to
+# leave time for the manager's other work.
+FRAME_BYTES = 64 * 1024
+_LENGTH = struct.Struct(">I")
+_LONGEST_FRAME = 64 * 1024 * 1024  # a greater length means that the stream is damaged
+
+
+@dataclass(frozen=True)
+class Request:
+    """A request that was applied: the index of its entry, and the objects that it wrote."""
+
+    request_id: str
+    index: int
+    written: tuple[Key, ...]
+
+
+def dump(
+    snapshot: Snapshot, requests: Sequence[Request], events: Iterable[bytes] = (), audit: Iterable[bytes] = ()
+) -> Iterator[bytes]:
+    """The stream of a snapshot. `events` is what `History.after` returns, and `audit` what `AuditLog.all` does."""
+    level = features.level_of(snapshot.cluster)  # managers of the previous version must be able to read it
+    frame, size, objects = SnapshotFrame(schema=level), 0, 0
+    for obj in _ordered(snapshot):
+        stored = wrap(obj)
+        if size and size + stored.ByteSize() > FRAME_BYTES:
+            yield _frame_bytes(frame)
+            frame, size = SnapshotFrame(schema=level), 0
+        frame.objects.append(stored)
+        size += stored.ByteSize()
+        objects += 1
+    for request in requests:
+        record = RequestRecord(request_id=request.request_id, index=request.index)
+        record.written.extend(wrap_key(key) for key in request.written)
+        if size and size + record.ByteSize() > FRAME_BYTES:
+            yield _frame_bytes(frame)
+            frame, size = SnapshotFrame(schema=level), 0
+        frame.requests.append(record)
+        size += record.ByteSize()
+    for field, serialized in (("events", events), ("audit", audit)):
+        for data in serialized:
+            if size and size + len(data) > FRAME_BYTES:
+                yield _frame_bytes(frame)
+                frame, size = SnapshotFrame(schema=level), 0
+            getattr(frame, field).append(data)
+            size += len(data)
+    frame.end.index, frame.end.objects, frame.end.requests = snapshot.index, objects, len(requests)
+    yield _frame_bytes(frame)
+
+
+def load(index: int, chunks: Iterable[bytes]) -> tuple[Snapshot, list[Request], list[bytes], list[bytes]]:
+    """Reads what `dump` wrote: the state, the requests, the events and the audit records.
+
+    Raises InternalError if the stream is damaged, incomplete, or of a newer schema."""
+    objects: list[StoreObject] = []
+    requests: list[Request] = []
+    events: list[bytes] = []
+    audit: list[bytes] = []
+    for frame in _frames(chunks):
+        features.check_readable(frame.schema, "the snapshot")
+        objects += [unwrap(stored) for stored in frame.objects]
+        requests += [
+            Request(record.request_id, record.index, tuple(unwrap_key(key) for key in record.written))
+            for record in frame.requests
+        ]
+        events += frame.events
+        audit += frame.audit
+        if frame.HasField("end"):
+            if (frame.end.objects, frame.end.requests) != (len(objects), len(requests)):
+                raise InternalError(
+                    f"the snapshot at index {index} is damaged: {len(objects)} objects of {frame.end.objects}"
+                )
+            snapshot = _build(index, objects)
+            features.check_cluster(snapshot.cluster)
+            return snapshot, requests, events, audit
+    raise InternalError(f"the snapshot at index {index} is damaged: it ends early")
+
+
+def _ordered(snapshot: Snapshot) -> Iterator[StoreObject]:
+    for kind in KINDS.values():
+        table = snapshot.table(kind)
+        yield from (table[id_] for id_ in _sorted(table.ids()))
+
+
+def _sorted(ids: Iterable[str]) -> Iterator[str]:
+    """Like `sorted`, but in pieces: sorting a hundred thousand ids at once would block every other thread."""
+    pieces: dict[str, list[str]] = {}
+    for id_ in ids:
+        pieces.setdefault(id_[:2], []).append(id_)
+    for start in sorted(pieces):
+        yield from sorted(pieces[start])
+
+
+def _frame_bytes(frame: SnapshotFrame) -> bytes:
+    data = frame.SerializeToString()
+    return _LENGTH.pack(len(data)) + data
+
+
+def _frames(chunks: Iterable[bytes]) -> Iterator[SnapshotFrame]:
+    buffer = bytearray()
+    for chunk in chunks:
+        buffer += chunk
+        while len(buffer) >= _LENGTH.size:
+            (length,) = _LENGTH.unpack_from(buffer)
+            if length > _LONGEST_FRAME:
+                raise InternalError(f"the snapshot is damaged: a frame of {length} bytes")
+            end = _LENGTH.size + length
+            if len(buffer) < end:
+                break
+            data = bytes(buffer[_LENGTH.size : end])
+            del buffer[:end]
+            try:
+                yield SnapshotFrame.FromString(data)
+            except DecodeError as error:
+                raise InternalError("the snapshot is damaged: a frame cannot be read") from error
+
+
+def _build(index: int, objects: Sequence[StoreObject]) -> Snapshot:
+    empty = Snapshot()
+    editors: dict[Kind[Any], Editor[Any]] = {kind: empty.table(kind).edit() for kind in KINDS.values()}
+    # Slots list their tasks oldest first, so add the objects in the order of their creation.
+    for obj in sorted(objects, key=lambda obj: (obj.meta.created_index, obj.id)):
+        editors[kind_of(obj)].put(obj)
+    return Snapshot(index, {kind: editor.finish() for kind, editor in editors.items()})

@@ -1,0 +1,68 @@
+"""The tables of releases and their files."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from swarm.basics.names import STACK_LABEL
+from swarm.v1.stacks_pb2 import RELEASE_STATE_PENDING, RELEASE_STATE_ROLLED_BACK, Release, ReleaseFile
+from swarm.v1.types_pb2 import Service, ServiceRevision
+
+from orchestrator.core.store.tables import IndexKey, Table
+
+
+class ReleaseTable(Table[Release]):
+    """Releases, by the name of their stack, and by the digests of the swarm's own images."""
+
+    __slots__ = ()
+
+    def of_stack(self, name: str) -> list[Release]:
+        """The releases of a stack, oldest first."""
+        return sorted(self.named(name), key=lambda release: release.number)
+
+    def numbered(self, name: str, number: int) -> Release | None:
+        return next((each for each in self.named(name) if each.number == number), None)
+
+    def last_of(self, service: Service) -> Release | None:
+        """The newest release that has written the service."""
+        releases = reversed(self.of_stack(service.spec.labels.get(STACK_LABEL, "")))
+        return next((each for each in releases if any(entry.id == service.id for entry in each.services)), None)
+
+    def undone_by(self, rollback: Release) -> Release | None:
+        """The failed release, if `rollback` is an automatic one."""
+        failed = (each for each in self.named(rollback.stack) if each.state == RELEASE_STATE_ROLLED_BACK)
+        return next((each for each in failed if (each.undone_by or each.number + 1) == rollback.number), None)
+
+    def one_way_between(self, earlier: ServiceRevision, later: ServiceRevision) -> Release | None:
+        """The one-way release that a service would cross, if it returned from `later` to `earlier`."""
+        releases = (each for each in self.named(later.spec.labels.get(STACK_LABEL, "")) if each.one_way)
+        first, last = earlier.meta.created_index, later.meta.created_index
+        return next((each for each in releases if first < each.meta.created_index <= last), None)
+
+    def rehearsals_of(self, name: str) -> list[Release]:
+        """The rehearsals of a stack, oldest first. The other methods leave rehearsals out."""
+        return sorted(self._find("rehearsal", name), key=lambda release: release.number)
+
+    def running_rehearsals(self) -> tuple[Release, ...]:
+        return self._find("rehearsing", True)
+
+    def with_image(self, digest: str) -> tuple[Release, ...]:
+        return self._find("image", digest)
+
+    @staticmethod
+    def index_keys(obj: Release) -> Iterable[IndexKey]:
+        digests = sorted({image.digest for image in obj.images if image.in_swarm})
+        keys: list[IndexKey] = [("image", digest) for digest in digests]
+        if obj.HasField("rehearsal"):
+            return [("rehearsal", obj.stack), ("rehearsing", obj.state == RELEASE_STATE_PENDING), *keys]
+        return [("name", obj.stack), *keys]
+
+
+class ReleaseFileTable(Table[ReleaseFile]):
+    """The files of releases, by the name of their stack."""
+
+    __slots__ = ()
+
+    @staticmethod
+    def index_keys(obj: ReleaseFile) -> Iterable[IndexKey]:
+        return [("name", obj.stack)]

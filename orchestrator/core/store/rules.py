@@ -1,0 +1,133 @@
+"""The invariants of the store. Every member checks them when it applies an entry, so all members decide the same.
+
+The API checks a request before it proposes a change. But two changes that are valid alone can break a rule together. These
+rules prevent that: names, numbers, ports, routes, VNIs, subnets and addresses are unique, and a task's states only move
+forward. A service that is being removed no longer holds its name, its ports and its routes.
+
+Each rule takes the editor of the kind's table, the old object (None for a new one) and the new object. It raises
+AlreadyExists or Conflict if the change would break the rule. `orchestrator/core/store/kinds.py` assigns a rule to each kind.
+"""
+
+from __future__ import annotations
+
+from ipaddress import IPv4Network
+from typing import Any, cast
+
+from swarm.basics.errors import AlreadyExists, Conflict
+from swarm.specs.https.conflicts import route_conflicts
+from swarm.v1.types_pb2 import TASK_STATE_ORPHANED, Cluster, Network, Node, Service, Task
+
+from orchestrator.core.store.states import is_confirmed_stopped, is_final
+from orchestrator.core.store.tables import Editor, ServiceTable, bare_address
+from orchestrator.core.store.task_table import TaskEditor
+
+
+def allow_all(editor: Editor[Any], old: object, new: object) -> None:
+    """Accepts every change. This is the rule for kinds that only the managers write."""
+
+
+def check_name(editor: Editor[Any], old: object, new: Any) -> None:
+    """Raises AlreadyExists if another object of the same kind has this name."""
+    if _others(editor.find("name", new.spec.name), new.id):
+        raise AlreadyExists(f'{type(new).__name__.lower()} "{new.spec.name}" exists already; choose another name')
+
+
+def check_version(editor: Editor[Any], old: object, new: Any) -> None:
+    """Raises Conflict unless the number of a new version is one higher than that of the newest version.
+
+    A first version needs a free name instead."""
+    if old is not None:
+        return
+    versions = map(editor.get, editor.find("name", new.spec.name))
+    newest = max((version.number for version in versions if version is not None), default=0)
+    if new.number == 1:
+        check_name(editor, old, new)
+    elif new.number != newest + 1:
+        raise Conflict(
+            f'{type(new).__name__.lower()} "{new.spec.name}" changed in the meantime; read it again and repeat'
+        )
+
+
+def check_cluster(clusters: Editor[Cluster], old: Cluster | None, new: Cluster) -> None:
+    if _others(clusters.find("all", True), new.id):
+        raise AlreadyExists("there is a cluster already")
+
+
+def _others(ids: tuple[str, ...], id_: str) -> str:
+    return next((other for other in ids if other != id_), "")
+
+
+def check_service(services: Editor[Service], old: Service | None, new: Service) -> None:
+    if not new.removing and new.spec.routes and (old is None or old.spec.routes != new.spec.routes):
+        ids = {id_ for route in new.spec.routes for id_ in services.find("domain", route.domain)}
+        holders = (other.spec for other in map(services.get, sorted(ids)) if other is not None)
+        if conflict := next(route_conflicts(new.spec, holders), None):
+            raise AlreadyExists(f'service "{new.spec.name}": {conflict}; {conflict.advice}')
+    for index, key in ServiceTable.index_keys(new):
+        taken = _others(services.find(index, key), new.id) if index in ("name", "port") else ""
+        if not taken:
+            continue
+        if index == "name":
+            raise AlreadyExists(f'service "{new.spec.name}" exists already; choose another name')
+        protocol, port = cast("tuple[str, int]", key)
+        other = services.get(taken)
+        raise AlreadyExists(
+            f'service "{new.spec.name}": port {port}/{protocol} is already published by service '
+            f'"{other.spec.name if other is not None else taken}"; choose another port or remove that one'
+        )
+
+
+def check_node(nodes: Editor[Node], old: Node | None, new: Node) -> None:
+    name = new.spec.name
+    if name:  # several nodes may share a host name, but not a name that a user gave
+        for other in nodes.find("name", name):
+            node = nodes.get(other)
+            if other != new.id and node is not None and node.spec.name == name:
+                raise AlreadyExists(f'node "{name}" exists already ({other}); choose another name')
+    if new.number and _others(nodes.find("number", new.number), new.id):
+        raise Conflict(f"node number {new.number} was given to another node in the meantime; repeat")
+
+
+def check_network(networks: Editor[Network], old: Network | None, new: Network) -> None:
+    check_name(networks, old, new)
+    if new.vni and _others(networks.find("vni", new.vni), new.id):
+        raise Conflict(f"VNI {new.vni} was given to another network in the meantime; repeat")
+    if new.spec.ingress and _others(networks.find("ingress", True), new.id):
+        raise AlreadyExists("there is an ingress network already; remove it first")
+    subnet = _subnet(new)
+    if subnet is None or (old is not None and _subnet(old) == subnet):
+        return
+    for id_ in networks.find("subnet", True):
+        other = networks.get(id_)
+        taken = _subnet(other) if other is not None and id_ != new.id else None
+        if other is not None and taken is not None and taken.overlaps(subnet):
+            raise Conflict(
+                f'subnet {subnet} overlaps with {taken} of network "{other.spec.name}", made meanwhile; repeat'
+            )
+
+
+def _subnet(network: Network) -> IPv4Network | None:
+    """The allocated subnet, or the one that the spec asks for. None if the allocator will choose one."""
+    text = network.subnet or network.spec.subnet
+    return IPv4Network(text) if text else None
+
+
+def check_task(tasks: TaskEditor, old: Task | None, new: Task) -> None:
+    if old is not None:
+        before, after = old.status.state, new.status.state
+        if after < before or (is_final(before) and after not in (before, TASK_STATE_ORPHANED)):
+            raise Conflict(
+                f"task {new.id} moved on in the meantime (state {before}, not {after}); read it again and repeat"
+            )
+        if new.desired_state < old.desired_state:
+            raise Conflict(f"task {new.id} was already told to stop; read it again and repeat")
+        if old.attachments == new.attachments:
+            return
+    if is_confirmed_stopped(new):
+        return
+    for attachment in new.attachments:
+        holder = tasks.holder(attachment.network_id, bare_address(attachment.address))
+        if holder and holder != new.id:
+            raise Conflict(
+                f"address {attachment.address} of network {attachment.network_id} belongs to task {holder}; allocate another"
+            )

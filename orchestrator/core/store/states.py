@@ -1,0 +1,107 @@
+"""Predicates on the state of a task or an update: has the task finished, is it serving, is the update paused?
+
+The observed state of a task only moves forward (`TaskState` is ordered). The managers set the states up to ASSIGNED, the
+agent sets those from ACCEPTED, and the node controller sets ORPHANED.
+"""
+
+from __future__ import annotations
+
+from swarm.basics.clock import is_ahead, seconds_of
+from swarm.rules.task_causes import cause_of
+from swarm.v1.types_pb2 import (
+    HEALTH_STATE_HEALTHY,
+    HEALTH_STATE_UNSPECIFIED,
+    TASK_CAUSE_NOT_READY,
+    TASK_CAUSE_TAKES_OLD_ADDRESS,
+    TASK_STATE_ASSIGNED,
+    TASK_STATE_COMPLETE,
+    TASK_STATE_FAILED,
+    TASK_STATE_NEW,
+    TASK_STATE_ORPHANED,
+    TASK_STATE_PENDING,
+    TASK_STATE_REJECTED,
+    TASK_STATE_RUNNING,
+    TASK_STATE_SHUTDOWN,
+    Task,
+    TaskState,
+)
+
+
+def is_final(state: TaskState.ValueType) -> bool:
+    """Whether the state is COMPLETE, SHUTDOWN, FAILED, REJECTED or ORPHANED."""
+    return state >= TASK_STATE_COMPLETE
+
+
+def is_ended(task: Task) -> bool:
+    """Whether the task's observed state is final."""
+    return task.status.state >= TASK_STATE_COMPLETE
+
+
+def is_wanted(task: Task) -> bool:
+    """Whether the task was not marked for shutdown. It may have exited by itself."""
+    return task.desired_state < TASK_STATE_SHUTDOWN
+
+
+def is_live(task: Task) -> bool:
+    """Whether the task has neither exited nor been marked for shutdown. It may still be starting."""
+    return task.status.state < TASK_STATE_COMPLETE and is_wanted(task)
+
+
+def is_confirmed_stopped(task: Task) -> bool:
+    """Whether the task certainly runs on no host, so that its addresses are free and the store may remove it.
+
+    Either its agent confirmed this, or the task was marked for shutdown before it had a node."""
+    state = task.status.state
+    if state == TASK_STATE_ORPHANED:
+        return task.status.stopped or not task.node_id
+    if TASK_STATE_COMPLETE <= state <= TASK_STATE_REJECTED:
+        return True
+    return state < TASK_STATE_ASSIGNED and not is_wanted(task)
+
+
+def has_run(task: Task) -> bool:
+    """Whether the task's container ran, so that its volumes on the node may hold data. It need not have been healthy."""
+    status = task.status
+    exited = status.state in (TASK_STATE_COMPLETE, TASK_STATE_FAILED) or status.container.exit_code != 0
+    return exited or status.HasField("running_since")
+
+
+def running_since(task: Task) -> float:
+    """The wall-clock time at which the task began to run, or 0 if it never ran.
+
+    If its node's clock is ahead, the time at which the leader recorded its state counts."""
+    reported, written = seconds_of(task.status.running_since), seconds_of(task.meta.updated_at)
+    return seconds_of(task.status.recorded_at) if written and is_ahead(reported, written) else reported
+
+
+def is_healthy(task: Task) -> bool:
+    """Whether the task is RUNNING and passes its health and readiness checks, if it has any."""
+    return task.status.state == TASK_STATE_RUNNING and task.status.health in (
+        HEALTH_STATE_UNSPECIFIED,
+        HEALTH_STATE_HEALTHY,
+    )
+
+
+def is_unready(task: Task) -> bool:
+    """Whether the task was ready, and now fails its readiness check."""
+    return task.status.state == TASK_STATE_RUNNING and cause_of(task.status) == TASK_CAUSE_NOT_READY
+
+
+def is_serving(task: Task) -> bool:
+    """Whether names, virtual IPs and published ports lead to the task."""
+    return task.desired_state == TASK_STATE_RUNNING and is_healthy(task)
+
+
+def is_unplaceable(task: Task) -> bool:
+    """Whether the task waits for an address or a node that its own slot cannot free, and its status says why."""
+    return task.status.state <= TASK_STATE_PENDING and bool(task.status.message) and not needs_old_address(task)
+
+
+def is_stuck(task: Task) -> bool:
+    """Whether a task that does not serve has a problem, and is not just starting."""
+    return is_unplaceable(task) or is_unready(task) or is_ended(task) or task.consecutive_failures > 0
+
+
+def needs_old_address(task: Task) -> bool:
+    """Whether a network is full, and the task can only get the address of its predecessor. The allocator says so."""
+    return task.status.state == TASK_STATE_NEW and cause_of(task.status) == TASK_CAUSE_TAKES_OLD_ADDRESS

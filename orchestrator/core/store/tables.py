@@ -1,0 +1,401 @@
+"""Immutable tables of objects, with their indexes.
+
+A snapshot has one table for each kind. `Table.edit()` returns an `Editor`, which collects changes and then builds a new
+table. The new table shares all unchanged parts with the old one. Readers on other threads can keep using the old table.
+
+An index maps a key to a short tuple of ids. Tasks have a table of their own kind (`task_table`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
+from copy import copy
+from typing import Any, Generic, TypeVar
+
+from swarm.specs.containers.task_parts import image_users
+from swarm.specs.networking.networks import partner_of
+from swarm.specs.networking.ports import PortKey, port_key
+from swarm.specs.scheduling.declarations import Quorum, quorum_of
+from swarm.v1.types_pb2 import (
+    NODE_ROLE_MANAGER,
+    PUBLISH_MODE_HOST,
+    Cluster,
+    Image,
+    Network,
+    Node,
+    NodeState,
+    Service,
+    ServiceRevision,
+)
+
+from orchestrator.core.store.maps import EMPTY, Draft, Filtered, closed, interruptible, opened
+from orchestrator.core.store.objects import StoreObject
+
+T = TypeVar("T", bound=StoreObject)
+
+IndexKey = tuple[str, Hashable]  # (name of the index, key in it)
+
+
+def node_name(node: Node) -> str:
+    """The name that a user gave the node, or else its host name."""
+    return node.spec.name or node.description.hostname
+
+
+def zone_of(node: Node | None) -> str:
+    """The node's label `zone`. Nodes with the same one may fail together."""
+    if node is None:
+        return ""
+    return node.spec.labels.get("zone") or node.description.engine_labels.get("zone", "")
+
+
+def bare_address(cidr: str) -> str:
+    """Removes the prefix length: `10.0.16.5/20` gives `10.0.16.5`."""
+    return cidr.partition("/")[0]
+
+
+class Table(Generic[T]):
+    """Objects of one kind, by id and by name (`spec.name`). Iteration yields the objects in no particular order."""
+
+    __slots__ = ("_index", "_objects")
+
+    def __init__(self, objects: Mapping[str, T] = EMPTY, index: Mapping[IndexKey, tuple[str, ...]] = EMPTY) -> None:
+        self._objects = objects
+        self._index = index
+
+    def get(self, id_: str) -> T | None:
+        return self._objects.get(id_)
+
+    def __getitem__(self, id_: str) -> T:
+        return self._objects[id_]
+
+    def __contains__(self, id_: object) -> bool:
+        return id_ in self._objects
+
+    def __len__(self) -> int:
+        return len(self._objects)
+
+    def __iter__(self) -> Iterator[T]:
+        return interruptible(self._objects.values())
+
+    def ids(self) -> Iterable[str]:
+        return self._objects.keys()
+
+    def with_prefix(self, prefix: str) -> list[T]:
+        """The objects whose id begins with `prefix`."""
+        return [obj for id_, obj in self._objects.items() if id_.startswith(prefix)]
+
+    def named(self, name: str) -> tuple[T, ...]:
+        """The objects of that name."""
+        return self._find("name", name)
+
+    def versions(self, name: str) -> tuple[T, ...]:
+        """All objects of that name, including old versions (`VersionTable`)."""
+        return self._find("name", name)
+
+    def is_outdated(self, obj: T) -> bool:
+        """Whether there is a newer version of the object."""
+        return self.by_name(obj.spec.name) is not obj  # type: ignore[attr-defined]
+
+    def by_name(self, name: str) -> T | None:
+        """The object of that name, for kinds whose names are unique."""
+        return next(iter(self.named(name)), None)
+
+    def _find(self, index: str, key: Hashable) -> tuple[T, ...]:
+        return tuple(filter(None, map(self._objects.get, self._index.get((index, key), ()))))
+
+    @staticmethod
+    def index_keys(obj: Any) -> Iterable[IndexKey]:
+        """The keys under which the indexes list `obj`."""
+        return [("name", obj.spec.name)]
+
+    def only(self, keep: Callable[[T], object]) -> Table[T]:
+        """A table for reading, which returns only these objects. Its indexes still count the others."""
+        table = copy(self)
+        table._objects = Filtered(self._objects, keep)
+        return table
+
+    def edit(self) -> Editor[T]:
+        return Editor(self)
+
+
+class Editor(Generic[T]):
+    """Collects changes of one table. `finish` returns a new table; the original table does not change."""
+
+    def __init__(self, table: Table[T]) -> None:
+        self._table = table
+        self._objects = opened(table._objects)
+        self._index: Draft[IndexKey, tuple[str, ...]] | None = None  # most changes leave the index as it is
+
+    def get(self, id_: str) -> T | None:
+        return self._objects.get(id_)
+
+    def find(self, index: str, key: Hashable) -> tuple[str, ...]:
+        """The ids that an index lists under `key`."""
+        return (self._table._index if self._index is None else self._index).get((index, key)) or ()
+
+    def put(self, obj: T) -> None:
+        id_ = obj.id
+        old = self._objects.get(id_)
+        self._objects[id_] = obj
+        self._reindex(old, obj, id_)
+
+    def delete(self, id_: str) -> None:
+        old = self._objects.get(id_)
+        del self._objects[id_]
+        self._reindex(old, None, id_)
+
+    def _reindex(self, old: T | None, new: T | None, id_: str) -> None:
+        before = set() if old is None else set(self._table.index_keys(old))
+        after = set() if new is None else set(self._table.index_keys(new))
+        if before == after:
+            return
+        if self._index is None:
+            self._index = opened(self._table._index)
+        index = self._index
+        for key in before - after:
+            ids = self.find(*key)
+            position = ids.index(id_)
+            if remaining := ids[:position] + ids[position + 1 :]:
+                index[key] = remaining
+            else:
+                del index[key]
+        for key in after - before:
+            index[key] = (*self.find(*key), id_)
+
+    def finish(self) -> Table[T]:
+        index = self._table._index if self._index is None else closed(self._index)
+        return type(self._table)(closed(self._objects), index)
+
+
+class NodeTable(Table[Node]):
+    """Nodes, by name and number. Several nodes may share a host name, but names given by users are unique."""
+
+    __slots__ = ("__weakref__",)
+
+    def ids_in(self, state: NodeState.ValueType) -> tuple[str, ...]:
+        return self._index.get(("state", state), ())
+
+    def managers(self) -> tuple[Node, ...]:
+        return self._find("manager", True)
+
+    def with_attachments(self) -> tuple[Node, ...]:
+        """The nodes with standalone containers on overlay networks."""
+        return self._find("attachments", True)
+
+    def with_volume(self, name: str) -> tuple[Node, ...]:
+        """The nodes that report a volume of this name."""
+        return self._find("volume", name)
+
+    def with_contents(self, name: str) -> tuple[Node, ...]:
+        """The nodes that report a volume of this name, or a copy of it."""
+        return self._find("contents", name)
+
+    def with_differing_files(self, name: str) -> tuple[Node, ...]:
+        """The nodes that keep versions of this volume's files which a comparison has repaired."""
+        return self._find("differing files", name)
+
+    def with_history(self, name: str) -> tuple[Node, ...]:
+        """The nodes whose contents of this name had a primary node, or superseded others."""
+        return self._find("history", name)
+
+    def ids_not_given(self, name: str) -> tuple[str, ...]:
+        """The nodes that report contents of this name, although their record of given volumes lacks it."""
+        return self._index.get(("not given", name), ())
+
+    def name_of(self, node_id: str) -> str:
+        """The node's name, or its id if there is no such node any more."""
+        node = self.get(node_id)
+        return node_id if node is None else node_name(node)
+
+    @staticmethod
+    def index_keys(obj: Node) -> Iterable[IndexKey]:
+        keys: list[IndexKey] = [("name", node_name(obj)), ("state", obj.status.state)]
+        if obj.role == NODE_ROLE_MANAGER:
+            keys.append(("manager", True))
+        if obj.number:
+            keys.append(("number", obj.number))
+        if obj.attachments or obj.description.attachments:
+            keys.append(("attachments", True))
+        keys += [("volume", name) for name in {used.name for used in obj.description.used_volumes}]
+        repaired = {used.name.rpartition(".")[0] for used in obj.description.used_volumes if used.differing_files}
+        keys += [("differing files", name) for name in repaired]
+        reported = reported_volumes(obj)
+        keys += [("contents", name) for name in reported]
+        if obj.HasField("given"):
+            keys += [("not given", name) for name in reported.difference(obj.given.names)]
+        related = (each for each in obj.description.contents if each.volume_id or each.version.superseded)
+        keys += [
+            ("history", name) for name in {each.name for kind in (related, obj.description.volumes) for each in kind}
+        ]
+        return keys
+
+
+def reported_volumes(node: Node) -> set[str]:
+    """The names of the volumes of which the node reports any contents."""
+    description = node.description
+    return {
+        each.name
+        for reports in (description.used_volumes, description.volumes, description.contents)
+        for each in reports
+    }
+
+
+class ServiceTable(Table[Service]):
+    """Services, by name, by the ports that they publish through the routing mesh, and by their routes.
+
+    A service that is being removed no longer holds its name, its ports and its routes."""
+
+    __slots__ = ("__weakref__",)
+
+    def named(self, name: str) -> tuple[Service, ...]:
+        """The service of that name. Returns one that is being removed only if there is no other."""
+        return self._find("name", name) or self._find("removing", name)[:1]
+
+    def named_in_any_case(self, name: str) -> tuple[Service, ...]:
+        return self._find("lower name", name.lower())
+
+    def publishing(self, key: PortKey) -> Service | None:
+        """The service that publishes this ingress port."""
+        return next(iter(self._find("port", key)), None)
+
+    def routed(self) -> tuple[Service, ...]:
+        """The services that have routes."""
+        return self._find("routed", True)
+
+    def sidecars(self) -> tuple[Service, ...]:
+        """The services that use the network of another container."""
+        return self._find("sidecar", True)
+
+    def in_quorum(self, quorum: Quorum) -> tuple[Service, ...]:
+        """The services whose tasks are the members of the quorum."""
+        return self._find("quorum", quorum)
+
+    def with_domain(self, domain: str) -> tuple[Service, ...]:
+        return self._find("domain", domain)
+
+    def is_virtual_ip(self, network_id: str, address: str) -> bool:
+        return ("virtual ip", (network_id, address)) in self._index
+
+    @staticmethod
+    def index_keys(obj: Service) -> Iterable[IndexKey]:
+        keys: list[IndexKey] = [("virtual ip", (vip.network_id, vip.address)) for vip in obj.virtual_ips]
+        if obj.removing:
+            return [*keys, ("removing", obj.spec.name)]
+        keys += [("name", obj.spec.name), ("lower name", obj.spec.name.lower())]
+        if partner_of(obj.spec.task):
+            keys.append(("sidecar", True))
+        if quorum := quorum_of(obj.spec):
+            keys.append(("quorum", quorum))
+        if obj.spec.routes:
+            keys += [("routed", True), *(("domain", domain) for domain in {route.domain for route in obj.spec.routes})]
+        for ports in (obj.spec.ports, obj.published_ports):
+            keys += [
+                ("port", port_key(port)) for port in ports if port.published_port and port.mode != PUBLISH_MODE_HOST
+            ]
+        return keys
+
+
+class VersionTable(Table[T]):
+    """Objects whose content never changes. New content becomes a new object with the same name and a higher `number`.
+
+    The name refers to the newest version."""
+
+    __slots__ = ()
+
+    def named(self, name: str) -> tuple[T, ...]:
+        """The newest version of that name."""
+        return tuple(sorted(self.versions(name), key=version_number)[-1:])
+
+
+def version_number(obj: Any) -> int:
+    """The version of the object: 1, 2, 3 and so on."""
+    return int(obj.number)
+
+
+class ClusterTable(Table[Cluster]):
+    """Holds at most one object, the cluster itself."""
+
+    __slots__ = ()
+
+    @staticmethod
+    def index_keys(obj: Cluster) -> Iterable[IndexKey]:
+        return [("all", True)]
+
+
+class RevisionTable(Table[ServiceRevision]):
+    """Service revisions, by service, and by the digest of their image if it is the swarm's own."""
+
+    __slots__ = ()
+
+    def of_service(self, service_id: str) -> tuple[ServiceRevision, ...]:
+        return self._find("service", service_id)
+
+    def with_image(self, digest: str) -> tuple[ServiceRevision, ...]:
+        return self._find("image", digest)
+
+    @staticmethod
+    def index_keys(obj: ServiceRevision) -> Iterable[IndexKey]:
+        digests = {each.image_digest for each in image_users(obj.spec.task) if each.image_in_swarm}
+        return [("service", obj.service_id), *(("image", digest) for digest in sorted(digests))]
+
+
+class ImageTable(Table[Image]):
+    """The swarm's own images, by their names, the image ids of their variants, their holders, and their bases."""
+
+    __slots__ = ()
+
+    def with_variant(self, image_id: str) -> tuple[Image, ...]:
+        return self._find("variant", image_id)
+
+    def built_from(self, digest: str) -> tuple[Image, ...]:
+        return self._find("base", digest)
+
+    def held_by(self, node_id: str) -> tuple[Image, ...]:
+        return self._find("holder", node_id)
+
+    def expendable(self) -> tuple[Image, ...]:
+        return self._find("expendable", True)
+
+    def count_held_by(self, node_id: str) -> int:
+        return len(self._index.get(("holder", node_id), ()))
+
+    @staticmethod
+    def index_keys(obj: Image) -> Iterable[IndexKey]:
+        keys: list[IndexKey] = [("name", each.name) for each in obj.names]
+        keys += [("base", digest) for digest in obj.bases]
+        if obj.expendable:
+            keys.append(("expendable", True))
+        for variant in obj.variants:
+            keys += [("variant", variant.image_id), *(("holder", holder.node_id) for holder in variant.holders)]
+        return keys
+
+
+class UnnamedTable(Table[T]):
+    """Objects that have no name."""
+
+    __slots__ = ()
+
+    @staticmethod
+    def index_keys(obj: Any) -> Iterable[IndexKey]:
+        return []
+
+
+class NetworkTable(Table[Network]):
+    """Networks, by name and VNI."""
+
+    __slots__ = ()
+
+    def ingress(self) -> Network | None:
+        """The network that connects published ports to tasks."""
+        return next(iter(self._find("ingress", True)), None)
+
+    @staticmethod
+    def index_keys(obj: Network) -> Iterable[IndexKey]:
+        keys: list[IndexKey] = [("name", obj.spec.name)]
+        if obj.vni:
+            keys.append(("vni", obj.vni))
+        if obj.spec.ingress:
+            keys.append(("ingress", True))
+        if obj.subnet or obj.spec.subnet:
+            keys.append(("subnet", True))
+        return keys

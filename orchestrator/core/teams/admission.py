@@ -1,0 +1,130 @@
+"""Judges what members write. `check_changes` gets each transaction of theirs, and each step of their releases.
+
+It judges the spec that would be stored, so it does not matter which command or rollback made it. It judges the whole spec,
+not the difference: whoever chooses the command of a service with an administrator's bind mount has that mount.
+
+The checks raise PermissionDenied.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+from itertools import chain
+from typing import Any
+
+from swarm.basics.errors import PermissionDenied
+from swarm.specs.teams.ownership import prefixes_of
+from swarm.v1 import types_pb2 as types
+from swarm.v1.inside_pb2 import Opening
+from swarm.v1.stacks_pb2 import ReleasePolicy
+from swarm.v1.teams_pb2 import TeamSpec
+
+from orchestrator.core.store import Change, Kind, Snapshot, kinds
+from orchestrator.core.store.changes import key_of_change
+from orchestrator.core.teams.images import foreign_image_name
+from orchestrator.core.teams.obstacles import Obstacle, about, refuse
+from orchestrator.core.teams.references import References
+from orchestrator.core.teams.settings import check_settings, forbidden_settings
+from orchestrator.core.teams.sight import OWNED_BY_NAME
+
+
+def team_specs(snapshot: Snapshot, names: Collection[str]) -> list[TeamSpec]:
+    """At least one."""
+    if found := snapshot.teams.specs(names):
+        return found
+    raise PermissionDenied("you may deploy in no team; an administrator can change that with `swarmctl user update`")
+
+
+def owning_team(snapshot: Snapshot, teams: Collection[str], noun: str, name: str) -> TeamSpec:
+    """The team that owns the name. It must be one of `teams`, in which the caller may deploy."""
+    owner = snapshot.teams.owner_of(name)
+    if owner is not None and owner.spec.name in teams:
+        return owner.spec
+    raise PermissionDenied(str(_of_no_team(snapshot, teams, noun, name)))
+
+
+def _of_no_team(snapshot: Snapshot, teams: Collection[str], noun: str, name: str) -> Obstacle:
+    starts = " or ".join(f"{prefix}-" for team in team_specs(snapshot, teams) for prefix in prefixes_of(team))
+    return Obstacle(f'{noun} "{name[:80]}" belongs to no team in which you may deploy', f"begin its name with {starts}")
+
+
+def check_changes(before: Snapshot, changes: Collection[Change], teams: Collection[str]) -> None:
+    after = before.with_changes(changes)
+    for kind, id_ in dict.fromkeys(map(key_of_change, changes)):
+        old, new = before.get(kind, id_), after.get(kind, id_)
+        if kind is kinds.IMAGE:
+            continue  # the request has the names; pinning also publishes the images of the managers' hosts
+        if kind is kinds.SERVICE_LOGINS:
+            owning_team(after, teams, "service", after.services[id_].spec.name)
+        elif kind not in OWNED_BY_NAME:
+            raise PermissionDenied(f"only administrators may change a {kind.name}")
+        elif new or old:
+            owning_team(after, teams, kind.name, OWNED_BY_NAME[kind](new or old))
+            for spec in _new_specs(after, kind, old, new):
+                check_spec(after, teams, kind, spec)
+
+
+def _new_specs(snapshot: Snapshot, kind: Kind[Any], old: Any, new: Any) -> Iterable[Any]:
+    """Members may stop and remove what they could not create. A revision counts when a service begins to use it."""
+    if new is None or kind not in (kinds.SERVICE, kinds.NETWORK, kinds.VOLUME, kinds.SECRET, kinds.CONFIG):
+        return ()
+    if kind is not kinds.SERVICE:
+        return () if old is not None and old.spec == new.spec else [new.spec]
+    is_same = old is not None and (old.spec, old.revision_id, old.canary) == (new.spec, new.revision_id, new.canary)
+    return () if is_same and new.stopped >= old.stopped else snapshot.specs_of(new)
+
+
+def check_spec(snapshot: Snapshot, teams: Collection[str], kind: Kind[Any], spec: Any) -> None:
+    """The spec may name objects by id or by name. They need not exist yet."""
+    team = owning_team(snapshot, teams, kind.name, spec.name)
+    refuse(team, spec_obstacles(snapshot, team, kind, spec))
+
+
+def stack_obstacles(
+    snapshot: Snapshot,
+    teams: Collection[str],
+    name: str,
+    specs: Iterable[tuple[Kind[Any], Any]],
+    built: Iterable[str] = (),
+) -> tuple[TeamSpec, list[Obstacle]]:
+    """Judges all specs by the team that owns the stack, and returns that team too. `built`: the stack's own images."""
+    owner = snapshot.teams.owner_of(name)
+    is_own = owner is not None and owner.spec.name in teams
+    team = owner.spec if owner is not None and is_own else team_specs(snapshot, teams)[0]
+    found = [each for kind, spec in specs for each in spec_obstacles(snapshot, team, kind, spec)]
+    found += (each for image in built for each in foreign_image_name(snapshot, team, image))
+    if not is_own:  # another name for the stack also changes the names that begin with it
+        found = [each for each in found if each.name != name and not each.name.startswith(f"{name}_")]
+        found.insert(0, _of_no_team(snapshot, teams, "stack", name))
+    return team, found
+
+
+def check_opening(snapshot: Snapshot, teams: Collection[str], task: types.Task, opening: Opening) -> None:
+    """A command in a task has the task's privileges, so members may enter only those that they could have started."""
+    team = owning_team(snapshot, teams, "service", task.service_name)
+    check_settings(team, opening)
+    spec = (snapshot.revisions.get(task.revision_id) or types.ServiceRevision()).spec
+    refuse(team, about(f'service "{task.service_name}"', _task_obstacles(snapshot, team, spec)))
+
+
+def check_policy(snapshot: Snapshot, team: TeamSpec, stack: str, policy: ReleasePolicy) -> None:
+    """A check needs the rights of `exec`, because the stack keeps it, and it may run in an administrator's rehearsal."""
+    for check in policy.checks:
+        if service := snapshot.services.by_name(f"{stack}_{check.service}"):
+            subject = f'x-release.checks: the running service "{service.spec.name}"'
+            refuse(team, about(subject, _task_obstacles(snapshot, team, service.spec)))
+
+
+def _task_obstacles(snapshot: Snapshot, team: TeamSpec, spec: types.ServiceSpec) -> Iterator[Obstacle]:
+    return chain(forbidden_settings(team, spec.task, "task."), References(snapshot, team).of_task(spec))
+
+
+def spec_obstacles(snapshot: Snapshot, team: TeamSpec, kind: Kind[Any], spec: Any) -> Iterator[Obstacle]:
+    references = References(snapshot, team)
+    found = [*forbidden_settings(team, spec), *references.of_labels(spec.labels)]
+    if kind is kinds.SERVICE:
+        found += references.of_service(spec)
+    elif kind is kinds.VOLUME:
+        found += references.of_volume(spec)
+    yield from references.of_name(kind.name, spec.name)
+    yield from about(f'{kind.name} "{spec.name[:80]}"', found)

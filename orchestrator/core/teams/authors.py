@@ -1,0 +1,40 @@
+"""A stored check runs in the rehearsals of other users, but never with more rights than its author has. Pure.
+
+An administrator's check has an `author` without limits. A check that has no `author` at all is from an earlier version.
+Anybody who may deploy its stack could have stored it, so it gets the fewest rights that one of them has.
+"""
+
+from __future__ import annotations
+
+from swarm.basics.errors import PermissionDenied
+from swarm.v1.sources_pb2 import Source, SourceSpec
+from swarm.v1.stacks_pb2 import Author, Release, ReleaseCheck
+from swarm.v1.types_pb2 import ServiceSpec
+
+from orchestrator.core.store import Snapshot, kinds
+from orchestrator.core.teams.admission import check_spec
+from orchestrator.core.teams.sources import check_pushed_settings
+
+
+def check_author(snapshot: Snapshot, rehearsal: Release, check: ReleaseCheck, job: ServiceSpec) -> None:
+    """Raises PermissionDenied if the author of the check could not deploy the job that runs it."""
+    source = (snapshot.table(kinds.SOURCE).by_name(rehearsal.stack) or Source()).spec
+    if check.HasField("author"):
+        author, why = check.author, "which stored it"
+    elif check in rehearsal.policy.checks:
+        return  # it came with the rehearsal's own files, and those were judged by the rights of their deployer
+    else:
+        team = snapshot.teams.owner_of(rehearsal.stack)
+        author = Author(team=team.spec.name) if team else Author(is_push=bool(source.url))
+        why = "because an earlier version stored it without its author"
+    try:
+        if author.team:
+            check_spec(snapshot, [author.team], kinds.SERVICE, job)
+        elif author.is_push:
+            check_pushed_settings(Source(spec=SourceSpec(name=rehearsal.stack, allowed=source.allowed)), [job.task])
+    except PermissionDenied as error:
+        whose = f"team {author.team}" if author.team else "a push"
+        raise PermissionDenied(
+            f"the check of {check.service} has only the rights of {whose}, {why}: {error}; "
+            "or deploy files with an `x-release` of your own"
+        ) from error

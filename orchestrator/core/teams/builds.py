@@ -1,0 +1,175 @@
+"""Judges what members ask of the node that builds or receives their images. All teams share that node's image store."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import Any
+
+from swarm.basics.errors import FailedPrecondition, PermissionDenied
+from swarm.basics.names import PREDEFINED_NETWORKS
+from swarm.identity.authorization import is_member
+from swarm.identity.peers import Peer
+from swarm.images.rights import check_digest, check_image
+from swarm.rules.feature_levels import level_of_node, needed_level
+from swarm.specs.images.references import is_bare_id
+from swarm.specs.scheduling.constraints import parse_constraint
+from swarm.specs.teams.limits import LIMITS, limits_of, task_limits
+from swarm.specs.teams.ownership import Allowance, allows, who_can
+from swarm.v1.builds_pb2 import BuildInput, BuildOptions
+from swarm.v1.image_uploads_pb2 import FindLayersRequest, PushIndexRequest, UploadRequest
+from swarm.v1.node_pb2 import ImageRequest, InspectImageRequest, RemoveImageRequest, TagImageRequest
+from swarm.v1.teams_pb2 import BuildLimits, ImageRights, TeamSpec
+from swarm.v1.types_pb2 import Node
+
+from orchestrator.core.store import Snapshot, features
+from orchestrator.core.store.tables import node_name
+from orchestrator.core.teams.admission import team_specs
+from orchestrator.core.teams.images import ids_of, image_owner, image_rights
+from orchestrator.core.teams.settings import check_settings
+
+_MOUNT_NAMESPACE = "BUILDKIT_CACHE_MOUNT_NS"
+_OWNER_LABEL = "swarm.team"
+_KEPT_CONTEXT = "client:"  # before the key under which the node keeps its copy
+
+
+def admitted_request(snapshot: Snapshot, teams: Collection[str], node: Node, method: str, data: bytes) -> bytes:
+    """The first request of a call of `BuildHost`, as the node gets it. Raises PermissionDenied, FailedPrecondition."""
+    _check_level(node)
+    message, check = _REQUESTS[method]
+    request = message.FromString(data)
+    check(snapshot, team_specs(snapshot, teams), request)
+    if isinstance(request, BuildInput):
+        _check_builder(snapshot, teams, node, request.options)
+    if "rights" in message.DESCRIPTOR.fields_by_name:
+        request.rights.CopyFrom(rights_on(snapshot, teams, node))
+    return bytes(request.SerializeToString())
+
+
+def rights_on(snapshot: Snapshot, teams: Collection[str], node: Node) -> ImageRights:
+    """With these, the node decides about its stored images and layers. Raises PermissionDenied, FailedPrecondition."""
+    _check_level(node)
+    return image_rights(snapshot, team_specs(snapshot, teams), digests=())
+
+
+def rights_of(snapshot: Snapshot, caller: Peer) -> ImageRights | None:
+    """Like `rights_on`, for a search on many nodes. None unless the caller is a member."""
+    return image_rights(snapshot, team_specs(snapshot, caller.deploys), digests=()) if is_member(caller) else None
+
+
+def _check_level(node: Node) -> None:
+    if level_of_node(node.description) < features.TEAMS:
+        raise FailedPrecondition(
+            f'node "{node_name(node)}" is too old to keep teams apart; an administrator can upgrade it'
+        )
+
+
+def _check_builder(snapshot: Snapshot, teams: Collection[str], node: Node, options: BuildOptions) -> None:
+    if needed_level(options.limits).level > level_of_node(node.description):
+        raise FailedPrecondition(
+            f'node "{node_name(node)}" is too old for the limits of teams; an administrator can upgrade it'
+        )
+    team = _building_teams(snapshot, team_specs(snapshot, teams), options)[0]
+    for text in team.constraints:
+        if not parse_constraint(text).allows(node):
+            raise FailedPrecondition(
+                f'team {team.name} cannot build on node "{node_name(node)}", which does not meet its constraint {text}; '
+                "choose another with --node"
+            )
+
+
+def may_build_on(snapshot: Snapshot, caller: Peer) -> list[Node]:
+    """The nodes that meet the constraints of the caller's teams, or all if there is no such node."""
+    teams = snapshot.teams.specs(caller.deploys) if is_member(caller) else []
+    constraints = [parse_constraint(text) for team in teams for text in team.constraints]
+    allowed = [node for node in snapshot.nodes if all(each.allows(node) for each in constraints)]
+    return allowed or list(snapshot.nodes)
+
+
+def check_source(snapshot: Snapshot, teams: Sequence[TeamSpec], reference: str) -> None:
+    """An image that was just built or uploaded has only its id. Its node knows who sent it."""
+    if is_bare_id(digits := reference.removeprefix("sha256:")):
+        check_digest(image_rights(snapshot, teams, [f"sha256:{digits}"]), f"sha256:{digits}")
+    else:
+        _refuse_digest(reference)
+        check_image(image_rights(snapshot, teams, digests=()), reference)
+
+
+def check_tag(snapshot: Snapshot, teams: Sequence[TeamSpec], reference: str) -> None:
+    _refuse_digest(reference)
+    image_owner(snapshot, teams, reference)
+
+
+def _refuse_digest(reference: str) -> None:
+    if "@" in reference:  # a node would ignore the name
+        raise PermissionDenied(
+            f'only administrators may name an image by its digest here; write "{reference}" as NAME:TAG'
+        )
+
+
+def _building_teams(snapshot: Snapshot, teams: Sequence[TeamSpec], options: BuildOptions) -> Sequence[TeamSpec]:
+    """The parts of an image for several platforms have no names, so all teams of the caller must allow them."""
+    for tag in options.tags:
+        teams = [image_owner(snapshot, teams, tag)]
+    return teams
+
+
+def limited_memory(snapshot: Snapshot, team: TeamSpec, wanted: int, option: str) -> int:
+    """The bytes for a build step. Raises FailedPrecondition if `option` asks for more than the team's limit."""
+    limit = limits_of(snapshot.cluster, team).build_memory_bytes
+    if limit and wanted > limit:
+        noun, flag, show = LIMITS["build_memory_bytes"]
+        advice = who_can(team.name, f"--limit-{flag} {show(wanted)}")
+        raise FailedPrecondition(
+            f"the limit of team {team.name} for the {noun} is {show(limit)}; set a lower {option}, or {advice}"
+        )
+    return wanted or limit
+
+
+def _limit_build(snapshot: Snapshot, teams: Sequence[TeamSpec], request: BuildInput) -> None:
+    """Of several teams, the first one's limits apply. The caller could choose any of them with a tag."""
+    options, sender = request.options, ids_of(snapshot, teams)
+    teams = _building_teams(snapshot, teams, options)
+    if options.network not in ("", *PREDEFINED_NETWORKS):
+        raise PermissionDenied(f"only administrators may build with --network {options.network[:80]}")
+    for team in teams:
+        check_settings(team, options)
+    is_chosen = options.memory_bytes and not options.memory_by_default
+    options.memory_by_default = not is_chosen and not teams[0].limits.HasField("build_memory_bytes")
+    options.memory_bytes = limited_memory(snapshot, teams[0], options.memory_bytes, "--memory")
+    of_tasks = task_limits(snapshot.cluster, teams[0])
+    limits = BuildLimits(
+        pids=of_tasks.pids,
+        pids_by_default=of_tasks.pids_by_default,
+        egress=of_tasks.egress if of_tasks.HasField("egress") else None,
+        cache=ids_of(snapshot, teams),
+        images=image_rights(snapshot, teams),
+        urls=all(allows(team, Allowance.BUILD_URL) for team in teams),
+    )
+    limits.images.sender = sender
+    options.limits.CopyFrom(limits)
+    options.labels[_OWNER_LABEL] = limits.cache  # or equal builds of two teams would have one id, which the first owns
+    options.build_args[_MOUNT_NAMESPACE] = f"{limits.cache}/{options.build_args.get(_MOUNT_NAMESPACE, '')}"
+    for name, source in list(options.contexts.items()):
+        if source.startswith(_KEPT_CONTEXT):
+            options.contexts[name] = f"{_KEPT_CONTEXT}{limits.cache}/{source.removeprefix(_KEPT_CONTEXT)}"
+
+
+def _check_tagging(snapshot: Snapshot, teams: Sequence[TeamSpec], request: TagImageRequest) -> None:
+    check_tag(snapshot, teams, request.target)
+    check_source(snapshot, teams, request.source)
+
+
+def _check_reference(snapshot: Snapshot, teams: Sequence[TeamSpec], request: Any) -> None:
+    check_tag(snapshot, teams, request.reference)
+
+
+_REQUESTS: Mapping[str, tuple[Any, Callable[[Snapshot, Sequence[TeamSpec], Any], None]]] = {
+    "Solve": (BuildInput, _limit_build),
+    "FindLayers": (FindLayersRequest, lambda *_: None),
+    "Upload": (UploadRequest, lambda *_: None),
+    "Inspect": (InspectImageRequest, lambda snapshot, teams, request: check_source(snapshot, teams, request.reference)),
+    "Tag": (TagImageRequest, _check_tagging),
+    "Push": (ImageRequest, _check_reference),
+    "PushIndex": (PushIndexRequest, _check_reference),
+    "Remove": (RemoveImageRequest, _check_reference),
+}

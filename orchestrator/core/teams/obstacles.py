@@ -1,0 +1,63 @@
+"""Why a member may not write something, and the refusal that says so.
+
+A refusal names the member's own way first. It advises a command for administrators only if that command would help.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import NamedTuple
+
+from swarm.basics.errors import PermissionDenied
+from swarm.specs.teams.ownership import who_can
+from swarm.v1.teams_pb2 import TeamSpec
+
+MAX_NAMED = 15  # obstacles in one refusal
+
+
+class Obstacle(NamedTuple):
+    problem: str
+    own_way: str = ""  # what the member can do
+    flags: str = ""  # of `team update`, if an administrator can allow it
+    subject: str = ""  # where it is, as in `service "web"`
+    name: str = ""  # if the problem is that the team does not own this name
+
+    def __str__(self) -> str:
+        where = f"{self.subject}: " if self.subject else ""
+        return f"{where}{self.problem}; {self.own_way}" if self.own_way else where + self.problem
+
+
+def about(subject: str, obstacles: Iterable[Obstacle]) -> Iterator[Obstacle]:
+    for each in obstacles:
+        yield each._replace(subject=f"{subject}: {each.subject}" if each.subject else subject)
+
+
+def advised(team: TeamSpec, obstacle: Obstacle) -> str:
+    """One obstacle as a sentence, with the command for administrators."""
+    if not obstacle.flags:
+        return str(obstacle)
+    separator = ", or " if obstacle.own_way else "; "
+    return f"{obstacle}{separator}{who_can(team.name, obstacle.flags)}"
+
+
+def refuse(team: TeamSpec, obstacles: Iterable[Obstacle]) -> None:
+    """Raises PermissionDenied if there are any."""
+    if found := list(obstacles):
+        raise refusal(team, found)
+
+
+def refusal(team: TeamSpec, obstacles: Sequence[Obstacle]) -> PermissionDenied:
+    """It names each problem once."""
+    distinct: dict[str, Obstacle] = {}
+    for each in obstacles:
+        distinct.setdefault(each.problem, each)
+    named = list(distinct.values())[:MAX_NAMED]
+    if len(named) == 1:
+        return PermissionDenied(advised(team, named[0]))
+    lines = [f"team {team.name} cannot deploy this, for {len(distinct)} reasons:", *(f"- {each}" for each in named)]
+    if len(distinct) > len(named):
+        lines.append(f"- and {len(distinct) - len(named)} more")
+    if flags := " ".join(dict.fromkeys(each.flags for each in named if each.flags)):
+        which = "it" if all(each.flags for each in distinct.values()) else "some of it"
+        lines.append(f"Or an administrator can allow {which}: swarmctl team update {flags} {team.name}")
+    return PermissionDenied("\n".join(lines))

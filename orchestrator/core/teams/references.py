@@ -1,0 +1,183 @@
+"""Finds the things of others that a member's spec names: objects, networks, images, ports and domains."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from swarm.basics.errors import PermissionDenied
+from swarm.basics.names import DEFAULT_NETWORK, INGRESS_NETWORK, MONITORING_STACK, PREDEFINED_NETWORKS, STACK_LABEL
+from swarm.identity.redaction import HIDDEN_PASSWORD
+from swarm.images.rights import check_image
+from swarm.specs.containers.secret_variables import secret_named
+from swarm.specs.containers.task_parts import containers_of
+from swarm.specs.https.proxies import PROXY_PORTS
+from swarm.specs.https.routes import route_secrets
+from swarm.specs.networking.domains import WILDCARD
+from swarm.specs.teams.ownership import default_network_of, owns_domain, owns_name, owns_port, show_ports
+from swarm.specs.templates import in_service
+from swarm.v1 import types_pb2 as types
+from swarm.v1.teams_pb2 import TeamSpec
+
+from orchestrator.core.store import Kind, Snapshot, kinds
+from orchestrator.core.store.states import is_ended
+from orchestrator.core.teams.images import image_rights
+from orchestrator.core.teams.obstacles import Obstacle, about
+from orchestrator.core.teams.settings import forbidden_settings
+
+
+@dataclass
+class References:
+    """A spec may name only things of its own team, even if the caller is in others too."""
+
+    snapshot: Snapshot
+    team: TeamSpec
+
+    def of_service(self, spec: types.ServiceSpec) -> Iterator[Obstacle]:
+        yield from self.of_task(spec)
+        for dependency in spec.depends_on:
+            yield from self.of_name("service", dependency.service)
+        for avoided in spec.task.placement.avoid:  # the rule also binds that service
+            yield from self.of_name("service", avoided.service)
+        for port in spec.ports:
+            if port.published_port and not owns_port(self.team, port.published_port):
+                yield self._foreign_port(spec, port)
+        for route in spec.routes:
+            yield from self._of_domain(route.domain)
+        for secret in route_secrets(spec.routes):
+            yield from self._of_object(kinds.SECRET, secret)
+        for entry in spec.clone.env:  # an administrator may make the clone
+            if name := secret_named(entry.partition("=")[2]):
+                yield from self._of_object(kinds.SECRET, types.FileReference(name=name))
+
+    def of_task(self, spec: types.ServiceSpec) -> Iterator[Obstacle]:
+        task = spec.task
+        yield from self._of_networks(task, checked=set())
+        for container in containers_of(task):
+            for kind, reference in kinds.references(types.TaskSpec(container=container)):
+                yield from self._of_object(kind, reference)
+            yield from self.of_labels(container.labels)
+            for mount in container.mounts:
+                if mount.type != types.MOUNT_TYPE_VOLUME:
+                    continue
+                if mount.source:  # other placeholders can only follow the separator
+                    yield from self.of_name("volume", in_service(mount.source, spec.name))
+                yield from self.of_volume(mount.volume.spec)
+            yield from self._of_image(container, container.image or task.container.image)
+
+    def of_volume(self, spec: types.VolumeSpec) -> Iterator[Obstacle]:
+        if spec.backups.secret:
+            yield from self.of_name("secret", spec.backups.secret)
+        if any(HIDDEN_PASSWORD in value for value in spec.options.values()):
+            yield Obstacle("the password in the options of its volume is hidden from you", "give it again")
+
+    def of_labels(self, labels: Mapping[str, str]) -> Iterator[Obstacle]:
+        if STACK_LABEL in labels:
+            yield from self.of_name("stack", labels[STACK_LABEL])
+
+    def of_name(self, noun: str, name: str) -> Iterator[Obstacle]:
+        if not owns_name(self.team, name):
+            yield self._foreign_name(noun, name)
+
+    def _of_image(self, container: types.ContainerSpec, image: str) -> Iterator[Obstacle]:
+        if not container.image and (container.image_digest or container.image_in_swarm):  # nothing would pin it
+            yield Obstacle("only administrators may give a digest without an image", "name the image too")
+        digests = {container.image_digest, image.partition("@")[2]} - {""}
+        try:
+            check_image(image_rights(self.snapshot, [self.team], digests), image, container.image_digest)
+        except PermissionDenied as error:
+            yield Obstacle(str(error), name=image)
+
+    def _of_networks(self, task: types.TaskSpec, checked: set[str]) -> Iterator[Obstacle]:
+        for attachment in task.networks or [types.NetworkAttachmentConfig(network=DEFAULT_NETWORK)]:
+            yield from forbidden_settings(self.team, attachment)
+            yield from self._of_network(attachment.network)
+            if not attachment.container:
+                continue
+            if owns_name(self.team, attachment.container):
+                yield from self._of_partner(attachment.container.partition(".")[0], checked)
+            else:
+                yield self._foreign_name("container", attachment.container)
+
+    def _of_partner(self, name: str, checked: set[str]) -> Iterator[Obstacle]:
+        """A sidecar gets the networks of any task of its partner, also those that an administrator chose."""
+        if name in checked:
+            return
+        checked.add(name)
+        snapshot = self.snapshot
+        for service in snapshot.services.named(name):
+            used = {task.revision_id for task in snapshot.tasks.of_service(service.id) if not is_ended(task)}
+            running = (each.spec for each in snapshot.revisions.of_service(service.id) if each.id in used)
+            for spec in (*snapshot.specs_of(service), *running):
+                yield from about(f'the network of service "{name}"', self._of_networks(spec.task, checked))
+
+    def _of_network(self, reference: str) -> Iterator[Obstacle]:
+        network = self.snapshot.networks.get(reference)
+        name = reference if network is None else network.spec.name
+        if name in (*PREDEFINED_NETWORKS, *self.team.networks) or owns_name(self.team, name):
+            return
+        is_of_swarm = name == INGRESS_NETWORK or name.startswith(MONITORING_STACK)  # it has the metrics of all teams
+        yield Obstacle(
+            f'team {self.team.name} does not own the network "{name[:80]}"',
+            f"use a network of the team, such as {default_network_of(self.team)}",
+            "" if is_of_swarm else f"--network-add {shlex.quote(name[:80])}",
+            name=name,
+        )
+
+    def _foreign_port(self, spec: types.ServiceSpec, port: types.PortConfig) -> Obstacle:
+        number, team = port.published_port, self.team
+        route = f"{team.domains[0] if team.domains else 'DOMAIN'},port={port.target_port}"
+        way = f"use `x-domains: ['{route}']`" if STACK_LABEL in spec.labels else f"use --domain {route}"
+        if not team.domains:
+            way += " with a domain that an administrator gives the team"
+        if number in PROXY_PORTS and port.protocol != types.PORT_PROTOCOL_UDP:
+            return Obstacle(f"port {number} is for the proxy, which serves the domains of all teams", way)
+        if team.ports:
+            way = f"publish one of its ports ({', '.join(map(show_ports, team.ports))})"
+        else:
+            way = f"leave it out if only the team's services connect; for HTTP {way}"
+        publishers = (each for each in self.snapshot.services if not owns_name(team, each.spec.name))
+        is_taken = any(owns_port(other.spec, number) for other in self.snapshot.teams) or any(
+            (used.published_port, used.protocol) == (number, port.protocol)
+            for service in publishers
+            for used in (*service.spec.ports, *service.published_ports)
+        )
+        return Obstacle(f"team {team.name} does not own port {number}", way, "" if is_taken else f"--port-add {number}")
+
+    def _of_domain(self, domain: str) -> Iterator[Obstacle]:
+        team, bare = self.team, domain.removeprefix(WILDCARD)
+        way = f"use {' or '.join(team.domains[:3])}, or a subdomain" if team.domains else "leave it out"
+        # Any path of a domain gets its cookies.
+        cluster, users = self.snapshot.cluster, self.snapshot.services.with_domain(domain)
+        is_console = cluster is not None and cluster.spec.console.domain == domain
+        is_used = is_console or not all(owns_name(team, each.spec.name) for each in users)
+        if not owns_domain(team, domain):
+            others = [each.spec for each in self.snapshot.teams if each.spec.name != team.name]
+            is_owned = any(
+                owns_domain(other, bare) or any(own.endswith(f".{bare}") for own in other.domains) for other in others
+            )
+            flags = "" if is_used or is_owned else f"--domain-add {shlex.quote(bare)}"
+            yield Obstacle(f"team {team.name} does not own the domain {domain}", way, flags)
+        elif is_used:
+            yield Obstacle(
+                f"the domain {domain} is in use outside the team, and only administrators may share it",
+                "use another subdomain",
+            )
+
+    def _of_object(self, kind: Kind[Any], reference: kinds.Reference) -> Iterator[Obstacle]:
+        """Handlers also take a name or the beginning of an id for the id. A refusal repeats only what the caller wrote."""
+        table, written = self.snapshot.table(kind), reference.id or reference.name
+        found = [table[written]] if written in table else list(table.named(written))
+        if reference.id and not found:
+            found = table.with_prefix(written)
+        if not found:
+            yield from self.of_name(kind.name, reference.name)
+        elif not all(owns_name(self.team, each.spec.name) for each in found):
+            is_name_known = found[0].spec.name == reference.name
+            yield self._foreign_name(kind.name, reference.name if is_name_known else written)
+
+    def _foreign_name(self, noun: str, name: str) -> Obstacle:
+        team = self.team.name
+        return Obstacle(f'team {team} does not own the {noun} "{name[:80]}"', f"begin its name with {team}-", name=name)

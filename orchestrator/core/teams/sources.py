@@ -1,0 +1,113 @@
+"""The rights of a deployment from Git. It has those of the stack's team, but only for that stack, and only while it builds.
+
+Outside the teams it acts as an administrator, but with the settings of a team: whoever can push is not thereby root on the
+hosts. `authorization._SOURCES_MAY` lists the calls of both.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace
+
+from google.protobuf.message import Message
+from swarm.basics.errors import FailedPrecondition, PermissionDenied, Unauthenticated
+from swarm.identity.peers import Peer
+from swarm.identity.users import holding
+from swarm.specs.teams.limits import DEFAULT_LIMITS
+from swarm.v1.builds_pb2 import BuildInput
+from swarm.v1.control_pb2 import DeployStackRequest
+from swarm.v1.sources_pb2 import Source, SourceDeployment
+from swarm.v1.stacks_pb2 import PRUNING_UNSPECIFIED, PRUNING_WHEN_SERVED
+from swarm.v1.teams_pb2 import TeamSpec
+from swarm.v1.users_pb2 import Membership, Rights
+
+from orchestrator.core.store import Snapshot, kinds
+from orchestrator.core.teams.settings import forbidden_settings
+
+USER_PREFIX = "git:"  # no user's name has a colon
+IMAGES_PREFIX = "images:"  # of the user of image updates
+_MAX_USER_NAME = 64  # characters in a certificate
+
+
+def user_of(source: Source) -> str:
+    """The name in certificates, releases and the audit log."""
+    return f"{USER_PREFIX}{source.spec.name}"[:_MAX_USER_NAME]
+
+
+def owner_id(snapshot: Snapshot, stack: str) -> str:
+    team = snapshot.teams.owner_of(stack)
+    return team.id if team else ""
+
+
+def team_of(snapshot: Snapshot, source: Source) -> TeamSpec | None:
+    """Raises FailedPrecondition if the stack has another owner now. Removing a team must not give its members more rights."""
+    name = source.spec.name
+    if owner_id(snapshot, name) != source.team_id:
+        raise FailedPrecondition(f"the stack's team has changed; run `swarmctl source rm {name}`, and follow it again")
+    team = snapshot.teams.get(source.team_id)
+    return team.spec if team else None
+
+
+def deploying(snapshot: Snapshot, peer: Peer) -> Source:
+    """The source for which the peer deploys. Raises Unauthenticated, FailedPrecondition."""
+    for source in snapshot.table(kinds.SOURCE):
+        newest = next(iter(source.status.deployments), SourceDeployment())
+        if newest.id == peer.session and newest.state == SourceDeployment.BUILDING and not source.spec.paused:
+            if newest.inputs in source.status.rolled_back:  # an earlier deployment of them has failed meanwhile
+                raise FailedPrecondition("the same files were rolled back before")
+            return source
+    raise Unauthenticated(f"the deployment of {peer.name!r} has ended")
+
+
+def with_source_rights(snapshot: Snapshot, peer: Peer) -> Peer:
+    """Raises Unauthenticated, FailedPrecondition."""
+    source = deploying(snapshot, peer)
+    team = team_of(snapshot, source)
+    rights = Rights(teams=[Membership(team=team.name, deploy=True)]) if team else Rights(admin=True)
+    return replace(holding(peer, [rights]), followed_stack=source.spec.name)
+
+
+def check_stack_name(peer: Peer, stack: str) -> None:
+    if peer.followed_stack not in ("", stack):
+        raise PermissionDenied(f'{peer.name!r} may deploy only the stack "{peer.followed_stack}"')
+
+
+def admit_release(snapshot: Snapshot, peer: Peer, request: DeployStackRequest) -> None:
+    """Completes the request with what the process does not know. Raises PermissionDenied, Unauthenticated."""
+    check_stack_name(peer, request.name)
+    source, contents = deploying(snapshot, peer), request.contents
+    check_pushed_settings(source, (*contents.services, *contents.networks, *contents.volumes))
+    # A check also runs with the settings of the current release, which an administrator may have deployed.
+    checked = (snapshot.services.by_name(f"{request.name}_{each.service}") for each in request.policy.checks)
+    check_pushed_settings(source, [service.spec.task for service in checked if service])
+    for option in ("copy", "expires", "scheduled", "rehearse", "no_rehearsal", "leaves_data"):
+        request.ClearField(option)
+    if source.spec.rehearse:
+        request.rehearse.SetInParent()
+    request.commit = source.status.deployments[0].commit
+    request.pruning = PRUNING_WHEN_SERVED if source.spec.prune else PRUNING_UNSPECIFIED
+
+
+def limited_build(snapshot: Snapshot, peer: Peer, data: bytes) -> bytes:
+    """The first request of `Solve`, with a memory limit. Nobody watches these builds. Raises PermissionDenied."""
+    source, request = deploying(snapshot, peer), BuildInput.FromString(data)
+    check_pushed_settings(source, [request.options])
+    team = team_of(snapshot, source)
+    # A team's 0 counts too.
+    limits = team.limits if team and team.limits.HasField("build_memory_bytes") else DEFAULT_LIMITS
+    request.options.memory_bytes = source.spec.build_memory_bytes or limits.build_memory_bytes
+    request.options.memory_by_default = not source.spec.build_memory_bytes and limits is DEFAULT_LIMITS
+    return bytes(request.SerializeToString())
+
+
+def check_pushed_settings(source: Source, messages: Iterable[Message]) -> None:
+    if source.team_id:
+        return  # the checks of members apply
+    as_team = TeamSpec(allowed=source.spec.allowed)
+    obstacles = [each for message in messages for each in forbidden_settings(as_team, message)]
+    for each in obstacles:
+        if not each.flags:
+            raise PermissionDenied(f"the files have a setting that Git cannot deploy: {each.problem}")
+    if flags := " ".join(dict.fromkeys(each.flags.replace("--allow-add", "--allow", 1) for each in obstacles)):
+        command = f"swarmctl source update {source.spec.name} {flags}"
+        raise PermissionDenied(f"the files use settings that reach the hosts; to permit them: {command}")

@@ -1,0 +1,159 @@
+"""Says which routes a rehearsal asks after a start, and judges their answers. Pure.
+
+A route must answer, and no worse than in production or before the update. It has its service's start timeout for that.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import NamedTuple
+
+from swarm.basics.clock import seconds_of
+from swarm.specs.containers.health import DEFAULT_START_TIMEOUT, start_timeout
+from swarm.specs.https.routes import default_port
+from swarm.specs.scheduling.modes import is_job
+from swarm.v1 import types_pb2 as types
+from swarm.v1.control_pb2 import OUTCOME_CONVERGED
+from swarm.v1.stacks_pb2 import Rehearsal, Release
+
+from orchestrator.core.controllers.expectations import route_check
+from orchestrator.core.controllers.modes import mode_of
+from orchestrator.core.controllers.progress import measure
+from orchestrator.core.queries.stacks import services_of
+from orchestrator.core.services.update_defaults import monitor_period
+from orchestrator.core.store import Snapshot, features
+from orchestrator.core.store.states import is_serving
+from orchestrator.features.delivery.clones import stages
+from orchestrator.features.delivery.releases.contents import service_named
+from orchestrator.stacks.isolation import own_name
+from orchestrator.stacks.states import has_served, is_finished
+
+RECONNECT_TIMEOUT = 15.0  # seconds after a stage has served, in which an older task may find its database again
+
+_GOOD, _CLIENT_ERROR, _SERVER_ERROR, _SILENT = 3, 4, 5, 6
+_IN_PRODUCTION = " in production"  # follows the route in a question to the original
+
+
+class Question(NamedTuple):
+    """A request that a node sends to its task. `route` is the key of the answer."""
+
+    route: str
+    task: types.Task
+    check: types.RouteCheck
+
+
+class Verdict(NamedTuple):
+    route: str  # empty if it is about a service
+    status: int  # 0: no answer
+    text: str
+    is_wrong: bool
+    deadline: float  # the wall-clock time until which it may be wrong
+    task_id: str
+
+
+def routes_of(specs: Iterable[types.ServiceSpec]) -> dict[str, tuple[types.ServiceSpec, types.RouteCheck]]:
+    """The routes that are no redirects, by host and path, each with its spec and its check. A later spec wins."""
+    found = {}
+    for spec in specs:
+        for route in spec.routes:
+            if not route.redirect:
+                check = route_check(route, route.port or default_port(spec))
+                found[check.host + (route.path or "/")] = spec, check
+    return found
+
+
+def _due(snapshot: Snapshot, rehearsal: Release) -> Iterator[tuple[str, types.Service, types.RouteCheck]]:
+    """The routes of the version that has just started, each with the clone's service."""
+    state, release = rehearsal.rehearsal, stages.awaited(snapshot, rehearsal)
+    if state.stage not in stages.STARTS or not (has_served(release) and is_finished(release)):
+        return
+    new = stages.new_specs(snapshot, rehearsal)
+    exempt = {spec.name for spec in new if spec.no_route_check}
+    specs = new if state.stage == Rehearsal.STAGE_NEW else stages.previous_specs(snapshot, rehearsal)
+    for route, (spec, check) in routes_of(specs).items():
+        service = service_named(snapshot, own_name(state.copy, rehearsal.stack, spec.name))
+        if service and spec.name not in exempt and mode_of(service).desired(snapshot, service):
+            yield route, service, check
+
+
+def questions(snapshot: Snapshot, rehearsal: Release) -> Iterator[Question]:
+    """The answers that `verdicts` needs now."""
+    originals = routes_of(each.spec for each in services_of(snapshot, rehearsal.stack))
+    for route, service, check in _due(snapshot, rehearsal):
+        if route in originals and rehearsal.rehearsal.stage != Rehearsal.STAGE_ROLLBACK:
+            spec, original_check = originals[route]
+            if task := _serving_task(snapshot, spec.name):
+                yield Question(route + _IN_PRODUCTION, task, original_check)
+        if task := _serving_task(snapshot, service.spec.name):
+            yield Question(route, task, check)
+
+
+def verdicts(snapshot: Snapshot, rehearsal: Release, answers: Mapping[str, int]) -> Iterator[Verdict]:
+    """Judges the answer of each route that is due. `answers` has the HTTP status for each of the `questions`, or 0."""
+    state, served_at = rehearsal.rehearsal, seconds_of(stages.awaited(snapshot, rehearsal).meta.updated_at)
+    for route, service, _ in _due(snapshot, rehearsal):
+        status, production = answers.get(route, 0), answers.get(route + _IN_PRODUCTION, 0)
+        before = state.answers.get(route, 0)
+        text = f"{route} answers with status {status}" if status else f"{route} does not answer"
+        if _rank(before) < _rank(production):
+            text += f" (before the update: {before})"
+        elif production:
+            text += f" (production: {production})"
+        task = _serving_task(snapshot, service.spec.name) or types.Task()
+        started_at = min(served_at, seconds_of(task.status.running_since) or served_at)
+        timeout = start_timeout(service.spec) or DEFAULT_START_TIMEOUT
+        deadline = max(started_at + timeout, served_at + min(timeout, RECONNECT_TIMEOUT))
+        yield Verdict(route, status, text, _rank(status) > _worst_allowed(state, production, before), deadline, task.id)
+
+
+def unready(snapshot: Snapshot, rehearsal: Release, now: float) -> Iterator[Verdict]:
+    """Yields a verdict for each service of the clone that has not converged.
+
+    A release judges only the services that it changes, but its migration may break the others."""
+    release = stages.awaited(snapshot, rehearsal)
+    if rehearsal.rehearsal.stage not in stages.STARTS or not has_served(release):
+        return
+    for service in services_of(snapshot, release.stack):
+        progress = measure(snapshot, service, service.update_status, now)
+        if not is_job(service.spec) and progress.outcome != OUTCOME_CONVERGED:
+            timeout = (start_timeout(service.spec) or DEFAULT_START_TIMEOUT) + monitor_period(service.spec.update)
+            text = progress.message or f"service {service.spec.name} does not stay up"
+            yield Verdict("", 0, text, True, seconds_of(release.meta.updated_at) + timeout, "")
+
+
+def _worst_allowed(state: Rehearsal, production: int, before: int) -> int:
+    if state.stage == Rehearsal.STAGE_ROLLBACK:
+        return _rank(before)  # only what the migration broke counts
+    is_excused = _rank(production) == _SERVER_ERROR and not state.spec.from_backups
+    return min(_rank(production), _rank(before), _SERVER_ERROR if is_excused else _CLIENT_ERROR)
+
+
+def record_answers(snapshot: Snapshot, state: Rehearsal, judged: Iterable[Verdict]) -> None:
+    """Notes in `state` how each route answers before the update, and which failed routes succeed after the rollback.
+
+    Such a success proves the way back. The failure had another cause, such as a gap in the network."""
+    statuses = {each.route: each.status for each in judged}
+    if state.stage == Rehearsal.STAGE_PREVIOUS:
+        state.answers.update(statuses)
+    elif state.stage == Rehearsal.STAGE_ROLLBACK and features.level_of(snapshot.cluster) >= features.RECOVERED_ROUTES:
+        recovered = [route for route in broken_routes(state) if _rank(statuses.get(route, 0)) == _GOOD]
+        state.recovered_routes.extend(recovered)
+
+
+def broken_routes(state: Rehearsal) -> list[str]:
+    """The routes that failed before the update and have not recovered. They say nothing about the way back."""
+    failed = {route for route, status in state.answers.items() if _rank(status) >= _SERVER_ERROR}
+    return sorted(failed.difference(state.recovered_routes))
+
+
+def _rank(status: int) -> int:
+    """Ranks an HTTP status, where lower is better. A redirect is as good as a page."""
+    return max(_GOOD, status // 100) if status else _SILENT
+
+
+def _serving_task(snapshot: Snapshot, name: str) -> types.Task | None:
+    for task in snapshot.tasks.of_service((service_named(snapshot, name) or types.Service()).id):
+        node = snapshot.nodes.get(task.node_id)
+        if is_serving(task) and not task.canary and node and node.status.state != types.NODE_STATE_DOWN:
+            return task
+    return None

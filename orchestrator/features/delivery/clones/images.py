@@ -1,0 +1,73 @@
+"""Decides which images go with a copy or an expired stack, in the swarm and on each node. Pure.
+
+They are those that its deployments have built. The stack remembers their names, and their digests too, because the next
+build takes the name. An image that has another name, or that anything else in the swarm uses, stays.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import suppress
+
+from swarm.basics.errors import InUse, NotFound
+from swarm.specs.containers.task_parts import image_users
+from swarm.specs.images.references import parse_image_reference, swarm_name
+from swarm.v1 import stacks_pb2 as stacks
+from swarm.v1.node_pb2 import ImageInfo
+from swarm.v1.types_pb2 import ServiceSpec
+
+from orchestrator.core.images import catalog
+from orchestrator.core.images.publishing import unpublish
+from orchestrator.core.store import Change, Remove, Snapshot, kinds
+
+MAX_DIGESTS = 500  # of one stack; the clean-ups of the nodes take older images
+
+
+def remember(snapshot: Snapshot, stack: stacks.Stack, specs: Iterable[ServiceSpec], built: Collection[str]) -> None:
+    """Adds the images of a deployment to `stack`. The client says which names it has `built`."""
+    used = (each for spec in specs for each in image_users(spec.task) if each.image in built)
+    for container in used:
+        if parse_image_reference(container.image).tag != stack.spec.name:
+            continue
+        image = catalog.table(snapshot).get(container.image_digest)
+        digests = {container.image_digest} if image is None else catalog.digests_of(image)
+        stack.images[:] = sorted({*stack.images, container.image})
+        stack.image_digests.extend(sorted(digests - {"", *stack.image_digests}))
+    del stack.image_digests[:-MAX_DIGESTS]
+
+
+def unpublished(snapshot: Snapshot, stack: stacks.Stack) -> list[Change]:
+    """The next transaction that removes the stack's images from the swarm.
+
+    The swarm must forget an image before the nodes do, or its holders would fetch it again."""
+    for name in filter(swarm_name, stack.images):
+        with suppress(InUse, NotFound):
+            return unpublish(snapshot, name, force=False)
+    images = filter(None, map(catalog.table(snapshot).get, stack.image_digests))
+    return [Remove(kinds.IMAGE, each.id) for each in images if not (each.names or catalog.is_used(snapshot, each))]
+
+
+def removable(snapshot: Snapshot, stack: stacks.Stack, stored: Iterable[ImageInfo]) -> Iterator[str]:
+    """The names and ids that a node with these images must remove, once the stack has no services."""
+    running = (spec for service in snapshot.services for spec in snapshot.specs_of(service))
+    specs = (*running, *(spec for release in snapshot.releases for spec in release.contents.services))
+    containers = [each for spec in specs for each in image_users(spec.task)]
+    own = {_short(snapshot, name) for name in stack.images} - {_short(snapshot, each.image) for each in containers}
+    used = {each.image_digest for each in containers}
+    for image in stored:
+        tags = [name for name in image.names if "@" not in name]
+        pinned = [name for name in image.names if "@" in name]
+        digests = {image.id, image.digest, *(name.partition("@")[2] for name in pinned)} - {""}
+        own_tags = [name for name in tags if _short(snapshot, name) in own]
+        is_own = bool(own_tags) or not digests.isdisjoint(stack.image_digests)
+        is_needed = any(digest in used or catalog.by_digest(snapshot, digest) for digest in digests)
+        if own_tags != tags:
+            yield from own_tags  # the other tags keep the image
+        elif is_own and not is_needed:
+            yield from [*own_tags, *pinned] or [image.id]
+
+
+def _short(snapshot: Snapshot, reference: str) -> str:
+    """NAME:TAG without the registry that a node adds to a name."""
+    registry = snapshot.cluster.spec.default_registry if snapshot.cluster else ""
+    return reference.partition("@")[0].removeprefix(f"{registry or 'docker.io'}/").removeprefix("library/")

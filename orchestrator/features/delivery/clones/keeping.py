@@ -1,0 +1,338 @@
+"""The leader's loop for clones: it fills their volumes, takes rehearsals further, and removes what is over.
+
+Each job takes one step from the stored state, and may be repeated. So a new leader needs nothing from the old one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Protocol
+
+from swarm.audit.calls import acting_for
+from swarm.basics.clock import seconds_of, timestamp
+from swarm.basics.errors import SwarmError, Unavailable
+from swarm.concurrency.retry import keep_trying
+from swarm.concurrency.supervision import Supervisor
+from swarm.concurrency.task_groups import first_failure
+from swarm.specs.storage.backup_sets import choose, is_one_moment, mixed_moments
+from swarm.specs.syntax import wording
+from swarm.v1 import node_pb2
+from swarm.v1 import stacks_pb2 as stacks
+from swarm.v1.control_pb2 import Backup, BackupRepository
+from swarm.v1.types_pb2 import NODE_STATE_READY, Node, RouteCheck, VolumeSpec
+
+from orchestrator.core.controllers.volumes.backups import repository
+from orchestrator.core.objects.backups import backed_up
+from orchestrator.core.queries.clones import is_filled
+from orchestrator.core.queries.gaps import gap_ends
+from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, earliest, kinds
+from orchestrator.core.store.jobs import Job, run_jobs
+from orchestrator.core.store.tables import node_name
+from orchestrator.features.delivery.clones import images, rehearsals, removal
+from orchestrator.features.delivery.clones.answers import questions
+from orchestrator.features.delivery.clones.volumes import is_one_instant
+from orchestrator.features.delivery.releases.carrying import NODE_RETRIES, Carrier
+from orchestrator.features.delivery.releases.history import Commits, end
+from orchestrator.stacks.states import has_outcome
+
+log = logging.getLogger(__name__)
+
+RECHECK = 2.0  # seconds after which a waiting job looks again; routes and timeouts change nothing in the store
+MAX_SLEEP = 60.0  # seconds, because the wall clock may jump
+REPORT_TIMEOUT = 60.0  # seconds until a node reports a new volume
+KEPT_AFTER_FAILURE = 5.0  # seconds in which the client reads why a clone is abandoned
+
+OnProgress = Callable[[node_pb2.CloneVolumesResponse], Awaitable[object]]
+ChooseImages = Callable[[Iterable[node_pb2.ImageInfo]], Iterable[str]]  # returns names and ids
+
+
+class Nodes(Protocol):
+    """The calls to agents that clones need. See `orchestrator.backups.clone_agents`."""
+
+    async def clone(
+        self, node: Node, request: node_pb2.CloneVolumesRequest, on_progress: OnProgress
+    ) -> node_pb2.CloneVolumesResponse: ...
+
+    async def list_backups(self, node: Node, repository: BackupRepository) -> Sequence[Backup]: ...
+
+    async def ask_route(self, node: Node, task_id: str, check: RouteCheck) -> int: ...
+
+    async def remove_volumes(self, node: Node, is_wanted: Callable[[VolumeSpec], bool]) -> None: ...
+
+    async def remove_images(self, node: Node, choose: ChooseImages) -> None: ...
+
+
+@dataclass(eq=False)
+class CloneKeeper:
+    """Fills clones, advances rehearsals, and removes the stacks that are over.
+
+    It writes through `carrier`, so its transactions queue with those of releases and calls."""
+
+    carrier: Carrier
+    nodes: Nodes
+    conclude: rehearsals.Conclude
+
+    async def run(self, supervisor: Supervisor) -> None:
+        """Runs the jobs of clones and rehearsals until it is cancelled."""
+        await run_jobs(
+            self.carrier.store, (kinds.STACK, kinds.RELEASE, kinds.CLUSTER, kinds.NODE), self._jobs, supervisor
+        )
+
+    def _jobs(self, snapshot: Snapshot) -> Iterator[Job]:
+        now = self._now()
+        for stack in snapshot.table(kinds.STACK):
+            name = f"clones and expiry of stack {stack.spec.name}"
+            if removal.is_over(snapshot, stack, now):
+                yield Job(name, partial(self._attempt, stack.id, self._remove), (stack.id, "remove"))
+            elif removal.why_abandoned(snapshot, stack, now):
+                yield Job(name, partial(self._attempt, stack.id, self._abandon), (stack.id, "abandon"))
+            elif not is_filled(stack.copy) and not stack.copy.error:
+                yield Job(name, partial(self._attempt, stack.id, self._fill), (stack.id, "fill"))
+                ends = (gap_ends(snapshot.nodes.get(each.node_id), now) for each in stack.copy.volumes)
+                if (at := earliest(ends)) is not None:  # then the clone is abandoned
+                    yield Job(f"silent nodes of stack {stack.spec.name}", partial(asyncio.sleep, at - now), at)
+            elif rehearsals.is_due(snapshot, stack, now):
+                yield Job(name, partial(self._attempt, stack.id, self._begin_scheduled), (stack.id, "schedule"))
+            elif (at := _next_time(stack, now)) is not None:
+                yield Job(name, partial(asyncio.sleep, min(at - now, MAX_SLEEP)), at)
+        for each in snapshot.releases.running_rehearsals():
+            yield Job(
+                f"rehearsal {each.number} of stack {each.stack}",
+                partial(self._attempt, each.id, self._rehearse),
+                each.id,
+            )
+
+    async def _attempt(self, id_: str, step: Callable[[str], Awaitable[None]]) -> None:
+        """Takes a step, and returns when the next one may be due. The supervisor reports unexpected errors."""
+        report = partial(log.info, "a step for the stack or rehearsal %s is repeated: %s", id_)
+        backoff = replace(NODE_RETRIES, attempts=None)
+        with self.carrier.store.changes(kinds.STACK, kinds.RELEASE, kinds.SERVICE, kinds.NODE) as watch:
+            await keep_trying(partial(step, id_), report, rng=self.carrier.rng, backoff=backoff, on=(SwarmError,))
+            await watch.next_within(RECHECK)
+
+    # ---------------------------------------------------------------------------------------------------- rehearsals
+
+    async def _begin_scheduled(self, stack_id: str) -> None:
+        def begin(snapshot: Snapshot, stack: stacks.Stack) -> Commits:
+            if not rehearsals.is_due(snapshot, stack, self._now()):
+                return []
+            return rehearsals.begin_scheduled(snapshot, stack, self._now(), self.carrier.ids)
+
+        await self._change(stack_id, begin)
+
+    async def _rehearse(self, id_: str) -> None:
+        try:
+            await self.carrier.retry(partial(self._advance, id_), on=(Exception,))
+        except Exception as error:
+            log.exception("rehearsal %s cannot continue", id_)
+            await self.carrier.write(partial(rehearsals.give_up, id_=id_, error=error))
+
+    async def _advance(self, id_: str) -> None:
+        snapshot, answers = self._snapshot(), dict[str, int]()
+        rehearsal = snapshot.releases.get(id_)
+        if rehearsal is None or has_outcome(rehearsal):
+            return
+        for route, task, check in questions(snapshot, rehearsal):
+            answers[route] = await self.nodes.ask_route(snapshot.nodes[task.node_id], task.id, check)
+
+        def advance(later: Snapshot) -> Commits:
+            is_changed = later.releases.get(id_) != rehearsal
+            if is_changed or any(each.route not in answers for each in questions(later, rehearsal)):
+                return []  # it has ended meanwhile, or the stage has served
+            return rehearsals.advance(later, rehearsal, answers, self._now(), self.carrier.ids, conclude=self.conclude)
+
+        with acting_for(rehearsal.actor):
+            await self.carrier.write(advance)
+
+    # ------------------------------------------------------------------------------------------------------- volumes
+
+    async def _fill(self, stack_id: str) -> None:
+        """Fills the volumes of all nodes. If one fails, all begin again."""
+        snapshot = self._snapshot()
+        stack = snapshot.table(kinds.STACK).get(stack_id)
+        if stack is None or is_filled(stack.copy) or removal.why_abandoned(snapshot, stack, self._now()):
+            return
+        nodes = [snapshot.nodes[id_] for id_ in sorted({each.node_id for each in stack.copy.volumes})]
+
+        async def clone_all() -> list[str]:
+            barrier = asyncio.Barrier(len(nodes) if is_one_instant(snapshot, stack.copy) else 1)
+            backups = await self._choose_backups(stack) if stack.copy.from_backups else {}
+            async with first_failure() as group:
+                clone = partial(self._clone, stack, barrier=barrier, backups=backups, is_alone=len(nodes) == 1)
+                made = [group.create_task(clone(node)) for node in nodes]
+            return [each.result() for each in made]
+
+        try:
+            lines = await self.carrier.retry(clone_all)
+        except SwarmError as error:
+            final = type(error)(f"the volumes of {stack.copy.source} were not copied: {error}")
+            await self._change(stack.id, partial(_abandoned, error=final, now=self._now()))
+        else:
+            await self._change(stack.id, partial(_filled, lines=lines))
+
+    async def _choose_backups(self, stack: stacks.Stack) -> dict[str, Backup]:
+        """Chooses a backup for each volume of the original. The report says if they are no single set."""
+        snapshot, listed = self._snapshot(), {}
+        for each in stack.copy.volumes:
+            listed[each.source] = await self.nodes.list_backups(
+                snapshot.nodes[each.node_id], _repository(snapshot, each)
+            )
+        chosen = choose(listed)
+        if not is_one_moment(chosen):
+            await self._note(stack.id, f"Warning: {mixed_moments(chosen)}")
+        return chosen
+
+    async def _clone(
+        self,
+        stack: stacks.Stack,
+        node: Node,
+        *,
+        barrier: asyncio.Barrier,
+        backups: Mapping[str, Backup],
+        is_alone: bool,
+    ) -> str:
+        """Has one node copy or restore its volumes of the clone. Returns a line for the report."""
+        volumes = [each for each in stack.copy.volumes if each.node_id == node.id]
+        start, has_waited = "  " if is_alone else f"  {node_name(node)}: ", False
+
+        async def on_progress(progress: node_pb2.CloneVolumesResponse) -> None:
+            nonlocal has_waited
+            if progress.waits:
+                has_waited = True
+                await barrier.wait()
+            elif not has_waited:  # a slow write would keep containers frozen
+                await self._note(stack.id, start + _progress(progress))
+
+        what = "Restoring the newest backup of" if stack.copy.from_backups else "Copying"
+        await self._note(stack.id, f"{what} {', '.join(each.source for each in volumes)} on {node_name(node)}")
+        snapshot = self._snapshot()
+        request = node_pb2.CloneVolumesRequest(stack=stack.spec.name, together=barrier.parties > 1)
+        for each in volumes:
+            added = request.volumes.add(source=each.source, name=each.name)
+            if stack.copy.from_backups:
+                added.repository.CopyFrom(_repository(snapshot, each))
+                added.backup_id = backups.get(each.source, Backup()).id
+        made = await self.nodes.clone(node, request, on_progress)
+        # Until the scheduler knows them, tasks would start elsewhere.
+        with suppress(TimeoutError), self.carrier.store.changes(kinds.NODE) as watch:
+            async with asyncio.timeout(REPORT_TIMEOUT):
+                while not all(self._has(node.id, each.name) for each in volumes):
+                    await watch.next()
+                return start + _result(made, self._now())
+        raise Unavailable(f'node "{node_name(node)}" does not report the new volumes')
+
+    async def _note(self, stack_id: str, line: str) -> None:
+        await self._change(stack_id, lambda snapshot, stored: [_noted(snapshot, stored, line)])
+
+    def _has(self, node_id: str, volume: str) -> bool:
+        return any(node.id == node_id for node in self._snapshot().nodes.with_volume(volume))
+
+    async def _abandon(self, stack_id: str) -> None:
+        def abandon(snapshot: Snapshot, stack: stacks.Stack) -> Commits:
+            if (error := removal.why_abandoned(snapshot, stack, self._now())) is None:
+                return []
+            log.warning("stack %s: %s", stack.spec.name, error)
+            return _abandoned(snapshot, stack, error=error, now=self._now())
+
+        await self._change(stack_id, abandon)
+
+    async def _remove(self, stack_id: str) -> None:
+        def step(snapshot: Snapshot, stack: stacks.Stack) -> Commits:
+            if not removal.is_over(snapshot, stack, self._now()):
+                return []  # a deployment has renewed it
+            if changes := removal.next_changes(snapshot, stack, self._now(), self.carrier.ids):
+                return [changes]
+            return [removal.declarations(snapshot, stack)] if removal.has_only_volumes(snapshot, stack) else []
+
+        if await self._change(stack_id, step):
+            return
+        snapshot = self._snapshot()
+        stack = snapshot.table(kinds.STACK).get(stack_id)
+        if stack is None or not removal.has_only_volumes(snapshot, stack):
+            return
+        if removal.next_changes(snapshot, stack, self._now(), self.carrier.ids):
+            return  # its last service has just gone
+        ready = [node for node in snapshot.nodes if node.status.state == NODE_STATE_READY]
+        # A node that fails or hangs must not keep the data on the others.
+        for error in await asyncio.gather(*(self._clear(stack, node) for node in ready), return_exceptions=True):
+            if error is not None:
+                raise error
+        if absent := removal.absent_holders(snapshot, stack):
+            raise Unavailable(f'node "{node_name(absent[0])}" is down')
+        await self._change(stack_id, lambda _, stored: [[Remove(kinds.STACK, stored.id)]])
+
+    async def _clear(self, stack: stacks.Stack, node: Node) -> None:
+        await self.nodes.remove_volumes(node, partial(removal.owns_volume, stack))
+        if stack.images:
+            await self.nodes.remove_images(node, lambda stored: images.removable(self._snapshot(), stack, stored))
+
+    # --------------------------------------------------------------------------------------------------------- parts
+
+    def _snapshot(self) -> Snapshot:
+        return self.carrier.store.snapshot()
+
+    def _now(self) -> float:
+        return self.carrier.clock.wall()
+
+    async def _change(self, stack_id: str, decide: Callable[[Snapshot, stacks.Stack], Commits]) -> bool:
+        def if_stored(snapshot: Snapshot) -> Commits:
+            stack = snapshot.table(kinds.STACK).get(stack_id)
+            return [] if stack is None else decide(snapshot, stack)
+
+        return await self.carrier.write(if_stored)
+
+
+def _repository(snapshot: Snapshot, volume: stacks.StackCopy.Volume) -> BackupRepository:
+    return repository(snapshot, backed_up(snapshot, volume.source).spec.backups, volume.source)
+
+
+def _next_time(stack: stacks.Stack, now: float) -> float | None:
+    """When the stack expires, or its schedule fires."""
+    times = seconds_of(stack.expires_at), rehearsals.planned_at(stack) or 0
+    return min((each for each in times if each > now), default=None)
+
+
+def _noted(snapshot: Snapshot, stack: stacks.Stack, *lines: str) -> list[Change]:
+    """Adds lines to the report of the clone's rehearsal, or else to its releases."""
+    rehearsal = snapshot.releases.get(stack.copy.rehearsal_id)
+    reports = [copy_of(each) for each in ([rehearsal] if rehearsal else snapshot.releases.named(stack.spec.name))]
+    reports = [each for each in reports if not has_outcome(each) and lines[0] not in each.steps[-1:]]
+    for report in reports:
+        report.steps.extend(lines)
+        if rehearsal is not None and is_filled(stack.copy):
+            report.steps.append(rehearsals.title_of(rehearsal))
+    return [Update(report) for report in reports]
+
+
+def _progress(made: node_pb2.CloneVolumesResponse) -> str:
+    copied = wording.memory(made.copied_bytes)
+    return f"{copied} of {wording.memory(made.size_bytes)}" if made.size_bytes else f"{copied} so far"
+
+
+def _result(made: node_pb2.CloneVolumesResponse, now: float) -> str:
+    size = wording.memory(made.size_bytes) + (" as reflinks" if made.shares_blocks else "")
+    if made.HasField("contents_at"):
+        return f"{size}, which is {wording.duration(max(0, round(now - seconds_of(made.contents_at))))} old"
+    return f"{size}; writes paused for {made.frozen_seconds:.2f} s"
+
+
+def _filled(snapshot: Snapshot, stack: stacks.Stack, *, lines: list[str]) -> Commits:
+    changed = copy_of(stack)
+    for volume in changed.copy.volumes:
+        volume.is_filled = True
+    return [[Update(changed), *_noted(snapshot, changed, *lines)]]
+
+
+def _abandoned(snapshot: Snapshot, stack: stacks.Stack, *, error: SwarmError, now: float) -> Commits:
+    changed = copy_of(stack)
+    changed.copy.error = str(error)
+    changed.expires_at.CopyFrom(timestamp(now + KEPT_AFTER_FAILURE))
+    releases = [copy_of(each) for each in snapshot.releases.named(stack.spec.name) if not has_outcome(each)]
+    for release in releases:
+        end(release, stacks.RELEASE_STATE_FAILED, error)
+    return [[Update(changed), *map(Update, releases)]]

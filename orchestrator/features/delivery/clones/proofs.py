@@ -1,0 +1,71 @@
+"""The evidence that a rehearsal from backups has restored each database. Pure.
+
+Either all its volumes have backups, or its command `x-clone.restore` fills them. These commands run before the clone has any
+service, and only they may connect outside. So a restored database cannot reach production's archive.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition
+from swarm.specs.storage.writers import written_volumes
+from swarm.specs.templates import in_slot
+from swarm.v1 import types_pb2 as types
+from swarm.v1.stacks_pb2 import StackCopy
+
+from orchestrator.core.objects.volumes import tasks_using
+from orchestrator.core.queries.stacks import services_of
+from orchestrator.core.services.databases import is_database
+from orchestrator.core.store import Snapshot
+from orchestrator.features.delivery.releases.contents import service_named
+from orchestrator.features.delivery.releases.left_data import data_mounts
+
+NOT_PROVED = "the backups are not proved"
+
+
+def check_restorable(snapshot: Snapshot, clone: StackCopy, specs: Sequence[types.ServiceSpec]) -> None:
+    """Raises SwarmError if a database among the original's `specs` would start empty."""
+    if not clone.volumes and not any(spec.clone.restore.args for spec in specs):
+        raise FailedPrecondition(f'no volume of stack "{clone.source}" has backups; give it `x-backups`')
+    for spec in specs:
+        service = service_named(snapshot, spec.name)
+        if service is None or spec.clone.HasField("restore") or not is_database(snapshot, service):
+            continue
+        if lacking := unrestored(clone, spec):
+            raise DeadlineExceeded(
+                f"{NOT_PROVED}: database {spec.name} has data in {min(lacking)}, which has no backups; "
+                "give that `x-backups`, or the service `x-clone.restore`, and release that change first"
+            )
+
+
+def unrestored(clone: StackCopy, spec: types.ServiceSpec) -> set[str]:
+    """The data of an original's service that neither a backup nor its command restores."""
+    return set() if spec.clone.restore.args else _data_of(spec) - {volume.source for volume in clone.volumes}
+
+
+def filled_by_jobs(snapshot: Snapshot, name: str) -> Iterator[StackCopy.Volume]:
+    """The volumes of the completed jobs of this clone. One counts as filled when the scheduler knows where it is."""
+    for job in services_of(snapshot, name):
+        volumes = [each for each in _data_of(job.spec) if "{{" not in each]
+        for task in snapshot.tasks.of_service(job.id):
+            if task.status.state != types.TASK_STATE_COMPLETE:
+                continue
+            for volume in sorted(volumes):
+                is_known = any(node.id == task.node_id for node in snapshot.nodes.with_volume(volume))
+                yield StackCopy.Volume(name=volume, node_id=task.node_id, is_filled=is_known)
+
+
+def check_volumes_used(snapshot: Snapshot, clone: StackCopy) -> None:
+    """Raises FailedPrecondition if the tasks of a restored volume all got an empty one on another node."""
+    used = tasks_using(snapshot)
+    for volume in clone.volumes:
+        if (volume.node_id, volume.name) not in used and any(name == volume.name for _, name in used):
+            place = snapshot.nodes.name_of(volume.node_id)
+            raise FailedPrecondition(f"{volume.name} was restored on {place}, but its service started on another node")
+
+
+def _data_of(spec: types.ServiceSpec) -> set[str]:
+    """The volumes of the first replica, or else its host paths."""
+    data = {source for source, _, _ in data_mounts(spec)}
+    return {in_slot(each, spec.name, 1) for each in data & written_volumes(spec) or data}

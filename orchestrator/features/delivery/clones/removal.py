@@ -1,0 +1,138 @@
+"""Decides when a clone or an expired stack goes, and the steps that remove it. Pure."""
+
+from __future__ import annotations
+
+import re
+
+from swarm.basics.clock import seconds_of
+from swarm.basics.errors import FailedPrecondition, ResourceExhausted, SwarmError
+from swarm.basics.ids import IdSource
+from swarm.basics.names import DISK_FILLING, DISK_FULL, STACK_LABEL, is_superseded_volume
+from swarm.rules.feature_levels import YIELDING_CLONES, has_defaults
+from swarm.specs.storage.volumes import volume_mounts
+from swarm.specs.storage.writers import source_of
+from swarm.specs.templates import in_slot
+from swarm.v1 import stacks_pb2 as stacks
+from swarm.v1.types_pb2 import NODE_STATE_DOWN, NODE_STATE_READY, Node, VolumeSpec
+
+from orchestrator.core.queries.clones import is_filled
+from orchestrator.core.queries.gaps import gap_ends
+from orchestrator.core.queries.stacks import services_of
+from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, features, kinds
+from orchestrator.core.store.states import is_ended
+from orchestrator.core.store.tables import node_name, reported_volumes
+from orchestrator.features.delivery.clones.images import unpublished
+from orchestrator.features.delivery.releases.contents import current_objects
+from orchestrator.features.delivery.releases.draft import Draft
+from orchestrator.features.delivery.releases.history import forget_releases
+from orchestrator.stacks.model import Stack
+from orchestrator.stacks.plan import removals
+from orchestrator.stacks.states import has_outcome
+
+
+def is_over(snapshot: Snapshot, stack: stacks.Stack, now: float) -> bool:
+    if stack.removing or (stack.HasField("expires_at") and now >= seconds_of(stack.expires_at)):
+        return True
+    rehearsal = snapshot.releases.get(stack.copy.rehearsal_id)
+    return bool(stack.copy.rehearsal_id) and (rehearsal is None or has_outcome(rehearsal))
+
+
+def is_lost(node: Node | None, now: float) -> bool:
+    """Whether a clone no longer waits for a node with its volumes."""
+    return node is None or (node.status.state == NODE_STATE_DOWN and not gap_ends(node, now))
+
+
+def why_abandoned(snapshot: Snapshot, stack: stacks.Stack, now: float) -> SwarmError | None:
+    """Why a clone must go before its time: its volumes cannot be filled, or production needs the disk."""
+    clone = stack.copy
+    if not clone.source or clone.error:
+        return None
+    used = {volume.node_id for volume in clone.volumes}
+    for node_id in sorted(used):
+        if is_lost(snapshot.nodes.get(node_id), now) and not is_filled(clone):
+            name = snapshot.nodes.name_of(node_id)
+            return FailedPrecondition(f'the volumes of {clone.source} were not copied: node "{name}" is down')
+    if not has_defaults(snapshot.cluster, YIELDING_CLONES):
+        return None
+    for node in snapshot.nodes:
+        if _lacks_disk(node, stack):
+            running = (task.service_name for task in snapshot.tasks.on_node(node.id) if not is_ended(task))
+            if node.id in used or any(each.startswith(f"{stack.spec.name}_") for each in running):
+                return ResourceExhausted(
+                    f'the clone is removed, because node "{node_name(node)}" runs out of disk space; free some'
+                )
+    return None
+
+
+def _lacks_disk(node: Node, stack: stacks.Stack) -> bool:
+    """Whether the node is short of disk space.
+
+    A disk that had little room before the clone was made counts only once it is full."""
+    made_at = seconds_of(stack.meta.created_at)
+    return node.status.state == NODE_STATE_READY and any(
+        each.kind == DISK_FULL or (each.kind == DISK_FILLING and seconds_of(each.since) > made_at)
+        for each in node.description.problems
+    )
+
+
+def next_changes(snapshot: Snapshot, stack: stacks.Stack, now: float, ids: IdSource) -> list[Change]:
+    """The next transaction of a stack's removal.
+
+    Empty while tasks stop, and once only the volumes and images on the nodes are left. Raises InUse."""
+    name = stack.spec.name
+    if not stack.removing:
+        marked = copy_of(stack)
+        marked.removing = True
+        if features.level_of(snapshot.cluster) >= YIELDING_CLONES:
+            marked.volumes.extend(_volume_names(snapshot, stack))
+        return [Update(marked), *forget_releases(snapshot, name)]
+    draft = Draft(snapshot, stacks.Release(), now, ids)
+    draft.prune(Stack(name))
+    return draft.changes or (unpublished(snapshot, stack) if has_only_volumes(snapshot, stack) else [])
+
+
+def has_only_volumes(snapshot: Snapshot, stack: stacks.Stack) -> bool:
+    return stack.removing and not removals(Stack(stack.spec.name), current_objects(snapshot))
+
+
+def owns_volume(stack: stacks.Stack, spec: VolumeSpec) -> bool:
+    """Whether the volume belongs to the stack.
+
+    Only a clone keeps other stacks from taking names that begin with its own.
+
+    Copies, moved volumes and superseded contents have no labels on their nodes."""
+    name = stack.spec.name
+    if not spec.name.startswith(f"{name}_"):
+        return False
+    if stack.HasField("copy"):
+        return True
+    if STACK_LABEL in spec.labels:
+        return spec.labels[STACK_LABEL] == name
+    original = spec.name.rpartition(".")[0] if is_superseded_volume(spec.name) else spec.name
+    slots = {0, *map(int, re.findall(r"[0-9]{1,9}", original))}
+    return any(in_slot(template, "", slot) == original for template in stack.volumes for slot in slots)
+
+
+def _volume_names(snapshot: Snapshot, stack: stacks.Stack) -> list[str]:
+    specs = [each.spec for each in snapshot.table(kinds.VOLUME)]
+    for service in services_of(snapshot, stack.spec.name):
+        for each in volume_mounts(service.spec.task):
+            specs.append(VolumeSpec(name=source_of(service.spec, each), labels=each.volume.spec.labels))
+    return sorted({spec.name for spec in specs if owns_volume(stack, spec)})
+
+
+def absent_holders(snapshot: Snapshot, stack: stacks.Stack) -> list[Node]:
+    """The nodes that may have volumes or images of the stack, and are down. The stack stays until they are back, or removed."""
+    planned, prefix = {volume.node_id for volume in stack.copy.volumes}, f"{stack.spec.name}_"
+
+    def may_hold(node: Node) -> bool:
+        if stack.images and seconds_of(node.status.since) > seconds_of(stack.meta.created_at):
+            return True  # it was up while the stack existed
+        return node.id in planned or any(name.startswith(prefix) for name in reported_volumes(node))
+
+    return [node for node in snapshot.nodes if node.status.state != NODE_STATE_READY and may_hold(node)]
+
+
+def declarations(snapshot: Snapshot, stack: stacks.Stack) -> list[Change]:
+    """The changes that remove the declarations of the stack's volumes, so that nodes stop making copies."""
+    return [Remove(kinds.VOLUME, each.id) for each in snapshot.table(kinds.VOLUME) if owns_volume(stack, each.spec)]

@@ -1,0 +1,75 @@
+"""The lines in which a rehearsal says what it has tried, and what not. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarm.basics.clock import seconds_of
+from swarm.v1.stacks_pb2 import Rehearsal, Release
+
+from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.queries.stacks import services_of
+from orchestrator.core.store import Snapshot
+from orchestrator.features.delivery.clones import answers, proofs, stages
+from orchestrator.stacks.isolation import own_name
+
+
+def failure(snapshot: Snapshot, rehearsal: Release) -> str:
+    """Why the stage's release has failed. A check goes by its service, because the user has never seen its job."""
+    if rehearsal.rehearsal.stage in stages.CHECKS:
+        for name, task in stages.failed_checks(snapshot, rehearsal).items():
+            if task.status.error:
+                return f"the check of {name} failed: {task.status.error}"
+    return stages.awaited(snapshot, rehearsal).error
+
+
+def tried(snapshot: Snapshot, rehearsal: Release) -> Iterator[str]:
+    """The report's lines for a stage that has served."""
+    state = rehearsal.rehearsal
+    if state.stage not in stages.STARTS:
+        names = stages.commands(snapshot, rehearsal, state.stage)
+        if state.stage == Rehearsal.STAGE_RESTORE:
+            yield from (f"{name} has restored its data" for name in names)
+        elif state.stage != Rehearsal.STAGE_PREVIOUS_CHECK:
+            yield f"the checks of {', '.join(names)} have passed" if len(names) > 1 else "the check has passed"
+        return
+    own = {own_name(state.copy, rehearsal.stack, spec.name) for spec in stages.new_specs(snapshot, rehearsal)}
+    changed = own & {entry.name for entry in stages.awaited(snapshot, rehearsal).services if entry.decides}
+    for job in services_of(snapshot, state.copy):
+        if state.stage == Rehearsal.STAGE_ROLLBACK or job.spec.name not in changed:
+            continue
+        if job.runs and not (run := job.runs[-1]).skipped:
+            took = seconds_of(run.ended_at) - seconds_of(run.started_at)
+            yield f"job {job.spec.name.removeprefix(f'{state.copy}_')} took {took:.1f} s"
+    yield "all services are ready"
+
+
+def gaps(snapshot: Snapshot, rehearsal: Release) -> list[str]:
+    """The report's lines about what a rehearsal has not tried, after its last stage."""
+    lines = [f"  {line}" for line in _not_tried(snapshot, rehearsal)]
+    return lines and ["Not tried:", *lines]
+
+
+def _not_tried(snapshot: Snapshot, rehearsal: Release) -> Iterator[str]:
+    state, specs = rehearsal.rehearsal, stages.new_specs(snapshot, rehearsal)
+    if not stages.checks_of(state.spec):
+        yield "the data and other pages: add a check to x-release"
+    for spec in specs:
+        name = spec.name.removeprefix(f"{rehearsal.stack}_")
+        if spec.schedule.cron:
+            yield f"{name}: a clone runs no schedules"
+        elif spec.clone.HasField("replicas"):
+            yield f"{name} with all replicas: x-clone allows {spec.clone.replicas}"
+        elif spec.ports and not spec.routes:
+            yield f"requests to {name}: it has no domain"
+    if (clone := stack_named(snapshot, state.copy).copy).from_backups:
+        for source in sorted({each for spec in specs for each in proofs.unrestored(clone, spec)}):
+            yield f"a restore of {source}: it has no backups"
+    for route, (spec, _) in answers.routes_of(specs).items():
+        if spec.no_route_check:
+            yield f"{route}: x-route-check is off"
+    if state.stage in stages.ON_THE_WAY_BACK:
+        for each in (*answers.broken_routes(state), *(f"the check of {name}" for name in state.failed_checks)):
+            yield f"{each} after a rollback: it failed before the update"
+    elif not stages.is_proof(state):
+        yield f"a rollback: release {state.previous} failed before the update"

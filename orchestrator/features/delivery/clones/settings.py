@@ -1,0 +1,240 @@
+"""Checks and stores the options of a deployment for clones, expiry and rehearsals. Pure."""
+
+from __future__ import annotations
+
+import posixpath
+from collections.abc import Iterator, Sequence
+from copy import deepcopy
+from dataclasses import replace
+
+from swarm.basics.clock import seconds_of, timestamp
+from swarm.basics.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, PermissionDenied
+from swarm.basics.ids import IdSource
+from swarm.basics.names import STACK_LABEL
+from swarm.specs.containers.task_parts import containers_of
+from swarm.specs.storage.volumes import plugin_of, volume_mounts
+from swarm.specs.syntax.checks import in_field
+from swarm.specs.teams.egress import is_open, parse_destination
+from swarm.specs.templates import in_service
+from swarm.v1 import stacks_pb2 as stacks
+from swarm.v1.control_pb2 import DeployStackRequest
+from swarm.v1.types_pb2 import MOUNT_TYPE_BIND, ServiceSpec, VolumeSpec
+
+from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.queries.stacks import services_of
+from orchestrator.core.queries.team_rules import team_limits_for
+from orchestrator.core.store import Change, Snapshot, copy_of, kinds
+from orchestrator.core.store.states import is_serving
+from orchestrator.features.delivery.clones import images
+from orchestrator.features.delivery.clones.volumes import check_unused_name, plan_volumes
+from orchestrator.features.delivery.releases import recipes
+from orchestrator.features.delivery.releases.contents import current_objects
+from orchestrator.features.delivery.releases.history import History, stack_changes
+from orchestrator.features.delivery.releases.options import ReleaseOptions
+from orchestrator.features.delivery.releases.policy import rehearsal_spec, set_schedule
+from orchestrator.stacks.isolation import isolated, own_name, project_path
+from orchestrator.stacks.model import Stack
+from orchestrator.validation.rehearsals import ANYWHERE, check_backups, check_destinations, check_schedule, check_size
+
+
+def as_deployed(snapshot: Snapshot, request: DeployStackRequest, stack: Stack) -> tuple[Stack, list[str]]:
+    """Checks the options. Returns the stack, isolated if it is a clone, and warnings. Raises SwarmError."""
+    _check_options(snapshot, with_policy(snapshot, request), stack)
+    stored = stack_named(snapshot, stack.name)
+    clone = stored.copy if stored.HasField("copy") else request.copy
+    if clone.source:
+        stack, warnings = isolated(stack, stack.name, clone, current_objects(snapshot))
+        routes = (route for spec in stack.services for route in spec.routes if not route.redirect)
+        for route in routes:
+            if not (route.login or route.basic_auth.name or route.allow):
+                warnings.append(
+                    f"{route.domain} shows the data of {clone.source} to everybody; add `login=` to the domain"
+                )
+        return stack, warnings
+    if request.HasField("expires") or stored.HasField("expires_at"):
+        stack = _with_full_names(stack)
+        _check_own_volumes(stack)
+        _check_own_storage(snapshot, stack)
+    return stack, []
+
+
+def with_policy(snapshot: Snapshot, request: DeployStackRequest) -> DeployStackRequest:
+    """Completes the flags with the policy of the files, or else with that of the stack."""
+    options, stored = deepcopy(request), stack_named(snapshot, request.name)
+    if request.copy.source or stored.copy.source or request.HasField("expires") or stored.HasField("expires_at"):
+        # A preview has the files of production, but neither its visitors, its backups nor its egress.
+        options.ClearField("policy")
+        policy = stacks.ReleasePolicy(checks=request.policy.checks)
+    else:
+        policy = request.policy if request.HasField("policy") else stored.policy
+    if options.HasField("rehearse") or (policy.rehearse and not options.no_rehearsal):
+        options.rehearse.CopyFrom(rehearsal_spec(policy, options.rehearse))
+        options.rehearse.leaves_data |= options.leaves_data
+    if options.scheduled.cron:
+        options.scheduled.spec.CopyFrom(rehearsal_spec(policy, options.scheduled.spec))
+    if options.HasField("scheduled") and options.policy.prove_backups:
+        options.policy.prove_backups = ""
+    return options
+
+
+def is_in_use(snapshot: Snapshot, name: str, now: float, ids: IdSource) -> bool:
+    """Whether the stack is in use, and so no longer new.
+
+    A stack whose first releases failed is still new, unless clients reach a part of it."""
+    history, services = History(snapshot, name, ids), services_of(snapshot, name)
+    history.adopt(now)
+    if services and history.ever_served_stack().services:
+        return True
+    entrances = (each for each in services if each.spec.routes or each.spec.ports)
+    return any(is_serving(task) for each in entrances for task in snapshot.heard_tasks(each.id))
+
+
+def lasting_settings(
+    snapshot: Snapshot, request: DeployStackRequest, stack: Stack, options: ReleaseOptions, now: float, *, ids: IdSource
+) -> tuple[list[Change], ReleaseOptions]:
+    """Stores the settings that outlast a release. Also returns `options` with more lines and warnings. Raises SwarmError."""
+    _check_options(snapshot, request, stack)
+    name, stored = stack.name, stack_named(snapshot, stack.name)
+    new = copy_of(stored)
+    recipes.remember(snapshot, new, request.recipes, stack.services)
+    if request.HasField("copy") and not stored.HasField("copy"):
+        asked = request.copy
+        new.copy.CopyFrom(stacks.StackCopy(source=asked.source, from_backups=asked.from_backups, egress=asked.egress))
+        warnings = plan_volumes(snapshot, name, new.copy, stack.services, is_member=bool(options.team))
+        options = replace(options, warnings=[*options.warnings, *warnings])
+    elif request.HasField("copy"):
+        line = f"Stack {name} keeps its data; for new data, remove it first"
+        options = replace(options, steps=[*options.steps, line])
+    if request.HasField("expires"):
+        new.expires_at.CopyFrom(timestamp(now + seconds_of(request.expires)))
+    if new.HasField("copy") or new.HasField("expires_at"):
+        new.spec.name = name
+        images.remember(snapshot, new, stack.services, request.built)
+    if request.HasField("scheduled") and new.policy.prove_backups:
+        new.policy.prove_backups = ""  # until the files are deployed without the flag
+    if request.scheduled.cron:
+        set_schedule(new, request.scheduled, options.team, now)
+    elif request.HasField("scheduled"):
+        new.ClearField("scheduled")
+    return stack_changes(snapshot, name, new, ids), options
+
+
+def _check_options(snapshot: Snapshot, request: DeployStackRequest, stack: Stack) -> None:
+    name, stored = stack.name, stack_named(snapshot, stack.name)
+    if stored.removing or stored.copy.error:
+        raise FailedPrecondition(f'stack "{name}" is being removed; repeat when it is gone, or choose another name')
+    if stored.copy.rehearsal_id:
+        raise FailedPrecondition(f'stack "{name}" belongs to a rehearsal; choose another name')
+    if request.HasField("copy"):
+        _check_clone(snapshot, name, request.copy, stored)
+    if request.HasField("expires"):
+        if seconds_of(request.expires) <= 0:
+            raise InvalidArgument("--expires must be more than 0")
+        if not (stored.HasField("expires_at") or stored.HasField("copy")):
+            check_unused_name(snapshot, name)
+    _check_rehearsals(snapshot, request, stack)
+
+
+def _check_rehearsals(snapshot: Snapshot, request: DeployStackRequest, stack: Stack) -> None:
+    name = stack.name
+    if cron := request.scheduled.cron or request.policy.prove_backups:
+        check_schedule(cron)
+        check_backups(name, stack.services, _volumes(snapshot, stack))
+    services = {spec.name for spec in stack.services}
+    running = {service.spec.name for service in services_of(snapshot, name)}
+    for spec in (request.rehearse, request.scheduled.spec, rehearsal_spec(request.policy)):
+        _check_egress(snapshot, name, spec.egress)
+        check_size(spec)
+        if (spec.check_service or spec.check_command) and f"{name}_{spec.check_service}" not in services:
+            raise NotFound(f'--rehearse-check: the files have no service "{spec.check_service[:80]}"')
+        for check in spec.checks:
+            if f"{name}_{check.service}" not in services | running:
+                raise NotFound(f'x-release.checks: stack "{name}" has no service "{check.service[:80]}"')
+
+
+def _volumes(snapshot: Snapshot, stack: Stack) -> list[VolumeSpec]:
+    mounted = {mount.source for spec in stack.services for mount in volume_mounts(spec.task)}
+    return [*stack.volumes, *(each.spec for each in snapshot.table(kinds.VOLUME) if each.spec.name in mounted)]
+
+
+def _check_clone(snapshot: Snapshot, name: str, clone: stacks.StackCopy, stored: stacks.Stack) -> None:
+    _check_egress(snapshot, name, clone.egress)
+    if stored.HasField("copy"):
+        if stored.copy.source != clone.source or set(stored.copy.egress) != set(clone.egress):
+            raise AlreadyExists(
+                f'stack "{name}" is a clone of "{stored.copy.source}" and may connect to '
+                f"{', '.join(stored.copy.egress) or 'nothing'}; to change that, remove it first"
+            )
+        return
+    if not clone.source or not services_of(snapshot, clone.source):
+        raise NotFound(f'--data-from: nothing found in stack "{clone.source[:80]}"; `swarmctl stack ls` lists them')
+    check_unused_name(snapshot, name)
+
+
+def _check_egress(snapshot: Snapshot, name: str, destinations: Sequence[str]) -> None:
+    with in_field("allow-egress"):
+        check_destinations(destinations)
+    for text in destinations:
+        if text == ANYWHERE:
+            continue
+        subnet, port = parse_destination(text)
+        if subnet is None or not is_open(team_limits_for(snapshot, name).egress, subnet, port):
+            raise PermissionDenied(f'allow-egress: the team of stack "{name}" may not connect to all of {text}')
+
+
+def _with_full_names(stack: Stack) -> Stack:
+    """A copy of the stack in which the volume of each `./path` has the whole stack name, as in a clone.
+
+    Otherwise that volume has only the start of a long stack name."""
+    stack = deepcopy(stack)
+    containers = [each for spec in stack.services for each in containers_of(spec.task)]
+    for container in containers:
+        for mount in container.mounts:
+            is_of_path = project_path(mount.source) and stack.name.startswith(mount.source.rpartition("_")[0])
+            if is_of_path and mount.volume.spec.labels.get(STACK_LABEL) == stack.name:
+                mount.source = own_name(stack.name, "", mount.source)
+    return stack
+
+
+def _check_own_volumes(stack: Stack) -> None:
+    """Raises FailedPrecondition if the stack writes to a volume that is not its own.
+
+    A preview must not write to the data of others, and takes its own with it."""
+    for spec in stack.services:
+        for mount in volume_mounts(spec.task):
+            if mount.read_only:
+                continue
+            if not in_service(mount.source, spec.name).startswith(f"{stack.name}_"):
+                raise FailedPrecondition(
+                    f'stack "{stack.name}" expires, so it may write only to volumes of its own, and not to '
+                    f'"{mount.source}"; remove `name:` or `external:`, or copy the volume with --data-from'
+                )
+
+
+def _check_own_storage(snapshot: Snapshot, stack: Stack) -> None:
+    """Raises FailedPrecondition if the stack writes to a host path or network share of another stack.
+
+    The files of production name its host paths and network shares for a preview too."""
+    others = (each.spec for each in snapshot.services if not each.spec.name.startswith(f"{stack.name}_"))
+    taken = {place for spec in others for place, _ in _written_places(spec)}
+    for spec in stack.services:
+        for place, source in _written_places(spec):
+            if place in taken:
+                raise FailedPrecondition(
+                    f'stack "{stack.name}" expires, so it may not write to "{source}", where another stack keeps files; '
+                    "mount it read-only, or use a volume without options, or --data-from"
+                )
+
+
+def _written_places(spec: ServiceSpec) -> Iterator[tuple[object, str]]:
+    """The storage outside the swarm's own volumes, each with the source of its mount."""
+    mounts = (mount for container in containers_of(spec.task) for mount in container.mounts if not mount.read_only)
+    for mount in mounts:
+        volume = mount.volume.spec
+        device = volume.options.get("device", "")
+        if mount.type == MOUNT_TYPE_BIND:
+            yield posixpath.normpath(mount.source), mount.source
+        elif plugin_of(volume) and volume.options:
+            yield (plugin_of(volume), *sorted(volume.options.items())), mount.source
+        elif "/" in device:
+            yield posixpath.normpath(device), mount.source

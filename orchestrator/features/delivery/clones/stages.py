@@ -1,0 +1,245 @@
+"""The stages of a rehearsal. Each is one ordinary release of its clone. Pure.
+
+RESTORE          from backups: the commands `x-clone.restore` run
+PREVIOUS         the release that served last starts. Its jobs run only on backups, which may predate a migration
+PREVIOUS_CHECK   new checks run. If this release lacks their commands, they cannot judge the rollback
+NEW              the new release updates the clone, with its migrations
+CHECK            the checks run
+ROLLBACK         the clone rolls back
+ROLLBACK_CHECK   the checks run again
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from copy import deepcopy
+from dataclasses import replace
+from typing import TypeAlias
+from zlib import crc32
+
+from swarm.basics.errors import FailedPrecondition, NotFound
+from swarm.basics.ids import IdSource
+from swarm.basics.names import HOOK_LABEL, STACK_LABEL
+from swarm.rules.feature_levels import REQUESTS
+from swarm.specs.commands import arguments_for, command_job
+from swarm.specs.scheduling.modes import is_job, replicas_of
+from swarm.specs.storage.writers import written_data
+from swarm.specs.syntax.checks import MAX_NAME
+from swarm.v1 import stacks_pb2 as stacks
+from swarm.v1 import types_pb2 as types
+from swarm.v1.stacks_pb2 import Rehearsal, Release
+
+from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.store import Snapshot, Update, copy_of, features, kinds
+from orchestrator.core.store.states import is_unplaceable, is_wanted
+from orchestrator.core.teams.authors import check_author
+from orchestrator.features.delivery.releases import beginning
+from orchestrator.features.delivery.releases.beginning import Submitted
+from orchestrator.features.delivery.releases.contents import by_name, captured, current_objects, service_named, stack_of
+from orchestrator.features.delivery.releases.history import History
+from orchestrator.features.delivery.releases.options import ReleaseOptions
+from orchestrator.stacks.isolation import isolated, own_name
+from orchestrator.stacks.model import Stack
+from orchestrator.stacks.states import has_run, has_served
+
+Stage: TypeAlias = Rehearsal.Stage.ValueType
+
+STARTS = (Rehearsal.STAGE_PREVIOUS, Rehearsal.STAGE_NEW, Rehearsal.STAGE_ROLLBACK)
+CHECKS = (Rehearsal.STAGE_PREVIOUS_CHECK, Rehearsal.STAGE_CHECK, Rehearsal.STAGE_ROLLBACK_CHECK)
+ON_THE_WAY_BACK = (Rehearsal.STAGE_ROLLBACK, Rehearsal.STAGE_ROLLBACK_CHECK)
+TITLES = {  # in their order
+    Rehearsal.STAGE_RESTORE: "Running the restore commands",
+    Rehearsal.STAGE_PREVIOUS: "Starting release {previous} on the clone",
+    Rehearsal.STAGE_PREVIOUS_CHECK: "Trying the new checks with release {previous}",
+    Rehearsal.STAGE_NEW: "Updating the clone to the new version",
+    Rehearsal.STAGE_CHECK: "Running the checks",
+    Rehearsal.STAGE_ROLLBACK: "Starting release {previous} on the migrated data",
+    Rehearsal.STAGE_ROLLBACK_CHECK: "Running the checks with release {previous}",
+}
+
+
+def is_proof(state: Rehearsal) -> bool:
+    """Whether it only proves the backups, and so has no update."""
+    return state.is_scheduled or state.is_unchanged
+
+
+def following(snapshot: Snapshot, rehearsal: Release) -> Stage | None:
+    state, order = rehearsal.rehearsal, list(TITLES)
+    first = _release(snapshot, state.copy, state.first or 1)
+    has_worked = has_run(first) and has_served(previous_release(snapshot, rehearsal))
+    for stage in order[order.index(state.stage) + 1 :]:
+        if is_proof(state) and stage not in (Rehearsal.STAGE_PREVIOUS, Rehearsal.STAGE_CHECK):
+            continue
+        if stage in (Rehearsal.STAGE_PREVIOUS_CHECK, *ON_THE_WAY_BACK) and not has_worked:
+            continue
+        if stage not in CHECKS or commands(snapshot, rehearsal, stage):
+            return stage
+    return None
+
+
+def checks_of(spec: stacks.RehearsalSpec) -> dict[str, list[str]]:
+    if spec.check_service:
+        return {spec.check_service: list(spec.check_command)}
+    return {check.service: list(check.command) for check in spec.checks}
+
+
+def commands(snapshot: Snapshot, rehearsal: Release, stage: Stage) -> dict[str, list[str]]:
+    """The restore commands or checks of a stage, by the short names of their services."""
+    state, checks = rehearsal.rehearsal, checks_of(rehearsal.rehearsal.spec)
+    previous = {spec.name.removeprefix(f"{rehearsal.stack}_"): spec for spec in previous_specs(snapshot, rehearsal)}
+    if stage == Rehearsal.STAGE_RESTORE:
+        return {name: list(spec.clone.restore.args) for name, spec in previous.items() if spec.clone.restore.args}
+    if stage == Rehearsal.STAGE_CHECK:
+        return checks
+    if stage == Rehearsal.STAGE_PREVIOUS_CHECK:
+        earlier = (each.rehearsal for each in snapshot.releases.rehearsals_of(rehearsal.stack))
+        have_passed = any(each.released_as == state.previous and checks_of(each.spec) == checks for each in earlier)
+        if have_passed or features.level_of(snapshot.cluster) < REQUESTS:
+            return {}
+    return {name: command for name, command in checks.items() if name in previous and name not in state.failed_checks}
+
+
+def failed_checks(snapshot: Snapshot, rehearsal: Release) -> dict[str, types.Task]:
+    """The services whose checks have not completed in the current stage, each with the task of its check."""
+    return {
+        service: task
+        for service in checks_of(rehearsal.rehearsal.spec)
+        if (job := service_named(snapshot, _job_name(rehearsal, service)))
+        for task in snapshot.tasks.of_service(job.id)
+        if task.status.state != types.TASK_STATE_COMPLETE
+    }
+
+
+def _job_name(rehearsal: Release, service: str) -> str:
+    state = rehearsal.rehearsal
+    purpose = "restore" if state.stage == Rehearsal.STAGE_RESTORE else f"check{state.stage}"
+    name = f"{state.copy}_{service}-{purpose}"
+    return name if len(name) <= MAX_NAME else f"{state.copy}_{crc32(name.encode()):x}"
+
+
+def submit(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) -> Submitted:
+    """Begins the clone's release for the current stage. Raises SwarmError."""
+    state, clone = rehearsal.rehearsal, stack_named(snapshot, rehearsal.rehearsal.copy).copy
+    options = ReleaseOptions(commit=rehearsal.commit, team=rehearsal.team, actor=rehearsal.actor)
+    if state.stage == Rehearsal.STAGE_ROLLBACK:
+        first = copy_of(_release(snapshot, state.copy, state.first or 1))
+        first.state = stacks.RELEASE_STATE_SERVED  # its tasks may have kept crashing during the migration
+        return beginning.roll_back(
+            History(snapshot.with_changes([Update(first)]), state.copy, ids), first, options, now
+        )
+    if state.stage in CHECKS:
+        jobs, logins = _jobs(snapshot, rehearsal, by_name(captured(snapshot, state.copy), "service"))
+        options = replace(options, logins=logins)
+        return beginning.deploy(snapshot, Stack(state.copy, services=jobs), options, now, ids=ids)
+    if state.stage == Rehearsal.STAGE_NEW:
+        original, options = stack_of(snapshot, rehearsal), replace(options, pruning=rehearsal.pruning)
+    else:
+        original = History(snapshot, rehearsal.stack, ids).as_served(previous_release(snapshot, rehearsal))
+        options = replace(
+            options,
+            pruning=stacks.PRUNING_WHEN_WRITTEN,  # of the restore's jobs and network
+            restores=0 if state.spec.from_backups else 1,  # a rollback runs no job
+        )
+    stack, _ = for_clone(snapshot, original, state.copy, clone)
+    if state.stage == Rehearsal.STAGE_RESTORE:
+        network = types.NetworkSpec(name=f"{state.copy}_swarm-restore", labels={STACK_LABEL: state.copy})
+        jobs, logins = _jobs(snapshot, rehearsal, by_name(stack, "service"))
+        for job in jobs:
+            del job.task.networks[:], job.task.pre_start[:]  # only the command may use the open egress
+            job.task.networks.add(network=network.name)
+        stack = replace(stack, networks=[network], services=jobs)
+    else:
+        logins = []
+        for spec in original.services:
+            logins += _logins(snapshot, rehearsal, spec.name, own_name(state.copy, rehearsal.stack, spec.name))
+    return beginning.deploy(snapshot, stack, replace(options, logins=logins), now, ids=ids)
+
+
+def for_clone(snapshot: Snapshot, stack: Stack, name: str, clone: stacks.StackCopy) -> tuple[Stack, list[str]]:
+    """The stack as the rehearsal's clone runs it, with notes and warnings.
+
+    A failed update stays as it is. No visitor reaches a rehearsal, so only a cluster's members are updated one after another.
+    """
+    stack, notes = deepcopy(stack), []
+    for spec in stack.services:
+        wanted = spec.clone.replicas if spec.clone.HasField("replicas") else replicas_of(spec) or 0
+        if 0 < (room := _room_for(snapshot, spec)) < wanted:
+            spec.clone.replicas = room
+            notes.append(f"the clone has only {room} replicas of {spec.name}, because no more fit a node in production")
+        if not is_job(spec):
+            spec.update.failure_action = types.FAILURE_ACTION_PAUSE
+            if not spec.ordered and (spec.routes or not written_data(spec)):
+                for config in (spec.update, spec.rollback):
+                    config.parallelism, config.all_at_once = 0, True
+                    config.ClearField("delay")
+        del spec.ports[:], spec.routes[:], spec.image_ports[:]
+    made, warnings = isolated(stack, name, clone, current_objects(snapshot))
+    for spec in made.services:
+        if len(spec.name) > MAX_NAME:
+            raise FailedPrecondition(f'the clone\'s name "{spec.name}" is too long; shorten the stack or the service')
+    return made, [*notes, *warnings]
+
+
+def _room_for(snapshot: Snapshot, spec: types.ServiceSpec) -> int:
+    """How many replicas run in production, if some others fit no node.
+
+    Otherwise 0. A dead host must not fail each rehearsal."""
+    service = service_named(snapshot, spec.name) or types.Service()
+    wanted = list(filter(is_wanted, snapshot.heard_tasks(service.id)))
+    return (
+        sum(task.status.state == types.TASK_STATE_RUNNING for task in wanted) if any(map(is_unplaceable, wanted)) else 0
+    )
+
+
+def _jobs(
+    snapshot: Snapshot, rehearsal: Release, specs: Mapping[str, types.ServiceSpec]
+) -> tuple[list[types.ServiceSpec], list[stacks.ReleaseLogin]]:
+    """Returns the jobs that run the stage's commands with the clone's `specs`, and their registry logins."""
+    state, jobs, logins = rehearsal.rehearsal, [], []
+    for service, command in commands(snapshot, rehearsal, state.stage).items():
+        original = f"{rehearsal.stack}_{service}"
+        spec = specs.get(own_name(state.copy, rehearsal.stack, original))
+        if spec is None:
+            raise NotFound(f'the clone has no service "{service}" to run the command; name another one')
+        job = command_job(types.Service(spec=spec), _job_name(rehearsal, service))
+        job.labels.update(spec.labels)
+        job.labels.pop(HOOK_LABEL, None)
+        job.update.failure_action = types.FAILURE_ACTION_PAUSE
+        job.task.container.args[:] = arguments_for(job.task.container, command)
+        for check in state.spec.checks:
+            if check.service == service and state.stage in CHECKS:
+                check_author(snapshot, rehearsal, check, job)
+        logins += _logins(snapshot, rehearsal, original, job.name)
+        jobs.append(job)
+    return jobs, logins
+
+
+def _logins(snapshot: Snapshot, rehearsal: Release, original: str, name: str) -> list[stacks.ReleaseLogin]:
+    """Returns the registry logins of the service `original`, for the clone's service `name`."""
+    stored = snapshot.table(kinds.SERVICE_LOGINS).get((service_named(snapshot, original) or types.Service()).id)
+    given = [each.login for each in rehearsal.logins if each.service == original]
+    return [stacks.ReleaseLogin(service=name, login=login) for login in (*(stored.logins if stored else ()), *given)]
+
+
+def awaited(snapshot: Snapshot, rehearsal: Release) -> Release:
+    return _release(snapshot, rehearsal.rehearsal.copy, rehearsal.rehearsal.awaited)
+
+
+def previous_release(snapshot: Snapshot, rehearsal: Release) -> Release:
+    return _release(snapshot, rehearsal.stack, rehearsal.rehearsal.previous)
+
+
+def previous_specs(snapshot: Snapshot, rehearsal: Release) -> Sequence[types.ServiceSpec]:
+    return previous_release(snapshot, rehearsal).contents.services
+
+
+def new_specs(snapshot: Snapshot, rehearsal: Release) -> Sequence[types.ServiceSpec]:
+    """The specs after the release, including those that the new files leave as they are."""
+    named = {spec.name for spec in rehearsal.contents.services}
+    staying = [spec for spec in previous_specs(snapshot, rehearsal) if not rehearsal.pruning and spec.name not in named]
+    return [*staying, *rehearsal.contents.services]
+
+
+def _release(snapshot: Snapshot, stack: str, number: int) -> Release:
+    """The stack's release with this number. Empty if it is gone."""
+    return snapshot.releases.numbered(stack, number) or Release()

@@ -1,0 +1,212 @@
+"""Plans which volumes of its original a new clone gets, and on which nodes. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from functools import partial
+
+from swarm.basics.errors import AlreadyExists, FailedPrecondition, PermissionDenied
+from swarm.basics.names import STACK_LABEL, is_superseded_volume
+from swarm.rules.feature_levels import CLONES, YIELDING_CLONES, level_of_node
+from swarm.specs.containers.task_parts import containers_of
+from swarm.specs.scheduling.constraints import parse_constraint
+from swarm.specs.scheduling.modes import current_replicas, most_replicas, replicas_of
+from swarm.specs.storage.volumes import binds, is_directory, volume_mounts
+from swarm.specs.storage.writers import written_paths
+from swarm.specs.templates import in_slot
+from swarm.v1 import types_pb2 as types
+from swarm.v1.stacks_pb2 import StackCopy
+
+from orchestrator.core.objects.volumes import holders_of, services_using
+from orchestrator.core.queries.stacks import services_of
+from orchestrator.core.queries.team_rules import constraints_of
+from orchestrator.core.services.databases import is_database
+from orchestrator.core.store import Snapshot, kinds
+from orchestrator.core.store.states import is_serving
+from orchestrator.core.store.tables import node_name, reported_volumes
+from orchestrator.features.delivery.releases.contents import current_objects
+from orchestrator.stacks.isolation import own_name, project_path
+from orchestrator.stacks.model import KINDS
+
+
+def check_unused_name(snapshot: Snapshot, name: str) -> None:
+    """Raises AlreadyExists if the stack's name is in use.
+
+    Removing a clone or an expired stack removes all objects named `NAME_…`."""
+    current = current_objects(snapshot)
+    taken = [
+        f"{kind} {each.spec.name}"
+        for kind in KINDS
+        for each in current.objects(kind)
+        if each.spec.name.startswith(f"{name}_") or each.spec.labels.get(STACK_LABEL) == name
+    ]
+    volumes = {*services_using(snapshot), *(each for node in snapshot.nodes for each in reported_volumes(node))}
+    taken += (f"volume {each}" for each in sorted(volumes) if each.startswith(f"{name}_"))
+    if taken or snapshot.releases.named(name):
+        raise AlreadyExists(
+            f'{taken[0] if taken else "a release"} exists already, and would be removed with stack "{name}"; '
+            "--data-from and --expires are for new stacks, so choose another name"
+        )
+
+
+def plan_volumes(
+    snapshot: Snapshot, name: str, clone: StackCopy, specs: Sequence[types.ServiceSpec], *, is_member: bool
+) -> list[str]:
+    """Adds the volumes that the clone's `specs` mount to `clone`. Returns warnings. Raises SwarmError."""
+    services, warnings = services_of(snapshot, clone.source), []
+    for service in services:
+        _check_data(snapshot, service)
+    originals = {own_name(name, clone.source, service.spec.name): service for service in services}
+    sources = _sources(snapshot, name, clone, originals, specs)
+    running = {own for own, service in originals.items() if current_replicas(service)}
+    specs = [spec for spec in specs if replicas_of(spec) != 0 or spec.name not in running]
+    mounted = _mounted(specs, sources)
+    unclaimed = [source for own, source in sources.items() if own not in mounted]
+    for own, mounting in sorted(mounted.items()):
+        source = sources.get(own) or _named_after_stack(name, clone, own, unclaimed)
+        if not source:
+            warnings.append(f"volume {own} starts empty, because stack {clone.source} has no such volume")
+            continue
+        if is_member and snapshot.teams.owner_of(source) != snapshot.teams.owner_of(clone.source):
+            raise PermissionDenied(f'volume "{source}" is not of the team of "{clone.source}"; ask an administrator')
+        nodes = (_backup_nodes if clone.from_backups else _needed_holders)(snapshot, source, mounting)
+        restores = any(originals.get(spec.name, types.Service()).spec.clone.HasField("restore") for spec in mounting)
+        if not nodes and not (restores and clone.from_backups and clone.rehearsal_id):
+            lack = "no backups" if clone.from_backups else "no files on a node"
+            warnings.append(f"volume {own} starts empty, because {source} has {lack}")
+        for node in nodes:
+            _check_node(snapshot, node, source, mounting)
+            clone.volumes.add(source=source, name=own, node_id=node.id)
+    if clone.from_backups and not clone.volumes and not clone.rehearsal_id:
+        raise FailedPrecondition(f'no volume of stack "{clone.source}" has backups; give it `x-backups`')
+    if len({each.node_id for each in clone.volumes}) > 1 and not (
+        clone.from_backups or is_one_instant(snapshot, clone)
+    ):
+        warnings.append("the volumes of different nodes show different instants, until these nodes are upgraded")
+    return warnings
+
+
+def is_one_instant(snapshot: Snapshot, clone: StackCopy) -> bool:
+    """Whether all nodes can copy their volumes at the same instant."""
+    levels = (level_of_node(snapshot.nodes[each.node_id].description) for each in clone.volumes)
+    return not clone.from_backups and all(level >= YIELDING_CLONES for level in levels)
+
+
+def _check_data(snapshot: Snapshot, service: types.Service) -> None:
+    """Raises FailedPrecondition if the swarm can copy none of a database's data.
+
+    A rehearsal would prove nothing with an empty database."""
+    spec, declared = service.spec, snapshot.table(kinds.VOLUME)
+    elsewhere = sorted(written_paths(spec))
+    for mount in volume_mounts(spec.task):
+        if mount.read_only:
+            continue
+        if not is_directory(mount.volume.spec, (declared.by_name(mount.source) or types.Volume()).spec):
+            elsewhere.append(mount.source)
+    has_own = any(binds(each.volume.spec) and each.source not in elsewhere for each in volume_mounts(spec.task))
+    if elsewhere and not has_own and is_database(snapshot, service):
+        raise FailedPrecondition(
+            f'the data of service "{spec.name}" is in {elsewhere[0]}, which the swarm cannot copy; '
+            "move it to a volume without a driver and options"
+        )
+
+
+def _sources(
+    snapshot: Snapshot,
+    name: str,
+    clone: StackCopy,
+    originals: Mapping[str, types.Service],
+    specs: Sequence[types.ServiceSpec],
+) -> dict[str, str]:
+    """The volumes of the original. They and the `originals` are keyed by their names in the clone."""
+    own, names = partial(own_name, name, clone.source), {service.spec.name for service in originals.values()}
+    sources = {
+        own(each): each for each, users in services_using(snapshot).items() if users & names and "{{" not in each
+    }
+    for service_name, service in originals.items():
+        forms = [spec for spec in specs if spec.name == service_name]
+        if forms and not clone.from_backups:
+            sources |= {own(lost): other for lost, other in _stand_ins(snapshot, service, forms)}
+    return sources
+
+
+def _stand_ins(
+    snapshot: Snapshot, service: types.Service, forms: Sequence[types.ServiceSpec]
+) -> Iterator[tuple[str, str]]:
+    """Yields pairs of a volume's name and the name of the volume that replaces it.
+
+    A clone with fewer replicas takes the volumes of a spare replica instead of those of one that is not ready."""
+    slots, ready = set(range(1, max(map(most_replicas, forms)) + 1)), set()
+    for task in filter(is_serving, snapshot.tasks.of_service(service.id)):
+        node = snapshot.nodes.get(task.node_id)
+        if node is not None and not any(_obstacles(snapshot, node, forms)):
+            ready.add(task.slot)
+    for lost, spare in zip(sorted(slots - ready), sorted(ready - slots), strict=False):
+        for mount in volume_mounts(service.spec.task):
+            yield in_slot(mount.source, service.spec.name, lost), in_slot(mount.source, service.spec.name, spare)
+
+
+def _mounted(specs: Sequence[types.ServiceSpec], known: Collection[str]) -> dict[str, list[types.ServiceSpec]]:
+    """The services that mount each volume. A name that depends on the node stands for all `known` ones that match."""
+    found, known = defaultdict(list), [name for name in known if not is_superseded_volume(name)]
+    for spec in specs:
+        slots = [0] if replicas_of(spec) is None else range(1, max(1, most_replicas(spec), replicas_of(spec) or 0) + 1)
+        mounts = [mount for each in containers_of(spec.task) for mount in each.mounts]
+        names = {mount.source for mount in mounts if mount.type == types.MOUNT_TYPE_VOLUME and mount.source}
+        for name in {in_slot(each, spec.name, slot) for each in names for slot in slots}:
+            pattern = re.compile(".+".join(map(re.escape, re.split(r"\{\{.*?\}\}", name))))
+            for volume in filter(pattern.fullmatch, known) if "{{" in name else [name]:
+                found[volume].append(spec)
+    return found
+
+
+def _named_after_stack(name: str, clone: StackCopy, own: str, volumes: Sequence[str]) -> str:
+    """The original's volume for a name that depends on the stack's, as for `./uploads` or `name: ${STACK}-data`."""
+    if clone.rehearsal_id:
+        return ""  # its files were read for the original, so another name is another volume
+    found = [each for each in volumes if own_name(name, clone.source, each.replace(clone.source, name)) == own]
+    if path := project_path(own):
+        found = [each for each in volumes if project_path(each) == path]
+    if len(found) > 1:
+        raise FailedPrecondition(f'volume "{own}" may stand for {" or ".join(found)}; mount named volumes instead')
+    return found[0] if found else ""
+
+
+def _needed_holders(snapshot: Snapshot, volume: str, mounting: Sequence[types.ServiceSpec]) -> list[types.Node]:
+    """The nodes whose volume of this name the clone copies.
+
+    If several nodes have a volume of this name, the clone needs no more of them than it has tasks."""
+    nodes = sorted(holders_of(snapshot, volume), key=lambda node: (any(_obstacles(snapshot, node, mounting)), node.id))
+    tasks = Counter[str]()
+    for spec in mounting:
+        tasks[spec.name] = max(tasks[spec.name], len(nodes) if replicas_of(spec) is None else most_replicas(spec))
+    return nodes[: max(1, tasks.total())]
+
+
+def _backup_nodes(snapshot: Snapshot, volume: str, mounting: Sequence[types.ServiceSpec]) -> list[types.Node]:
+    """The volume's node if it is up, because a directory with backups may only be there. Else the first that fits."""
+    declared = snapshot.table(kinds.VOLUME).by_name(volume)
+    if declared is None or not declared.spec.backups.target:
+        return []
+    nodes = [*holders_of(snapshot, volume), *sorted(snapshot.nodes, key=lambda node: node.id)]
+    return [next((node for node in nodes if not any(_obstacles(snapshot, node, mounting))), nodes[0])]
+
+
+def _check_node(snapshot: Snapshot, node: types.Node, volume: str, mounting: Sequence[types.ServiceSpec]) -> None:
+    if obstacle := next(_obstacles(snapshot, node, mounting), ""):
+        raise FailedPrecondition(f'volume "{volume}" would be copied on node "{node_name(node)}", but {obstacle}')
+
+
+def _obstacles(snapshot: Snapshot, node: types.Node, mounting: Sequence[types.ServiceSpec]) -> Iterator[str]:
+    if node.status.state != types.NODE_STATE_READY:
+        yield "that node is down; wait for it, or clone fewer replicas (`x-clone`) or the backups (--from-backups)"
+    if node.spec.availability in (types.AVAILABILITY_DRAIN, types.AVAILABILITY_PAUSE):
+        yield "that node takes no new tasks; make it active"
+    if level_of_node(node.description) < CLONES:
+        yield "its version cannot do that; upgrade it"
+    for spec in mounting:  # its tasks would start elsewhere, with an empty volume
+        for text in constraints_of(snapshot, spec):
+            if not parse_constraint(text).allows(node):
+                yield f"the constraint {text} keeps {spec.name} off that node; change it"

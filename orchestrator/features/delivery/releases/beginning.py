@@ -1,0 +1,139 @@
+"""Begins a release: a deployment or a rollback."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from copy import deepcopy
+from typing import NamedTuple
+
+from swarm.basics.errors import ResourceExhausted, SwarmError
+from swarm.basics.ids import IdSource
+from swarm.specs.manifests import is_hook
+from swarm.v1 import stacks_pb2 as stacks
+from swarm.v1.stacks_pb2 import Release
+
+from orchestrator.core.store import Snapshot, copy_of
+from orchestrator.features.delivery.releases.contents import (
+    captured,
+    current_objects,
+    differences,
+    service_named,
+    stack_of,
+)
+from orchestrator.features.delivery.releases.draft import Draft, StillHeld
+from orchestrator.features.delivery.releases.history import Commits, History
+from orchestrator.features.delivery.releases.hooks import event_of, replaces_tasks, with_hooks
+from orchestrator.features.delivery.releases.options import ReleaseOptions
+from orchestrator.features.delivery.releases.rollbacks import return_to
+from orchestrator.features.delivery.releases.scope import changed_by
+from orchestrator.stacks.execution import NOTHING_DEPLOYED, refuse
+from orchestrator.stacks.hooks import keep_order
+from orchestrator.stacks.messages import size_problem
+from orchestrator.stacks.model import Stack
+from orchestrator.stacks.plan import Remove, plan
+from orchestrator.stacks.states import has_failed
+
+
+class Submitted(NamedTuple):
+    """The result of a request: the transactions to commit, and the release to show to the caller.
+
+    If the request changes nothing, `release` is the stack's last one, with the lines and services of this request."""
+
+    commits: Commits
+    release: Release
+    is_new: bool = True
+
+
+def deploy(snapshot: Snapshot, stack: Stack, options: ReleaseOptions, now: float, *, ids: IdSource) -> Submitted:
+    """Begins a release of `stack`, which has valid specs with pinned images. Raises SwarmError."""
+    history = History(snapshot, stack.name, ids)
+    history.adopt(now)
+    stack = _with_retries(snapshot, stack)
+    if any(map(is_hook, stack.services)) and not options.restores:
+        stack = _with_hooks(history, stack, options, now)
+    trial = _try(snapshot, stack, options.new_release(), now, ids)
+    if trial.is_whole and not trial.pruned and history.releases and _repeats_last(history, trial.draft, stack):
+        shown = trial.draft.release
+        shown.stack, shown.number, shown.state = stack.name, history.last.number, history.last.state
+        shown.pruning = history.last.pruning
+        return Submitted(history.commits(trial.draft.changes), shown, is_new=False)
+    release = history.add(options.new_release(), stack)
+    release.source = stacks.RELEASE_SOURCE_DEPLOY
+    return Submitted(history.commits(), release)
+
+
+def roll_back(
+    history: History, target: Release, options: ReleaseOptions, now: float, *, dry_run: bool = False
+) -> Submitted:
+    """Begins a return to `target`. A dry run only gives the lines and warnings that it would get. Raises SwarmError."""
+    snapshot, release = history.snapshot, return_to(history, target, options)
+    trial = _try(snapshot, stack_of(history.snapshot, release), release, now, history.ids)
+    if not dry_run:
+        return Submitted(history.commits(), release)
+    shown = trial.draft.release
+    if not trial.is_whole:
+        shown.steps.append("Continuing when the old tasks have stopped")
+    shown.steps.extend(f"Removing {step.kind} {step.stored.spec.name}" for step in trial.pruned)
+    return Submitted([], shown)
+
+
+def check_size(snapshot: Snapshot, stack: Stack) -> None:
+    """Checks that the stack is not too large for a release. Raises ResourceExhausted."""
+    if problem := size_problem(stack, current_objects(snapshot)):
+        raise ResourceExhausted(problem)
+
+
+def _with_retries(snapshot: Snapshot, stack: Stack) -> Stack:
+    """Returns a copy of `stack` in which a job whose last run failed runs again, even if its spec is the same."""
+    stack = deepcopy(stack)
+    for spec in stack.services:
+        job = service_named(snapshot, spec.name)
+        if job is not None and job.runs and job.runs[-1].failed and not spec.schedule.cron:
+            spec.task.force_update += 1
+    return stack
+
+
+def _with_hooks(history: History, stack: Stack, options: ReleaseOptions, now: float) -> Stack:
+    """Returns a copy of `stack` with its Helm hooks prepared for this deployment.
+
+    A deployment that replaces no tasks runs no hooks, and leaves their order as it is."""
+    snapshot, same = history.snapshot, deepcopy(stack)
+    keep_order(same, current_objects(snapshot))
+    trial = _try(snapshot, same, options.new_release(), now, history.ids)
+    if trial.is_whole and not any(replaces_tasks(snapshot, trial.draft.snapshot, spec.name) for spec in stack.services):
+        return same
+    return with_hooks(stack, event_of(snapshot, history.name, history.releases))
+
+
+class _Trial(NamedTuple):
+    draft: Draft
+    pruned: Sequence[Remove]
+    is_whole: bool  # false if a step has to wait for old tasks
+
+
+def _try(snapshot: Snapshot, stack: Stack, release: Release, now: float, ids: IdSource) -> _Trial:
+    """Plans the release and tries its steps on a draft, without committing them. Raises what the steps would raise."""
+    planned = plan(stack, current_objects(snapshot), prune=bool(release.pruning))
+    closing = "Nothing was rolled back." if release.source else NOTHING_DEPLOYED
+    refuse(planned.refusals, closing)
+    draft = Draft(snapshot, copy_of(release), now, ids, is_trial=True)
+    try:
+        with suppress(StillHeld):
+            draft.run(planned.steps)
+            return _Trial(draft, planned.pruned, is_whole=True)
+    except SwarmError as error:
+        refuse([error], closing)
+    return _Trial(draft, planned.pruned, is_whole=False)
+
+
+def _repeats_last(history: History, trial: Draft, stack: Stack) -> bool:
+    last = history.last
+    if has_failed(last) or last.state == stacks.RELEASE_STATE_PENDING:
+        return False
+    names = {spec.name for spec in stack.services}
+    if any(each is not last or not changed_by(each) <= names for each in history.unfinished):
+        return False  # its client would wait for the release of another
+    before, after = (captured(each, history.name) for each in (trial.base, trial.snapshot))
+    has_same_volumes = current_objects(trial.base).volumes == current_objects(trial.snapshot).volumes
+    return has_same_volumes and before == after and not any(differences(stack_of(history.snapshot, last), after))

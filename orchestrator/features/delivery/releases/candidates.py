@@ -1,0 +1,50 @@
+"""Adds and ends the records of rehearsals. Such a record holds the contents of a request until that is released. Pure."""
+
+from __future__ import annotations
+
+from swarm.basics.errors import Conflict, SwarmError
+from swarm.basics.ids import IdSource
+from swarm.v1 import stacks_pb2 as stacks
+from swarm.v1.stacks_pb2 import Release
+
+from orchestrator.core.store import Change, Create, Remove, Snapshot, kinds
+from orchestrator.features.delivery.releases.history import end
+from orchestrator.features.delivery.releases.options import ReleaseOptions
+from orchestrator.stacks.states import has_outcome, is_waiting, shrink
+
+KEPT = 5  # finished rehearsals of each stack, besides the last scheduled one
+
+
+def numbered(snapshot: Snapshot, name: str, options: ReleaseOptions, ids: IdSource) -> Release:
+    made = options.new_release()
+    made.id, made.stack, made.state = ids(), name, stacks.RELEASE_STATE_PENDING
+    made.source = stacks.RELEASE_SOURCE_DEPLOY
+    made.number = 1 + max((each.number for each in snapshot.releases.rehearsals_of(name)), default=0)
+    return made
+
+
+def added(snapshot: Snapshot, rehearsal: Release) -> list[Change]:
+    earlier = snapshot.releases.rehearsals_of(rehearsal.stack)
+    finished = [each for each in earlier if has_outcome(each) and not is_waiting(each)]
+    scheduled = [each for each in finished if each.rehearsal.is_scheduled][-1:]
+    return [Create(rehearsal), *(Remove(kinds.RELEASE, each.id) for each in finished[:-KEPT] if each not in scheduled)]
+
+
+def options_of(rehearsal: Release) -> ReleaseOptions:
+    """Returns the release options that the rehearsal's request has asked for."""
+    return ReleaseOptions(
+        commit=rehearsal.commit,
+        logins=rehearsal.logins,
+        pruning=rehearsal.pruning,
+        team=rehearsal.team,
+        actor=rehearsal.actor,
+        request=rehearsal.request,
+        uncounted=rehearsal.uncounted,
+        policy=rehearsal.policy if rehearsal.HasField("policy") else None,
+    )
+
+
+def fail(rehearsal: Release, error: SwarmError) -> None:
+    is_superseded = isinstance(error, Conflict)
+    end(rehearsal, stacks.RELEASE_STATE_SUPERSEDED if is_superseded else stacks.RELEASE_STATE_FAILED, error)
+    shrink(rehearsal)

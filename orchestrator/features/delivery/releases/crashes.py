@@ -1,0 +1,73 @@
+"""Takes `served` from a release whose tasks keep crashing in their first minutes, and returns it if they recover.
+
+Nothing rolls back for this: the deployment has ended, and the cause may lie outside of the release.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarm.basics.clock import seconds_of
+from swarm.basics.errors import DeadlineExceeded
+from swarm.v1 import stacks_pb2 as stacks
+from swarm.v1.types_pb2 import Service
+
+from orchestrator.core.services.crashes import last_crash
+from orchestrator.core.services.verdicts import has_crashed
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import is_serving
+from orchestrator.features.delivery.releases.history import History, end
+from orchestrator.features.delivery.releases.scope import changed_by
+from orchestrator.stacks.states import has_served
+
+FIRST_MINUTES = 600.0  # seconds
+
+
+def is_watched(snapshot: Snapshot, release: stacks.Release, now: float) -> bool:
+    """Whether `reassess` may still change a finished release."""
+    if release.is_crashing:
+        return any(entry.name == release.failed_service for entry, _ in _running(snapshot, release))
+    is_young = now < seconds_of(release.meta.updated_at) + FIRST_MINUTES
+    return has_served(release) and is_young and any(_running(snapshot, release))
+
+
+def reassess(history: History, release: stacks.Release, now: float) -> None:
+    snapshot = history.snapshot
+    for entry, service in _running(snapshot, release):
+        crash = last_crash(snapshot, service, now)
+        if release.is_crashing:
+            serves = any(map(is_serving, snapshot.heard_tasks(service.id)))
+            if entry.name == release.failed_service and crash is None and serves:
+                changed = history.edit(release)
+                changed.state, changed.is_crashing = stacks.RELEASE_STATE_SERVED, False
+                changed.error = changed.error_kind = changed.failed_service = ""
+        elif crash is not None and (at := seconds_of(crash.status.recorded_at)) > seconds_of(release.meta.updated_at):
+            # A quick next release may contain the same new revision without changing it.
+            is_new = at < seconds_of(snapshot.revisions[service.revision_id].meta.created_at) + FIRST_MINUTES
+            if (entry.decides or is_new) and not _began_later(history, release, service):
+                changed = history.edit(release)
+                changed.is_crashing, changed.failed_service = True, entry.name
+                error = DeadlineExceeded(f"service {entry.name} keeps crashing: {crash.status.error}")
+                end(changed, stacks.RELEASE_STATE_FAILED, error)
+                return
+
+
+def _began_later(history: History, release: stacks.Release, service: Service) -> bool:
+    """Whether a later release had changed the stack before the first crash. That may have broken the service's data."""
+    tasks = (each for each in history.snapshot.tasks.of_service(service.id) if each.revision_id == service.revision_id)
+    crashes = (seconds_of(each.status.recorded_at) for each in filter(has_crashed, tasks))
+    first = min(at for at in crashes if at > seconds_of(release.meta.updated_at))
+    later = (each for each in history.releases if each.number > release.number and changed_by(each))
+    return any(seconds_of(each.meta.created_at) < first for each in later)
+
+
+def _running(snapshot: Snapshot, release: stacks.Release) -> Iterator[tuple[stacks.ReleasedService, Service]]:
+    """Yields the services that have kept the release's revisions ever since, each with its entry in the release.
+
+    If a later rollback has returned a service to that revision, the rollback is responsible for it instead."""
+    later = (each for each in snapshot.releases.named(release.stack) if each.number > release.number)
+    replaced = {entry.name for each in later for entry in each.services if entry.decides}
+    for entry in release.services:
+        service = snapshot.services.get(entry.id)
+        if service and not service.removing and service.revision_id == entry.revision_id and entry.name not in replaced:
+            yield entry, service

@@ -1,0 +1,179 @@
+"""What a release does for data: it lets migrations finish, waits for old writers, and gives no database an old version."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from copy import deepcopy
+
+from swarm.basics.names import STACK_LABEL
+from swarm.specs.scheduling.modes import is_job
+from swarm.specs.storage.writers import common_data, is_same_program, written_data
+from swarm.v1 import types_pb2 as types
+from swarm.v1.stacks_pb2 import Release, ReleasedService
+
+from orchestrator.core.controllers.runs import running_task
+from orchestrator.core.queries.stacks import services_of
+from orchestrator.core.queries.update_status import is_paused
+from orchestrator.core.services.databases import (
+    downgrade_warning,
+    endangers_data,
+    has_been_ready,
+    is_database,
+    is_other_version,
+    may_be_database,
+    may_have_written,
+    opened_revision,
+    removed_databases,
+)
+from orchestrator.core.services.revisions import replaces
+from orchestrator.core.services.rollbacks import restored_spec
+from orchestrator.core.services.verdicts import last_served
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import is_confirmed_stopped, is_healthy, is_live, is_unplaceable
+from orchestrator.features.delivery.releases.scope import keep_objects
+from orchestrator.stacks.model import Stack
+
+
+def interrupted_jobs(before: Snapshot, after: Snapshot, stack: str, pruned: Collection[str] = ()) -> list[str]:
+    """The running jobs that some changes would replace, or whose databases they would. `pruned`: names of services."""
+    services = services_of(before, stack)
+    jobs = [service for service in services if running_task(before, service) is not None]
+    if not jobs:
+        return []
+    replaced = [service for service in services if _is_replaced(before, after, service)]
+    names = {service.spec.name for service in replaced}
+    has_database = any(is_database(before, service) for service in replaced)
+    return [
+        job.spec.name
+        for job in jobs
+        if has_database or job.spec.name in {*names, *pruned} or names & {each.service for each in job.spec.depends_on}
+    ]
+
+
+def _is_replaced(before: Snapshot, after: Snapshot, old: types.Service) -> bool:
+    new = after.services[old.id]
+    is_run_ended = new.runs != old.runs  # by a rollback
+    return new.removing or is_run_ended or replaces(after.revisions[new.revision_id], before.revisions[old.revision_id])
+
+
+def former_writer(snapshot: Snapshot, old: types.ServiceSpec, new: types.ServiceSpec) -> tuple[str, str] | None:
+    """A service of the stack that has given up data which `new` begins to write, but whose task may still run. Also the data.
+
+    The scheduler waits for the tasks of removed services."""
+    gained = written_data(new) - written_data(old)
+    if not gained or is_job(new):
+        return None
+    for service in services_of(snapshot, new.labels.get(STACK_LABEL, "")):
+        if service.spec.name == new.name:
+            continue  # the order of its updates decides
+        given_up = gained - written_data(service.spec)
+        for task in snapshot.tasks.of_service(service.id):
+            may_run = task.node_id and not task.run and not is_confirmed_stopped(task)
+            revision = snapshot.revisions.get(task.revision_id)
+            if may_run and revision and (sources := given_up & written_data(revision.spec)):
+                return service.spec.name, min(sources)
+    return None
+
+
+def last_opened(snapshot: Snapshot, service: types.Service) -> types.ServiceSpec | None:
+    """Returns the spec of the version that last opened a database's data, as far as the service itself knows.
+
+    Returns None if the service is not a database."""
+    if not _is_database(snapshot, service):
+        return None
+    revision = opened_revision(snapshot, service) or snapshot.revisions.get(last_served(snapshot, service))
+    return None if revision is None else revision.spec
+
+
+def _is_database(snapshot: Snapshot, service: types.Service) -> bool:
+    """Whether the service is a database. A renamed database is recognized by its data, before it has opened a port."""
+    stack = Stack(service.spec.labels.get(STACK_LABEL, ""), services=[service.spec])
+    return is_database(snapshot, service) or any(
+        _heir(snapshot, stack, each) for each in removed_databases(snapshot, stack.name)
+    )
+
+
+def _heir(snapshot: Snapshot, stack: Stack, database: types.ServiceSpec) -> types.ServiceSpec | None:
+    """The service of `stack` that is this database: by its name, or by its data if it was renamed."""
+    if ("service", database.name) in stack.external:
+        return None
+    writers = {spec.name: spec for spec in stack.services if may_be_database(spec)}
+    if database.name in writers:
+        return writers[database.name]
+    beside = _ever_beside(snapshot, stack.name, database.name)  # these only share its data, for example to back it up
+    renamed = [spec for name, spec in writers.items() if name not in beside and common_data(spec, database)]
+    return max(renamed, key=lambda spec: is_same_program(spec, database), default=None)
+
+
+def _ever_beside(snapshot: Snapshot, stack: str, name: str) -> set[str]:
+    """The services that are in a release together with this one."""
+    releases = ({spec.name for spec in each.contents.services} for each in snapshot.releases.named(stack))
+    return {other for names in releases if name in names for other in names}
+
+
+def is_opening_data(snapshot: Snapshot, stack: Stack, *, is_late: bool) -> bool:
+    """Whether a new version of a database is on its way, so that it is too early to say if `stack` may replace it.
+
+    If it `is_late`, only a process that has started counts."""
+    for service in services_of(snapshot, stack.name):
+        if service.waiting or service.stopped or is_paused(service) or not _is_database(snapshot, service):
+            continue
+        heir = _heir(snapshot, stack, service.spec)
+        if heir is None or not is_other_version(heir, service.spec) or has_been_ready(snapshot, service):
+            continue
+        tasks = list(filter(is_live, snapshot.tasks.of_service(service.id)))
+        own = [task for task in tasks if task.revision_id == service.revision_id]
+        is_starting = any(may_have_written(task) and not is_healthy(task) for task in own)
+        if is_starting or (tasks and not is_late and not any(map(is_unplaceable, own))):
+            return True
+    return False
+
+
+def keep_databases(snapshot: Snapshot, stack: Stack) -> dict[str, str]:
+    """Gives the databases of `stack` the versions that have last opened their data. Returns a warning for each, by name."""
+    warnings = {}
+    for spec, opened in _downgrades(snapshot, stack):
+        spec.CopyFrom(with_version(spec, opened))
+        keep_objects(snapshot, stack, spec)
+        warnings[spec.name] = (
+            f"{spec.name} keeps its new version ({opened.task.container.image}), because that may have converted its data;\n"
+            "  to return to the old one anyway, deploy files that name it"
+        )
+    return warnings
+
+
+def with_version(spec: types.ServiceSpec, opened: types.ServiceSpec) -> types.ServiceSpec:
+    """`spec` with the tasks of `opened`. It keeps its networks, so a renamed database gets its old name again."""
+    made = deepcopy(spec)
+    made.task.CopyFrom(opened.task)
+    del made.task.networks[:]
+    made.task.networks.extend(spec.task.networks)
+    return made
+
+
+def fallback_of(snapshot: Snapshot, rollback: Release, entry: ReleasedService) -> types.ServiceSpec | None:
+    """The spec that a service gets if the rollback breaks it. None if it has to stay as it is."""
+    service = snapshot.services[entry.id]
+    if worked := snapshot.revisions.get(entry.worked_revision_id):
+        stays = endangers_data(snapshot, service, worked.spec) and has_been_ready(snapshot, service)
+        return None if stays else restored_spec(snapshot, service, worked)[0]
+    for opened in rollback.opened:  # the rollback has renamed it
+        is_heir = _heir(snapshot, Stack(rollback.stack, services=[service.spec]), opened) is not None
+        if is_heir and is_other_version(service.spec, opened) and not has_been_ready(snapshot, service):
+            return with_version(service.spec, opened)
+    return None
+
+
+def downgrade_warnings(snapshot: Snapshot, stack: Stack) -> list[str]:
+    return [downgrade_warning(spec) for spec, _ in _downgrades(snapshot, stack)]
+
+
+def _downgrades(snapshot: Snapshot, stack: Stack) -> Iterator[tuple[types.ServiceSpec, types.ServiceSpec]]:
+    """The specs of `stack` that would get the data of a database, each with the other version that has opened it."""
+    running = filter(None, (last_opened(snapshot, service) for service in services_of(snapshot, stack.name)))
+    seen: set[str] = set()
+    for opened in (*running, *removed_databases(snapshot, stack.name)):
+        if (heir := _heir(snapshot, stack, opened)) and heir.name not in seen:
+            seen.add(heir.name)
+            if is_other_version(heir, opened):
+                yield heir, opened

@@ -1,0 +1,303 @@
+"""The releases of one stack: adds and ends them, adopts what other commands made, and forgets old ones."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from copy import deepcopy
+from itertools import pairwise
+from typing import Any
+
+from swarm.basics.clock import seconds_of
+from swarm.basics.errors import Conflict, SwarmError
+from swarm.basics.ids import IdSource
+from swarm.basics.names import STACK_LABEL
+from swarm.specs.containers.task_parts import image_users
+from swarm.v1 import stacks_pb2 as stacks
+from swarm.v1.stacks_pb2 import Release, ReleaseFile
+from swarm.v1.types_pb2 import Service
+
+from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.queries.stacks import services_of
+from orchestrator.core.services.rollbacks import restored_spec
+from orchestrator.core.services.verdicts import last_served
+from orchestrator.core.store import (
+    Change,
+    Create,
+    Decision,
+    Remove,
+    Snapshot,
+    Update,
+    copy_of,
+    earliest,
+    features,
+    kinds,
+    merge_changes,
+)
+from orchestrator.core.store.changes import key_of_change, split_changes
+from orchestrator.features.delivery.releases.contents import captured, differences, stack_of
+from orchestrator.features.delivery.releases.outcomes import serves
+from orchestrator.features.delivery.releases.scope import changed_by, keep_objects, named_by, taken_from, with_user
+from orchestrator.stacks.messages import as_contents
+from orchestrator.stacks.model import Stack
+from orchestrator.stacks.states import has_failed, has_outcome, has_run, has_served, is_finished
+
+KEPT_RELEASES = 10  # the newest of each stack
+KEPT_SERVED = 3  # deployments that served, however many have failed since
+STAGED_FOR = 600.0  # seconds for which a file waits for its release
+TRANSACTION_BYTES = 900 << 10
+MAX_ERROR = 2000  # characters
+
+Commits = list[list[Change]]  # transactions in order; the state is valid after each
+
+
+class History:
+    """Collects changes of the stack's releases. Callers change only what `edit` and `add` return."""
+
+    def __init__(self, snapshot: Snapshot, name: str, ids: IdSource) -> None:
+        self.snapshot, self.name, self.ids = snapshot, name, ids  # the snapshot also gets the new files
+        self.releases = snapshot.releases.of_stack(name)
+        self._new_files: list[Change] = []
+
+    @property
+    def last(self) -> Release:
+        return self.releases[-1]
+
+    @property
+    def served(self) -> list[Release]:
+        return list(filter(has_served, self.releases))
+
+    @property
+    def ran(self) -> list[Release]:
+        return list(filter(has_run, self.releases))
+
+    @property
+    def unfinished(self) -> list[Release]:
+        return [release for release in self.releases if not is_finished(release)]
+
+    def one_way_since(self, target: Release) -> Release | None:
+        """The one-way release that a return to `target` would cross. A rollback that has crossed it has opened the way."""
+        found = None
+        for each in self.releases:
+            if each.one_way and each.services and each.number > target.number:
+                found = each
+            elif found and has_served(each) and 0 < each.restores < found.number:
+                found = None
+        return found
+
+    def edit(self, release: Release) -> Release:
+        """The copy of a release that `commits` stores."""
+        place = [each.id for each in self.releases].index(release.id)
+        if self.releases[place] is self.snapshot.releases.get(release.id):
+            self.releases[place] = copy_of(release)
+        return self.releases[place]
+
+    def served_stack(self) -> Stack:
+        """The last release that served. Empty if none has."""
+        return self.as_served(self.served[-1]) if self.served else Stack(self.name)
+
+    def ever_served_stack(self) -> Stack:
+        """Like `served_stack`, but a release that keeps crashing counts too: its volumes have the newest data."""
+        return self.as_served(self.ran[-1]) if self.ran else Stack(self.name)
+
+    def as_served(self, release: Release) -> Stack:
+        """The stack of a release that served. Its contents also show what other releases were trying beside it, so each
+        service that it does not name has the spec that last served instead."""
+        stack = stack_of(self.snapshot, release)
+        earlier = [each for each in self.releases if each.number < release.number]
+        served = list(filter(has_served, earlier))
+        tried = {name for each in earlier for name in changed_by(each)} - _vouched_by(release)
+        if not served:
+            return stack
+        for spec in [each for each in stack.services if each.name in tried]:
+            source = next((each for each in reversed(served) if spec.name in _vouched_by(each)), served[0])
+            stack.services.remove(spec)
+            if good := next((each for each in source.contents.services if each.name == spec.name), None):
+                stack.services.append(deepcopy(good))
+                keep_objects(self.snapshot, stack, good)
+        return stack
+
+    def add(self, release: Release, stack: Stack) -> Release:
+        """Adds `release` as the last one, with `stack` as its contents.
+
+        It supersedes the unfinished releases that have nothing left of their own."""
+        release.id, release.stack, release.state = self.ids(), self.name, stacks.RELEASE_STATE_PENDING
+        release.number = self.last.number + 1 if self.releases else 1
+        touched = {spec.name for spec in stack.services}
+        is_whole = release.pruning and release.source != stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK
+        may_overlap = features.level_of(self.snapshot.cluster) >= features.PARALLEL_RELEASES
+        for other in self.unfinished:
+            own = changed_by(other) - taken_from(other, self.releases).keys()
+            if not may_overlap or is_whole or (own and own <= touched):
+                self.edit(other).ClearField("pruning")
+                if not has_outcome(other):
+                    end(self.edit(other), stacks.RELEASE_STATE_SUPERSEDED, Conflict(f"{with_user(release)} began"))
+        self.releases.append(release)
+        self.set_contents(release, stack)
+        return release
+
+    def written(self, release: Release, stack: Stack) -> None:
+        """Records what the stack consists of with this release."""
+        self.set_contents(release, stack)
+        release.state = stacks.RELEASE_STATE_UPDATING
+        others = {spec.name for spec in stack.services} - _vouched_by(release)
+        release.changes[:] = differences(self.served_stack(), stack, ignored=others)
+        release.ClearField("logins")
+
+    def adopt(self, now: float) -> None:
+        """Records the current state as a release if none describes it, so that a rollback can return to it."""
+        if self.unfinished:
+            return
+        services = services_of(self.snapshot, self.name)
+        # A paused release was accepted, so a later failure must not undo its other services.
+        is_broken = self.releases and has_failed(self.last) and self.last.state != stacks.RELEASE_STATE_PAUSED
+        if is_broken and not all(serves(self.snapshot, each, now) or self._is_taken_over(each) for each in services):
+            return
+        stack = captured(self.snapshot.with_changes(self._without_unserved(services)), self.name)
+        if (stack.services or self.served) and any(differences(self.served_stack(), stack)):
+            release = self.add(Release(source=stacks.RELEASE_SOURCE_ADOPTED), stack)
+            self.written(release, stack)
+            release.state = stacks.RELEASE_STATE_SERVED
+
+    def commits(self, writes: Sequence[Change] = ()) -> Commits:
+        """Returns the transactions that store `writes` and the edited releases, and remove old releases.
+
+        `writes` change the stack's objects. They stay in one transaction, and so do the releases.
+        Usually everything fits into one transaction."""
+        deployed = [each for each in self.releases if each.one_way or (has_served(each) and not each.restores)]
+        kept = [*self.releases[-KEPT_RELEASES:], *deployed[-KEPT_SERVED:], *self.served[-1:], *self.unfinished]
+        if len(self.releases) > KEPT_RELEASES:
+            kept += self._of_backups()
+        stack = copy_of(stack_named(self.snapshot, self.name))
+        stack.last_release = self.last.number
+        records = stack_changes(self.snapshot, self.name, stack, self.ids)
+        for release in self.releases:
+            if any(release is each for each in kept):
+                records += saved(self.snapshot.releases.get(release.id), release)
+            else:
+                records.append(Remove(kinds.RELEASE, release.id))
+        whole = list(split_changes([*self._new_files, *writes, *records], TRANSACTION_BYTES))
+        if len(whole) <= 1:
+            return whole
+        return list(filter(None, [*split_changes(self._new_files, TRANSACTION_BYTES), list(writes), records]))
+
+    def _of_backups(self) -> Iterator[Release]:
+        """Yields the releases that must be kept for restoring backups.
+
+        A restore needs the release of its set, or the next one if that has adopted the changes of other commands."""
+        ids = {each.release_id for volume in self.snapshot.table(kinds.VOLUME) for each in volume.backup.sets}
+        restored = stack_named(self.snapshot, self.name).restore.release
+        for before, release in pairwise([Release(), *self.releases]):
+            has_adopted = release.source == stacks.RELEASE_SOURCE_ADOPTED and before.id and before.id in ids
+            if release.id in ids or has_adopted or release.number == restored:
+                yield release
+
+    def _is_taken_over(self, service: Service) -> bool:
+        """Whether a command has given the service other tasks than the last release, which was superseded."""
+        released = {each.revision_id for each in self.last.services}
+        return self.last.state == stacks.RELEASE_STATE_SUPERSEDED and service.revision_id not in released
+
+    def _without_unserved(self, services: Sequence[Service]) -> Iterator[Change]:
+        """Takes back the updates that have not served."""
+        released = {each.revision_id for each in self.served[-1].services} if self.served else set()
+        for service in services:
+            if service.revision_id in released:
+                continue
+            revision = self.snapshot.revisions.get(last_served(self.snapshot, service))
+            if revision and revision.id != service.revision_id and not self.snapshot.missing(revision.spec.task):
+                earlier = copy_of(service)
+                earlier.spec.CopyFrom(restored_spec(self.snapshot, service, revision)[0])
+                yield Update(earlier)
+
+    def set_contents(self, release: Release, stack: Stack) -> None:
+        ids = {file.data: file.id for file in reversed(self.snapshot.table(kinds.RELEASE_FILE).named(self.name))}
+        new: list[Change] = []
+
+        def store(data: bytes) -> str:
+            if data not in ids:
+                ids[data] = self.ids()
+                new.append(Create(ReleaseFile(id=ids[data], stack=self.name, data=data)))
+            return ids[data]
+
+        release.contents.CopyFrom(as_contents(stack, store))
+        self.snapshot = self.snapshot.with_changes(new)
+        self._new_files += new
+        del release.images[:]
+        containers = (each for spec in stack.services for each in image_users(spec.task))
+        for name, digest, in_swarm in sorted({(c.image, c.image_digest, c.image_in_swarm) for c in containers}):
+            release.images.add(name=name, digest=digest, in_swarm=in_swarm)
+
+
+def end(release: Release, state: stacks.ReleaseState.ValueType, error: SwarmError) -> None:
+    release.state, release.error, release.error_kind = state, str(error)[:MAX_ERROR], error.kind
+    release.ClearField("pruning")
+    release.ClearField("logins")
+
+
+def _vouched_by(release: Release) -> set[str]:
+    """The services whose specs have served if this release has."""
+    if release.source == stacks.RELEASE_SOURCE_ADOPTED:
+        return {spec.name for spec in release.contents.services}
+    return named_by(release)
+
+
+def saved(stored: Any, obj: Any) -> list[Change]:
+    return [Create(obj)] if stored is None else [] if obj is stored or obj == stored else [Update(obj)]
+
+
+def stack_changes(snapshot: Snapshot, name: str, stack: stacks.Stack, ids: IdSource) -> list[Change]:
+    """Stores an edited copy of `stack_named`. The stack is created when it first has something to store."""
+    if stack.ByteSize() and not stack.id:
+        stack.id, stack.spec.name = ids(), name
+    return saved(snapshot.get(kinds.STACK, stack.id), stack) if stack.id else []
+
+
+def preceded_by(changes: Sequence[Change], commits: Commits) -> Commits:
+    """Merges `changes` into `commits`, which were decided after them.
+
+    The changes join the first transaction that writes one of their objects, or else the last one."""
+    keys = set(map(key_of_change, changes))
+    if not keys or not commits:
+        return commits or list(filter(None, [list(changes)]))
+    sharing = (place for place, each in enumerate(commits) if not keys.isdisjoint(map(key_of_change, each)))
+    place = next(sharing, len(commits) - 1)
+    return [*commits[:place], merge_changes([*changes, *commits[place]]), *commits[place + 1 :]]
+
+
+def forget_releases(snapshot: Snapshot, name: str) -> list[Change]:
+    """Returns the changes that remove the stack's releases, their files and its rehearsals.
+
+    They also remove the stack's source, which would make new releases."""
+    parts: Sequence[kinds.Kind[Any]] = (kinds.RELEASE, kinds.RELEASE_FILE, kinds.SOURCE)
+    return [
+        *(Remove(kind, obj.id) for kind in parts for obj in snapshot.table(kind).named(name)),
+        *(Remove(kinds.RELEASE, each.id) for each in snapshot.releases.rehearsals_of(name)),
+    ]
+
+
+def forget_stack(snapshot: Snapshot, name: str) -> list[Change]:
+    """Removes the stack's history and its source, and none of its services or other objects. A clone stays isolated until the
+    leader has removed all of it."""
+    changes = forget_releases(snapshot, name)
+    for stack in snapshot.table(kinds.STACK).named(name):
+        if not stack.removing:
+            marked = copy_of(stack)
+            marked.removing = True
+            changes.append(Update(marked) if stack.HasField("copy") else Remove(kinds.STACK, stack.id))
+    return changes
+
+
+def reap(snapshot: Snapshot, now: float) -> Decision:
+    """Removes the files that no release has, and the stacks whose objects are all gone, as after `docker stack rm`."""
+    labelled: Sequence[kinds.Kind[Any]] = (kinds.SERVICE, kinds.NETWORK, kinds.SECRET, kinds.CONFIG)
+    empty = {stack.spec.name for stack in snapshot.table(kinds.STACK) if not (stack.removing or stack.copy.error)}
+    empty -= {release.stack for release in snapshot.releases if not is_finished(release)}
+    empty -= {source.spec.name for source in snapshot.table(kinds.SOURCE)}  # or it would silently stop following
+    for kind in labelled:
+        if empty:
+            empty -= {obj.spec.labels.get(STACK_LABEL) for obj in snapshot.table(kind)}
+    changes = [change for name in sorted(empty) for change in forget_stack(snapshot, name)]
+    used = {file.file_id for each in snapshot.releases for file in (*each.contents.secrets, *each.contents.configs)}
+    unused = (file for file in snapshot.table(kinds.RELEASE_FILE) if file.id not in used)
+    due = {file.id: seconds_of(file.meta.created_at) + STAGED_FOR for file in unused}
+    changes += [Remove(kinds.RELEASE_FILE, id_) for id_, at in sorted(due.items()) if at <= now]
+    return Decision(tuple(changes), earliest(due.values()))

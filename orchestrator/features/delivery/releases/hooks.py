@@ -1,0 +1,74 @@
+"""Decides which hooks of Helm a release runs. The others get their new specs without a run, as the jobs of a rollback do.
+
+Releases install a stack until one of them has served. Each later one that adds or replaces tasks is an upgrade.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from copy import deepcopy
+
+from swarm.specs.manifests import is_hook, phases_of
+from swarm.v1 import types_pb2 as types
+from swarm.v1.stacks_pb2 import RELEASE_STATE_PAUSED, Release
+
+from orchestrator.core.controllers.runs import last_run, skip_run
+from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.services.revisions import replaces
+from orchestrator.core.store import Change, Snapshot, Update, copy_of, merge_changes
+from orchestrator.features.delivery.releases.contents import service_named
+from orchestrator.stacks.hooks import order_hooks
+from orchestrator.stacks.model import Stack
+from orchestrator.stacks.states import has_run
+
+
+def event_of(snapshot: Snapshot, stack: str, releases: Iterable[Release]) -> str:
+    """What the next release of a stack is for Helm. A clone begins with the data of an installation."""
+    if stack_named(snapshot, stack).HasField("copy"):
+        return "upgrade"
+    is_installed = any(has_run(each) or each.state == RELEASE_STATE_PAUSED for each in releases)
+    return "upgrade" if is_installed else "install"
+
+
+def replaces_tasks(before: Snapshot, after: Snapshot, name: str) -> bool:
+    """Whether the service gets new tasks between the two snapshots. That is also true if the service is new."""
+    old, new = service_named(before, name), service_named(after, name)
+    return old is None or new is None or replaces(after.revisions[new.revision_id], before.revisions[old.revision_id])
+
+
+def with_hooks(stack: Stack, event: str) -> Stack:
+    """Returns a copy of `stack` in which the hooks of the event are ordered.
+
+    The hooks of an upgrade run even if they have not changed."""
+    stack = deepcopy(stack)
+    order_hooks(stack, f"pre-{event}", f"post-{event}")
+    for spec in filter(is_hook, stack.services):
+        if event == "upgrade" and _runs_at(spec, event):
+            spec.task.force_update += 1
+    return stack
+
+
+def without_undue_run(snapshot: Snapshot, name: str, changes: list[Change], event: str, now: float) -> list[Change]:
+    """Returns `changes`, amended to skip the hook's run if that is not due.
+
+    `changes` write the hook with this name."""
+    after = snapshot.with_changes(changes)
+    (new,) = map(copy_of, after.services.named(name))
+    if not replaces_tasks(snapshot, after, name) or _is_due(new.spec, service_named(snapshot, name), event):
+        return changes
+    skip_run(snapshot, new, now)
+    return merge_changes([*changes, Update(new)])
+
+
+def _is_due(spec: types.ServiceSpec, old: types.Service | None, event: str) -> bool:
+    """Whether the hook must run at this event.
+
+    A hook that only installs is tried until it has completed, and never runs after that."""
+    if old is None or _runs_at(spec, "upgrade"):
+        return _runs_at(spec, event)
+    run = last_run(old)
+    return run is None or run.failed or not run.HasField("ended_at")
+
+
+def _runs_at(spec: types.ServiceSpec, event: str) -> bool:
+    return any(phase.endswith(event) for phase in phases_of(spec))

@@ -1,0 +1,125 @@
+"""Keeps what commands have changed since a release began, when that release or its rollback writes the services.
+
+The release itself stays as it was submitted. So what it has kept shows as drift, like any other manual change.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from copy import deepcopy
+from dataclasses import dataclass, field
+from sys import maxsize
+
+from swarm.basics.names import some_of
+from swarm.specs.comparison import RESTART, changed_settings, with_settings
+from swarm.specs.https.routes import route_secrets
+from swarm.v1.stacks_pb2 import Release
+from swarm.v1.types_pb2 import FileSpec, Service, ServiceSpec
+
+from orchestrator.core.queries.stacks import services_of
+from orchestrator.core.services.edits import MAX_NAMED, commands_since, described, settings_of
+from orchestrator.core.store import Snapshot, kinds
+from orchestrator.features.delivery.releases.contents import by_name, captured
+from orchestrator.features.delivery.releases.scope import keep_objects
+from orchestrator.stacks.model import Kind, Stack
+
+_FILES: tuple[Kind, ...] = ("secret", "config")
+
+
+def kept_since(release: Release) -> int:
+    """The index of the log from which the release keeps the changes of commands."""
+    return release.keeps_edits_since or release.meta.created_index or maxsize  # a trial is not stored yet
+
+
+@dataclass
+class LaterEdits:
+    """The changes that commands have made to a release's services since it began. `stack` is what the release wants."""
+
+    snapshot: Snapshot
+    release: Release
+    stack: Stack
+    _services: list[Service] = field(init=False)
+
+    def __post_init__(self) -> None:
+        self._since, self._wanted = kept_since(self.release), by_name(self.stack, "service")
+        services = services_of(self.snapshot, self.stack.name)
+        self._services = [each for each in services if each.spec.name in self._wanted and self._settings(each)]
+        self._running = captured(self.snapshot, self.stack.name) if self._services else Stack(self.stack.name)
+        self._specs = by_name(self._running, "service")
+
+    @property
+    def exist(self) -> bool:
+        return bool(self._services)
+
+    def kept(self) -> Stack:
+        """The stack to write."""
+        if not self.exist:
+            return self.stack
+        made = self._with_settings_of(self._running, self.stack)
+        for service in self._services:
+            keep_objects(self.snapshot, made, by_name(made, "service")[service.spec.name])
+        return made
+
+    def left_out(self, written: Stack) -> Stack:
+        """What the stack would consist of if the release had kept nothing."""
+        return self._with_settings_of(self.stack, written) if self.exist else written
+
+    def warnings(self) -> Iterator[str]:
+        for service in self._services:
+            differing = changed_settings(self._wanted[service.spec.name], self._specs[service.spec.name]) - {RESTART}
+            for edit in commands_since(service, self._since):
+                if settings := differing.intersection(edit.settings):
+                    yield f"{described(edit, settings, service)} meanwhile, and release {self.release.number} keeps that"
+        if names := [spec.name for _, spec in self._replaced_files()]:
+            yield f"release {self.release.number} keeps the newer content of {some_of(names, MAX_NAMED)}"
+
+    def overtaken(self, before: Stack) -> str:
+        """Says who has set another value where the release differs from `before`. Empty if nobody has."""
+        for service in self._services:
+            name = service.spec.name
+            wanted, running = _unbound(self._wanted[name]), _unbound(self._specs[name])
+            earlier = _unbound(by_name(before, "service").get(name, wanted))
+            own = (changed_settings(earlier, wanted) & changed_settings(wanted, running)) - {RESTART}
+            for edit in commands_since(service, self._since):
+                if settings := own.intersection(edit.settings):
+                    return described(edit, settings, service)
+        for kind, spec in self._replaced_files():
+            if by_name(before, kind).get(spec.name, spec).data != spec.data:
+                return f"another command changed {kind} {spec.name}"
+        return ""
+
+    def _settings(self, service: Service) -> set[str]:
+        return settings_of(commands_since(service, self._since))
+
+    def _replaced_files(self) -> Iterator[tuple[Kind, FileSpec]]:
+        """The release's secrets and configs whose newer content a command has given to a service."""
+        edited = [with_settings(ServiceSpec(), each.spec, self._settings(each)) for each in self._services]
+        used = {(kind.name, each.name) for spec in edited for kind, each in kinds.references(spec.task)}
+        used |= {("secret", each.name) for spec in edited for each in route_secrets(spec.routes)}
+        for kind in _FILES:
+            for spec in self.stack.specs(kind):
+                newest = self.snapshot.table(kinds.KINDS[kind]).by_name(spec.name)
+                is_newer = newest and newest.meta.created_index > self._since and newest.spec.data != spec.data
+                if is_newer and (kind, spec.name) in used:
+                    yield kind, spec
+
+    def _with_settings_of(self, source: Stack, stack: Stack) -> Stack:
+        made = deepcopy(stack)
+        specs, sources = by_name(made, "service"), by_name(source, "service")
+        for service in self._services:
+            name = service.spec.name
+            specs[name].CopyFrom(with_settings(specs[name], sources[name], self._settings(service)))
+        for kind, spec in self._replaced_files():
+            if spec.name in by_name(made, kind) and spec.name in by_name(source, kind):
+                by_name(made, kind)[spec.name].CopyFrom(by_name(source, kind)[spec.name])
+        return made
+
+
+def _unbound(spec: ServiceSpec) -> ServiceSpec:
+    """Returns a copy of `spec` without the ids that a spec gets when it is stored."""
+    made = deepcopy(spec)
+    for mount in made.task.container.mounts:
+        mount.ClearField("declared")
+    for used in (*(each for _, each in kinds.references(made.task)), *route_secrets(made.routes)):
+        used.id = ""
+    return made

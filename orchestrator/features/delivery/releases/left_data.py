@@ -1,0 +1,77 @@
+"""Finds the data that the services of a stack would leave behind in a deployment. Pure.
+
+A database without its files starts empty and looks healthy. So only the specs can show this.
+"""
+
+from __future__ import annotations
+
+import re
+from posixpath import normpath
+
+from swarm.specs.scheduling.modes import is_job
+from swarm.specs.storage.volumes import binds, is_directory
+from swarm.specs.storage.writers import data_paths, source_of, written_volumes
+from swarm.v1.types_pb2 import ServiceSpec
+
+from orchestrator.core.queries.stacks import services_of
+from orchestrator.core.services.databases import is_database
+from orchestrator.core.store import Snapshot
+from orchestrator.features.delivery.releases.contents import by_name
+from orchestrator.stacks.model import Stack
+
+_DATA_SETTING = re.compile(r"(data|data.?(dir|directory|path)|dbpath)$", re.IGNORECASE)
+
+
+def left_data(snapshot: Snapshot, stack: Stack, *, prune: bool) -> list[str]:
+    """A sentence for each volume that no service would mount any more, and for each mount or path that a database loses."""
+    services, named = services_of(snapshot, stack.name), by_name(stack, "service")
+    current = {service.spec.name: service.spec for service in services}
+    after = named if prune else {**current, **named}
+    added = [spec for name, spec in named.items() if name not in current and not is_job(spec)]
+    mounted = {source_of(spec, mount) for spec in after.values() for mount in spec.task.container.mounts}
+    found = []
+    for service in services:
+        name, volumes = service.spec.name, written_volumes(service.spec)
+        heirs = [after.get(name, ServiceSpec()), *added]  # it may be renamed
+        kept = {place for spec in heirs for place in data_mounts(spec)}
+        for source, _, target in sorted(data_mounts(service.spec) - kept):
+            if source in volumes - mounted or is_database(snapshot, service):
+                change = f"start without that data at {target}" if name in after else "be removed"
+                found.append(f"{name} has data in {source}, and would {change}")
+        heir = next((spec for spec in heirs if data_mounts(spec) & data_mounts(service.spec)), None)
+        if heir and (paths := _changed_paths(service.spec, heir)) and is_database(snapshot, service):
+            found.append(f"{name} may look for its data elsewhere, because its setting for {min(paths)} changes")
+    return found
+
+
+def _changed_paths(old: ServiceSpec, new: ServiceSpec) -> set[str]:
+    """Returns the data paths that `new` no longer names, or else those that it adds.
+
+    A new setting that names the mount itself only spells out the default."""
+    targets = {target for _, _, target in data_mounts(old)}
+    before, after = _named_paths(old, targets), _named_paths(new, targets)
+    return before - after or after - before - targets
+
+
+def _named_paths(spec: ServiceSpec, targets: set[str]) -> set[str]:
+    """Returns the data paths in the container's variables, command and arguments.
+
+    A path counts if it leads into one of the `targets`, or if its setting has a name such as PGDATA."""
+    container, found = spec.task.container, set()
+    for word in (*container.env, *container.command, *container.args):
+        setting, _, value = word.rpartition("=")
+        is_inside = any(f"{value}/".startswith(f"{target}/") for target in targets)
+        if value.startswith("/") and (is_inside or _DATA_SETTING.search(setting)):
+            found.add(normpath(value))
+    return found
+
+
+def data_mounts(spec: ServiceSpec) -> set[tuple[str, str, str]]:
+    """The source, subpath and target of each mount that the service writes to, except for caches."""
+    written = written_volumes(spec) | data_paths(spec)
+    return {
+        (source_of(spec, mount), mount.volume.subpath, normpath(mount.target))
+        for mount in spec.task.container.mounts
+        if source_of(spec, mount) in written
+        if binds(mount.volume.spec) or not is_directory(mount.volume.spec)
+    }

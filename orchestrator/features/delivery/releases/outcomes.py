@@ -1,0 +1,134 @@
+"""Sums up the outcomes of the services that a release changed. A service that was broken before cannot fail it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+from swarm.basics.errors import Conflict, DeadlineExceeded, SwarmError
+from swarm.specs.scheduling.modes import is_job
+from swarm.v1 import stacks_pb2 as stacks
+from swarm.v1 import types_pb2 as types
+from swarm.v1.control_pb2 import (
+    OUTCOME_CONVERGED,
+    OUTCOME_FAILED,
+    OUTCOME_OVERTAKEN,
+    OUTCOME_ROLLED_BACK,
+    OUTCOME_UNSPECIFIED,
+)
+
+from orchestrator.core.controllers.own_progress import measure_own
+from orchestrator.core.controllers.progress import RolloutProgress, closed_port, measure, vacancy
+from orchestrator.core.queries.update_status import is_automatic_rollback, is_paused, reason_of
+from orchestrator.core.services.crashes import last_crash
+from orchestrator.core.services.edits import change_by
+from orchestrator.core.services.update_defaults import failure_action
+from orchestrator.core.services.verdicts import crash_after_update, is_held_back
+from orchestrator.core.store import Snapshot, earliest
+from orchestrator.core.store.states import is_unplaceable
+from orchestrator.features.delivery.releases.data import fallback_of
+from orchestrator.features.delivery.releases.scope import taken_from, with_user
+
+
+class Outcome(NamedTuple):
+    """The state that a release has reached, judged by its services. ROLLED_BACK means that a rollback is due."""
+
+    state: stacks.ReleaseState.ValueType = stacks.RELEASE_STATE_UPDATING
+    error: SwarmError | None = None
+    failed: Sequence[str] = ()  # names of services; the error is about the first
+    stable_in: float | None = None  # seconds until the next monitor period ends
+    warnings: Sequence[str] = ()
+
+
+class _Measured(NamedTuple):
+    entry: stacks.ReleasedService
+    service: types.Service
+    progress: RolloutProgress
+
+
+def outcome_of(snapshot: Snapshot, release: stacks.Release, now: float) -> Outcome:
+    taken = taken_from(release, snapshot.releases.named(release.stack))
+    deciding = [entry for entry in release.services if entry.decides]
+    try:
+        measured = [_measure(snapshot, release, entry, now) for entry in deciding if entry.name not in taken]
+    except Conflict as error:
+        return Outcome(stacks.RELEASE_STATE_SUPERSEDED, error)
+    if failure := _failure(snapshot, release, measured):
+        return failure
+    if any(each.progress.outcome != OUTCOME_CONVERGED for each in measured):
+        return Outcome(stable_in=earliest(each.progress.stable_in or None for each in measured))
+    if name := next((entry.name for entry in deciding if entry.name in taken), ""):
+        later = snapshot.releases.numbered(release.stack, taken[name]) or stacks.Release(number=taken[name])
+        return Outcome(stacks.RELEASE_STATE_SUPERSEDED, Conflict(f"{with_user(later)} replaced service {name}"))
+    is_partial = any(is_held_back(snapshot, each.service) for each in measured)
+    notes = (note for each in measured for note in (closed_port(each.progress.arrived), vacancy(each.progress.vacant)))
+    warnings = list(filter(None, notes))
+    return Outcome(stacks.RELEASE_STATE_PAUSED if is_partial else stacks.RELEASE_STATE_SERVED, warnings=warnings)
+
+
+def _measure(snapshot: Snapshot, release: stacks.Release, entry: stacks.ReleasedService, now: float) -> _Measured:
+    """Measures the progress of one service of the release. Raises Conflict if the service is no longer that of the release."""
+    service = snapshot.services.get(entry.id)
+    if service is None or service.removing:
+        raise Conflict(f"another command removed service {entry.name}")
+    own = change_by(snapshot, release, service)
+    # Without own settings, nothing says what is beside the change: the service is new, or the release an automatic one.
+    is_replaced = own.is_undone(snapshot) if own.settings else service.revision_id != entry.revision_id
+    if is_replaced and is_automatic_rollback(service) and not own.overtaken():
+        message = f"the update of service {entry.name} failed and was rolled back: {reason_of(service)}"
+        return _Measured(entry, service, RolloutProgress(OUTCOME_ROLLED_BACK, message))
+    if is_replaced and not own.settings:
+        who = own.later[0].user if own.later else ""
+        raise Conflict(f"{who or 'another command'} changed service {entry.name}")
+    progress = measure_own(snapshot, own, entry.before, now)
+    if progress.outcome == OUTCOME_OVERTAKEN:
+        raise Conflict(progress.message)
+    if service.revision_id == entry.revision_id and (crash := crash_after_update(snapshot, service, entry.before)):
+        progress = RolloutProgress(OUTCOME_FAILED, f"service {entry.name} crashed after its update: {crash}")
+    return _Measured(entry, service, progress)
+
+
+def _failure(snapshot: Snapshot, release: stacks.Release, measured: Sequence[_Measured]) -> Outcome | None:
+    """Returns the outcome of a release in which a service has failed.
+
+    Returns None if no service has failed, or if the others may continue first."""
+    failed = sorted((each for each in measured if _has_failed(each.progress)), key=lambda each: each.service.waiting)
+    if not failed:
+        return None
+    awaited = [each for each in measured if not each.progress.outcome]
+    if release.restores:  # it has to learn of all services that it breaks
+        rolls_back = any(fallback_of(snapshot, release, each.entry) for each in failed)
+        awaited = [each for each in awaited if not any(map(is_unplaceable, each.progress.pending))]
+    elif rolls_back := any(_rolls_back(snapshot, release, each.service.spec) for each in failed):
+        awaited = []
+    state = stacks.RELEASE_STATE_ROLLED_BACK if rolls_back else stacks.RELEASE_STATE_FAILED
+    error = DeadlineExceeded(failed[0].progress.message)
+    return None if awaited else Outcome(state, error, [each.entry.name for each in failed])
+
+
+def _has_failed(progress: RolloutProgress) -> bool:
+    return progress.outcome not in (OUTCOME_UNSPECIFIED, OUTCOME_CONVERGED)
+
+
+def serves(snapshot: Snapshot, service: types.Service, now: float) -> bool:
+    """Whether a service has converged and stays up."""
+    progress = measure(snapshot, service, service.update_status, now)
+    return progress.outcome == OUTCOME_CONVERGED and not is_paused(service) and not last_crash(snapshot, service, now)
+
+
+def is_broken(snapshot: Snapshot, service: types.Service, now: float) -> bool:
+    """Whether its current spec is known to fail. One that still starts neither serves nor is broken."""
+    progress = measure(snapshot, service, service.update_status, now)
+    return _has_failed(progress) or is_held_back(snapshot, service) or last_crash(snapshot, service, now) is not None
+
+
+def any_rolls_back(snapshot: Snapshot, specs: Iterable[types.ServiceSpec]) -> bool:
+    return any(failure_action(snapshot, spec) == types.FAILURE_ACTION_ROLLBACK for spec in specs)
+
+
+def _rolls_back(snapshot: Snapshot, release: stacks.Release, failed: types.ServiceSpec) -> bool:
+    """Whether the failure of this service rolls the release back.
+
+    Jobs have no updates, so they follow the services of their stack."""
+    follows = is_job(failed) and not failed.update.failure_action
+    return any_rolls_back(snapshot, release.contents.services if follows else [failed])

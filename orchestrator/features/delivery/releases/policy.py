@@ -1,0 +1,55 @@
+"""Stores the release policy of a stack. A policy comes with its release, because its checks may need the new code."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from swarm.basics.clock import timestamp
+from swarm.basics.ids import IdSource
+from swarm.v1 import stacks_pb2 as stacks
+
+from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.store import Snapshot, copy_of
+from orchestrator.features.delivery.releases import beginning
+from orchestrator.features.delivery.releases.beginning import Submitted
+from orchestrator.features.delivery.releases.history import preceded_by, stack_changes
+from orchestrator.features.delivery.releases.options import ReleaseOptions
+from orchestrator.stacks.model import Stack
+
+
+def deploy_with_policy(
+    snapshot: Snapshot, stack: Stack, options: ReleaseOptions, now: float, ids: IdSource
+) -> Submitted:
+    """Begins a release like `beginning.deploy`, and gives the stack `options.policy` if that is set."""
+    stored = stack_named(snapshot, stack.name)
+    new, steps = copy_of(stored), list(options.steps)
+    if options.policy is not None and options.policy != stored.policy:
+        new.policy.CopyFrom(options.policy)
+        if cron := new.policy.prove_backups:
+            set_schedule(new, stacks.ScheduledRehearsal(cron=cron, spec=rehearsal_spec(new.policy)), options.team, now)
+        elif stored.policy.prove_backups:
+            new.ClearField("scheduled")
+        steps.append(f"{'Setting' if new.policy.ByteSize() else 'Removing'} the release policy")
+    changes = stack_changes(snapshot, stack.name, new, ids)
+    options = replace(options, policy=None, steps=steps)
+    made = beginning.deploy(snapshot.with_changes(changes), stack, options, now, ids=ids)
+    return made._replace(commits=preceded_by(changes, made.commits))
+
+
+def rehearsal_spec(policy: stacks.ReleasePolicy, flags: stacks.RehearsalSpec | None = None) -> stacks.RehearsalSpec:
+    """Builds the spec of a rehearsal from the flags. The policy supplies what the flags leave open."""
+    spec = stacks.RehearsalSpec()
+    spec.MergeFrom(flags or stacks.RehearsalSpec())
+    if not (spec.check_service or spec.checks):
+        spec.checks.extend(policy.checks)
+    if not spec.egress:
+        spec.egress.extend(policy.egress)
+    return spec
+
+
+def set_schedule(stack: stacks.Stack, asked: stacks.ScheduledRehearsal, team: str, now: float) -> None:
+    """Sets the stack's scheduled rehearsal, which proves its backups.
+
+    The proof of backups gets the rights of the deployer's `team`."""
+    since = stack.scheduled.since if stack.scheduled.cron == asked.cron else timestamp(now)
+    stack.scheduled.CopyFrom(stacks.ScheduledRehearsal(cron=asked.cron, spec=asked.spec, since=since, team=team))

@@ -1,0 +1,226 @@
+"""Takes a release one step further: writes its objects, judges it, rolls it back or prunes."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+from typing import NamedTuple
+
+from swarm.basics.clock import seconds_of
+from swarm.basics.errors import Conflict, InternalError, SwarmError
+from swarm.basics.ids import IdSource
+from swarm.rules.feature_levels import DATA_UPGRADES
+from swarm.specs.scheduling.modes import is_job
+from swarm.text.advice import swarmctl
+from swarm.v1 import stacks_pb2 as stacks
+from swarm.v1.stacks_pb2 import Release
+
+from orchestrator.core.objects.snapshots import ask_for_snapshots
+from orchestrator.core.queries.clones import is_filled, stack_named
+from orchestrator.core.services.databases import expected_role
+from orchestrator.core.store import Change, Snapshot, copy_of, features
+from orchestrator.features.delivery.releases.contents import by_name, captured, current_objects
+from orchestrator.features.delivery.releases.crashes import is_watched, reassess
+from orchestrator.features.delivery.releases.data import interrupted_jobs, is_opening_data, keep_databases
+from orchestrator.features.delivery.releases.draft import Draft, StillHeld, TransactionFull
+from orchestrator.features.delivery.releases.history import Commits, History, end
+from orchestrator.features.delivery.releases.later_edits import LaterEdits
+from orchestrator.features.delivery.releases.outcomes import Outcome, any_rolls_back, outcome_of
+from orchestrator.features.delivery.releases.rollbacks import recover, undo
+from orchestrator.features.delivery.releases.scope import named_by, wanted_by
+from orchestrator.stacks.checks import second_writers
+from orchestrator.stacks.execution import leave_timeout, refuse
+from orchestrator.stacks.model import Stack
+from orchestrator.stacks.plan import Step, Update, plan
+from orchestrator.stacks.states import has_outcome, is_finished
+
+RECHECK = 1.0  # seconds after which an unfinished release is looked at without an event
+CRASH_CHECK = 2.0  # seconds between two looks at one that has served
+
+
+class Advance(NamedTuple):
+    commits: Commits
+    wait: float = RECHECK  # seconds
+
+
+def needs_leader(snapshot: Snapshot, release: Release, now: float) -> bool:
+    """Whether `advance` may change it."""
+    if release.HasField("rehearsal"):
+        return False
+    return not is_finished(release) or is_watched(snapshot, release, now)
+
+
+def advance(snapshot: Snapshot, release: Release, now: float, *, ids: IdSource) -> Advance:
+    """Decides the next step of a release: writing its objects, pruning, or judging its outcome.
+
+    Call it again after committing the result. `now` is the wall-clock time."""
+    history = History(snapshot, release.stack, ids)
+    if is_finished(release):
+        if is_watched(snapshot, release, now):
+            reassess(history, release, now)
+        return Advance(history.commits(), CRASH_CHECK)
+    release = history.edit(release)
+    if release.state == stacks.RELEASE_STATE_PENDING:
+        return Advance(history.commits(_write(history, release, now)))
+    if has_outcome(release) or release.pruning == stacks.PRUNING_WHEN_WRITTEN:
+        commits = history.commits(_prune(history, release, now))
+        if commits or has_outcome(release):
+            return Advance(commits)
+    outcome = outcome_of(snapshot, release, now)
+    _conclude(history, release, outcome)
+    return Advance(history.commits(), min(RECHECK, outcome.stable_in or RECHECK))
+
+
+def give_up(snapshot: Snapshot, release: Release, now: float, *, ids: IdSource, error: Exception) -> Advance:
+    """Ends a release whose step keeps raising this error. Nothing rolls back, because that may be the step."""
+    history = History(snapshot, release.stack, ids)
+    if not is_finished(release):
+        kind = type(error) if isinstance(error, SwarmError) else InternalError
+        state = release.state if has_outcome(release) else stacks.RELEASE_STATE_FAILED
+        advice = f"look at `{swarmctl('stack ps {}', release.stack)}`, and deploy again"
+        end(history.edit(release), state, kind(f"the managers cannot continue the release: {error}; {advice}"))
+    return Advance(history.commits())
+
+
+def _conclude(history: History, release: Release, outcome: Outcome) -> None:
+    release.failed_service = next(iter(outcome.failed), "")
+    release.warnings.extend(outcome.warnings)
+    if outcome.error is None:
+        release.state = outcome.state
+    elif outcome.state != stacks.RELEASE_STATE_ROLLED_BACK:
+        end(release, outcome.state, outcome.error)
+    elif release.restores:
+        recover(history, release, outcome.error, outcome.failed)
+    else:
+        undo(history, release, outcome.error)
+
+
+def _write(history: History, release: Release, now: float) -> list[Change]:
+    """Returns the next changes that write the objects of a pending release.
+
+    It plans again each time, and takes as many steps as fit into one transaction."""
+    snapshot = history.snapshot
+    if not is_filled(stack_named(snapshot, release.stack).copy):
+        return []
+    stack, current = wanted_by(snapshot, release), current_objects(snapshot)
+    is_late = now >= seconds_of(release.meta.updated_at) + leave_timeout(stack, current)
+    is_held = _is_overtaken(history, release, stack) or _is_queued(history, release)
+    if is_held or not _has_settled_databases(history, release, stack, is_late=is_late):
+        return []
+    later = LaterEdits(snapshot, release, stack)
+    stack = later.kept()
+    planned = plan(stack, current, prune=bool(release.pruning))
+    draft = Draft(snapshot, copy_of(release), now, history.ids)
+    is_whole = False
+    try:
+        refuse(second_writers(stack, current, prune=bool(release.pruning)))  # another release may have added one
+        draft.run(_jobs_last(planned.steps) if release.restores else planned.steps)
+        is_whole = True
+    except TransactionFull:
+        pass
+    except SwarmError as error:
+        if not isinstance(error, StillHeld) or (is_late and not draft.changes):
+            rolls_back = not release.restores and any_rolls_back(snapshot, stack.services)
+            state = stacks.RELEASE_STATE_ROLLED_BACK if rolls_back else stacks.RELEASE_STATE_FAILED
+            _conclude(history, release, Outcome(state, error))
+            return []
+    if _waits_for_jobs(release, draft, [step.stored.spec.name for step in planned.pruned if step.kind == "service"]):
+        return []
+    if ask_for_snapshots(release, now):
+        return []
+    release.CopyFrom(draft.release)
+    if is_whole:
+        pruned = [step.stored.id for step in planned.pruned]
+        release.warnings.extend(later.warnings())
+        _mark_written(history, release, later.left_out(captured(draft.snapshot, release.stack, without=pruned)), pruned)
+        _note_roles(release, draft.snapshot)
+    return draft.changes
+
+
+def _is_overtaken(history: History, release: Release, stack: Stack) -> bool:
+    """Whether a command gave one of a waiting deployment's settings another value. If so, this ends the deployment."""
+    if release.restores or not (later := LaterEdits(history.snapshot, release, stack)).exist:
+        return False
+    if sentence := later.overtaken(history.ever_served_stack()):
+        end(release, stacks.RELEASE_STATE_SUPERSEDED, Conflict(sentence))
+    return bool(sentence)
+
+
+def _note_roles(release: Release, after: Snapshot) -> None:
+    """Records which services are databases. That depends on the others of the stack, so all must be written."""
+    for service in release.services:
+        if service.decides and service.id in after.services and features.level_of(after.cluster) >= DATA_UPGRADES:
+            service.role = str(expected_role(after, after.services[service.id]))
+
+
+def _mark_written(history: History, release: Release, result: Stack, pruned: Sequence[str]) -> None:
+    served, written = by_name(history.served_stack(), "service"), by_name(result, "service")
+    for service in release.services:
+        if service.name not in release.kept:
+            service.decides |= served.get(service.name) != written.get(service.name)
+    history.written(release, result)
+    if not pruned:
+        release.ClearField("pruning")
+
+
+def _is_queued(history: History, release: Release) -> bool:
+    """Whether an earlier release has yet to write one of its services. It then waits for the same jobs."""
+    for other in history.releases:
+        is_ahead = other.number < release.number and other.state == stacks.RELEASE_STATE_PENDING
+        if is_ahead and named_by(other) & named_by(release):
+            _note_jobs(release, other.awaited)
+            return True
+    return False
+
+
+def _jobs_last(steps: Sequence[Step]) -> list[Step]:
+    """Orders the steps of a rollback so that the updates of jobs come last.
+
+    A restored job counts as done, so a service that waits for it would otherwise start the failed version."""
+    return sorted(steps, key=lambda step: isinstance(step, Update) and step.kind == "service" and is_job(step.spec))
+
+
+def _has_settled_databases(history: History, release: Release, stack: Stack, *, is_late: bool) -> bool:
+    """Makes the rollback of a deployment keep the database versions that have opened their data.
+
+    Returns False while those versions are not known."""
+    failed = history.snapshot.releases.undone_by(release)
+    if failed is None or failed.restores:
+        return True
+    if is_opening_data(history.snapshot, stack, is_late=is_late):
+        return False
+    if warnings := keep_databases(history.snapshot, stack):
+        release.kept[:] = sorted({*release.kept, *warnings})
+        release.warnings.extend(warnings.values())
+        history.set_contents(release, stack)
+    return True
+
+
+def _waits_for_jobs(release: Release, draft: Draft, pruned: Collection[str] = ()) -> bool:
+    """Whether the draft would interrupt a running job."""
+    jobs = interrupted_jobs(draft.base, draft.snapshot, release.stack, pruned)
+    _note_jobs(release, jobs)
+    return bool(jobs)
+
+
+def _note_jobs(release: Release, jobs: Iterable[str]) -> None:
+    """Tells the user what the release waits for, once for each job."""
+    for name in jobs:
+        if name in release.awaited:
+            continue
+        release.awaited.append(name)
+        release.warnings.append(
+            f"release {release.number} waits until the job {name} has finished;\n"
+            f"  to interrupt it: {swarmctl('service stop {}', name)}"
+        )
+
+
+def _prune(history: History, release: Release, now: float) -> list[Change]:
+    draft = Draft(history.snapshot, copy_of(release), now, history.ids)
+    try:
+        draft.prune(LaterEdits(history.snapshot, release, wanted_by(history.snapshot, release)).kept())
+    except SwarmError as error:
+        end(draft.release, release.state, error)
+    if _waits_for_jobs(release, draft):
+        return []
+    release.CopyFrom(draft.release)
+    return draft.changes

@@ -1,0 +1,38 @@
+"""Remembers what the images of a stack were built from, so that a push can leave a built database alone. Pure.
+
+A lost cache or a newer base image changes the digest of a build, but not its `BuildResult.recipe`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from swarm.specs.containers.task_parts import image_users
+from swarm.v1.stacks_pb2 import Stack
+from swarm.v1.types_pb2 import ServiceSpec
+
+from orchestrator.core.queries.stacks import services_of
+from orchestrator.core.services.databases import may_be_database
+from orchestrator.core.store import Snapshot
+
+_LENGTH = 64  # characters
+
+
+def remember(snapshot: Snapshot, stack: Stack, built: Mapping[str, str], specs: Sequence[ServiceSpec]) -> None:
+    """Adds the recipes of `specs` to the stack, and drops those that no service or release needs."""
+    running = [each.spec for each in services_of(snapshot, stack.spec.name)]
+    earlier = [spec for each in snapshot.releases.of_stack(stack.spec.name) for spec in each.contents.services]
+    known = {**stack.recipes, **built}
+    stack.ClearField("recipes")
+    for spec in filter(may_be_database, [*specs, *running, *earlier]):
+        for user in image_users(spec.task):
+            if recipe := known.get(user.image_digest):
+                stack.recipes[user.image_digest] = recipe[:_LENGTH]
+
+
+def keep_images(stack: Stack, built: Mapping[str, str], spec: ServiceSpec, current: ServiceSpec) -> None:
+    """Removes the digests from `spec` whose recipes are those of `current`. `plan.merged` then keeps the images."""
+    recipes = {user.image: stack.recipes.get(user.image_digest) for user in image_users(current.task)}
+    for user in image_users(spec.task):
+        if user.image_digest in built and built[user.image_digest] == recipes.get(user.image):
+            user.image_digest, user.image_in_swarm = "", False

@@ -1,0 +1,211 @@
+"""Adds the releases that go back: on request, after a failed release, and after a rollback that broke a service."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from dataclasses import replace
+
+from swarm.basics.errors import SwarmError
+from swarm.basics.names import some_of
+from swarm.rules.feature_levels import OWN_CHANGES
+from swarm.specs.https.routes import route_secrets
+from swarm.specs.scheduling.modes import is_job
+from swarm.specs.storage.writers import common_data
+from swarm.v1 import stacks_pb2 as stacks
+from swarm.v1.stacks_pb2 import Release
+
+from orchestrator.core.queries.stacks import services_of
+from orchestrator.core.services.verdicts import last_served
+from orchestrator.core.store import Snapshot, features, kinds
+from orchestrator.features.delivery.releases.contents import by_name, captured, current_objects, differences, stack_of
+from orchestrator.features.delivery.releases.data import downgrade_warnings, fallback_of, with_version
+from orchestrator.features.delivery.releases.history import History, end
+from orchestrator.features.delivery.releases.later_edits import LaterEdits, kept_since
+from orchestrator.features.delivery.releases.left_data import left_data
+from orchestrator.features.delivery.releases.options import ReleaseOptions
+from orchestrator.features.delivery.releases.scope import keep_objects, named_by, spare, taken_from
+from orchestrator.stacks import checks
+from orchestrator.stacks.hooks import keep_order
+from orchestrator.stacks.model import Stack
+from orchestrator.stacks.restoring import keep_volumes, restored_stack
+from orchestrator.stacks.states import has_served
+
+MAX_NAMED = 3  # routes in a warning
+_SETTLED = (stacks.RELEASE_STATE_SERVED, stacks.RELEASE_STATE_FAILED, stacks.RELEASE_STATE_PAUSED)  # their changes stay
+
+
+def return_to(history: History, target: Release, options: ReleaseOptions) -> Release:
+    """Adds the release that returns the whole stack to `target`, because a user asks for it."""
+    stack = history.as_served(target)
+    own = {spec.name for spec in (*stack.secrets, *stack.configs)}
+    kept = {key for revision in history.snapshot.revisions for key in kinds.named_by(revision.spec.task)}
+    for spec in stack.services:
+        for kind, reference in kinds.references(spec.task):
+            if reference.name not in own or (kind, reference.id) not in kept:
+                reference.id = ""  # the newest version: external secrets may have been rotated since
+    release = _going_back(target, options, stacks.RELEASE_SOURCE_ROLLBACK)
+    release.warnings.extend(downgrade_warnings(history.snapshot, stack))
+    return _add(history, release, stack, spared=())
+
+
+def undo(history: History, failed: Release, error: SwarmError) -> None:
+    """Ends a deployment. The services that it has touched return to what they ran just before, if there is a way back."""
+    stack, earlier = history.ever_served_stack(), [each for each in history.releases if each.number < failed.number]
+    before = next((each for each in reversed(earlier) if each.state in _SETTLED), Release())
+    since = next(each for each in history.releases if each.number > before.number).meta.created_index
+    one_way = history.one_way_since(history.ran[-1]) if stack.services else None
+    if one_way:
+        error = type(error)(f"{error}; the stack stays as it is, because release {one_way.number} is one-way")
+    if one_way or not (stack.services and _has_written(history.snapshot, failed, before, since)):
+        end(failed, stacks.RELEASE_STATE_FAILED, error)
+        return
+    release = _going_back(
+        history.ran[-1], undoing(history.snapshot, failed, _asked_by(failed)), stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK
+    )
+    spared = _untouched(history, failed, named_by(failed))
+    current = {service.spec.name for service in services_of(history.snapshot, history.name)}
+    stack.services = [spec for spec in stack.services if spec.name in current or _has_removed(failed, spec.name)]
+    release.kept.extend(_keep_later_versions(history, stack, spared, since))
+    _keep_objects_of_others(history, failed, stack)
+    end(failed, stacks.RELEASE_STATE_ROLLED_BACK, error)
+    failed.undone_by = _add(history, release, stack, spared).number
+
+
+def _has_written(snapshot: Snapshot, failed: Release, before: Release, since: int) -> bool:
+    """Whether the failed release has made new revisions, or differs from the release `before`.
+
+    The releases that it has superseded count too. They began at the index `since`."""
+    revisions = filter(None, (snapshot.revisions.get(entry.revision_id) for entry in failed.services))
+    has_new_tasks = any(revision.meta.created_index >= since for revision in revisions)
+    return has_new_tasks or any(differences(stack_of(snapshot, before), stack_of(snapshot, failed)))
+
+
+def _keep_later_versions(history: History, stack: Stack, spared: Collection[str], since: int) -> Iterator[str]:
+    """Puts into `stack` the versions that services ran after the rollback's target. Yields the names of those services.
+
+    These are manual repairs, and the working parts of a release that was not undone. No release that has served has them."""
+    snapshot, running = history.snapshot, by_name(captured(history.snapshot, history.name), "service")
+    specs, gone = by_name(stack, "service"), [spec for spec in stack.services if spec.name not in running]
+    for service in services_of(snapshot, history.name):
+        name, ids = service.spec.name, (last_served(snapshot, service), service.previous_revision_id)
+        revisions = (each for each in map(snapshot.revisions.get, ids) if each and not snapshot.missing(each.spec.task))
+        ran = next((each for each in revisions if each.meta.created_index < since), None)
+        if ran is None or ran.meta.created_index <= history.ran[-1].meta.created_index:
+            continue
+        if name in spared or is_job(ran.spec) or any(common_data(ran.spec, old) for old in gone):
+            continue
+        if (spec := with_version(specs.get(name, running[name]), ran.spec)) != specs.get(name):
+            stack.services = [*(each for each in stack.services if each.name != name), spec]
+            keep_objects(snapshot, stack, spec)
+            yield name
+
+
+def recover(history: History, rollback: Release, error: SwarmError, broken: Collection[str]) -> None:
+    """Ends a rollback. The `broken` services get the specs again that worked before it, for example with a new password."""
+    snapshot, stack = history.snapshot, stack_of(history.snapshot, rollback)
+    release = _going_back(
+        rollback, undoing(snapshot, rollback, _asked_by(rollback)), stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK
+    )
+    specs, recovered = {spec.name: spec for spec in stack.services}, list[str]()
+    for entry in rollback.services:
+        if entry.name in broken and (worked := fallback_of(snapshot, rollback, entry)):
+            specs[entry.name].CopyFrom(worked)
+            keep_objects(snapshot, stack, worked)
+            recovered.append(entry.name)
+            release.warnings.append(f"the rollback broke {entry.name}, so that returns to the version that worked")
+    release.kept.extend([*rollback.kept, *recovered])
+    spared = _untouched(history, rollback, recovered)
+    end(rollback, stacks.RELEASE_STATE_ROLLED_BACK, error)
+    rollback.undone_by = _add(history, release, stack, spared).number
+
+
+def _untouched(history: History, release: Release, named: Collection[str]) -> set[str]:
+    """The services that a release has neither `named` nor begun to prune, and those that later releases have taken."""
+    taken, untouched = taken_from(release, history.releases), set()
+    for service in services_of(history.snapshot, history.name):
+        name, is_older = service.spec.name, service.meta.created_index < release.meta.created_index
+        is_touched = name in named or (is_older and _has_removed(release, name))
+        if name in taken or not is_touched:
+            untouched.add(name)
+    return untouched
+
+
+def _has_removed(release: Release, name: str) -> bool:
+    """Whether the release removes a service that was there before it, if it has not yet."""
+    if release.state == stacks.RELEASE_STATE_PENDING and not release.pruning:
+        return False
+    return all(spec.name != name for spec in release.contents.services)
+
+
+def _keep_objects_of_others(history: History, failed: Release, stack: Stack) -> None:
+    """Protects the networks, secrets and configs of releases that began before `failed` and still run.
+
+    It marks them as external in `stack`."""
+    current = current_objects(history.snapshot)
+    if any(each.number < failed.number for each in history.unfinished):
+        for kind in ("network", "secret", "config"):
+            older = (obj for obj in current.unused(stack, kind) if obj.meta.created_index < failed.meta.created_index)
+            stack.external += [(kind, obj.spec.name) for obj in older]
+
+
+def undoing(snapshot: Snapshot, failed: Release, options: ReleaseOptions) -> ReleaseOptions:
+    """The options for a rollback that undoes only this release, and not what commands have changed since it began."""
+    has_edits = features.level_of(snapshot.cluster) >= OWN_CHANGES
+    return replace(options, keeps_edits_since=kept_since(failed)) if has_edits else options
+
+
+def _asked_by(release: Release) -> ReleaseOptions:
+    return ReleaseOptions(team=release.team, actor=release.actor)
+
+
+def _going_back(target: Release, options: ReleaseOptions, source: stacks.ReleaseSource.ValueType) -> Release:
+    restores = target.number if target.kept and has_served(target) else target.restores or target.number
+    release = Release(source=source, restores=restores, commit=target.commit, pruning=stacks.PRUNING_WHEN_SERVED)
+    release.MergeFrom(options.new_release())
+    return release
+
+
+def _add(history: History, release: Release, stack: Stack, spared: Collection[str]) -> Release:
+    snapshot, current = history.snapshot, current_objects(history.snapshot)
+    running = captured(snapshot, history.name)
+    kept = {spec.name: spec for spec in running.services if spec.name in spared}
+    differing = [name for name, spec in kept.items() if spec not in stack.services]
+    restored = [spec for spec in stack.services if spec.name not in kept]
+    sharing = {spec.name for spec in stack.services if any(common_data(spec, other) for other in restored)}
+    stack.services = list(({spec.name: spec for spec in stack.services} | kept).values())
+    stack, guarded = restored_stack(stack, [*(stack_of(snapshot, each) for each in history.releases), running], current)
+    keep_order(stack, current)  # an earlier order could form a cycle with the stored one while the specs are written
+    for spec in stack.services:
+        for secret in route_secrets(spec.routes):
+            secret.id = ""
+    release.warnings.extend(keep_volumes(stack, history.ever_served_stack()))
+    release.warnings.extend(checks.warnings(stack, current, prune=True))
+    if guarded:
+        release.warnings.append(f"the rollback keeps the guards of {some_of(list(map(str, guarded)), MAX_NAMED)}")
+    # A spared service stays in the stack if it shares data with a restored one, or holds the guarded route of another.
+    routes = {spec.name: len(spec.routes) for spec in stack.services}
+    spare(
+        snapshot,
+        stack,
+        [name for name, spec in kept.items() if name not in sharing and len(spec.routes) == routes[name]],
+    )
+    if differing:
+        release.warnings.append(
+            f"the rollback leaves {some_of(differing)} alone, because the failed release did not touch that"
+        )
+    if release.source == stacks.RELEASE_SOURCE_ROLLBACK:
+        for each in left_data(snapshot, stack, prune=True):
+            release.warnings.append(f"the rollback changes which data is live: {each}")
+    release.warnings.extend(_password_warnings(LaterEdits(snapshot, release, stack).kept(), running))
+    return history.add(release, stack)
+
+
+def _password_warnings(stack: Stack, running: Stack) -> list[str]:
+    contents = {secret.name: secret.data for secret in running.secrets}
+    names = [secret.name for secret in stack.secrets if contents.get(secret.name, secret.data) != secret.data]
+    if not names:
+        return []
+    return [
+        f"the rollback brings back the earlier content of {some_of(names)};\n"
+        "  if a database has the new password already, deploy again with that"
+    ]

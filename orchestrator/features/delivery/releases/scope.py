@@ -1,0 +1,83 @@
+"""Which services a release touches. It undoes, supersedes and prunes no others, so releases of one stack can overlap."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+
+from swarm.v1 import stacks_pb2 as stacks
+from swarm.v1.stacks_pb2 import Release
+from swarm.v1.types_pb2 import ServiceSpec
+
+from orchestrator.core.store import Snapshot, kinds
+from orchestrator.features.delivery.releases.contents import current_objects, service_named, stack_of
+from orchestrator.stacks.model import KINDS, Kind, Stack
+
+
+def named_by(release: Release) -> set[str]:
+    """The services that it has written, or will write. Its contents also have the others once it is written."""
+    if release.state == stacks.RELEASE_STATE_PENDING:
+        return {spec.name for spec in release.contents.services}
+    return {entry.name for entry in release.services}
+
+
+def changed_by(release: Release) -> set[str]:
+    """The services that decide its outcome, as far as that is known."""
+    if release.state == stacks.RELEASE_STATE_PENDING:
+        return named_by(release)
+    return {entry.name for entry in release.services if entry.decides}
+
+
+def taken_from(release: Release, releases: Iterable[Release]) -> dict[str, int]:
+    """Maps each service that a later release names to the number of that release."""
+    return {name: later.number for later in releases if later.number > release.number for name in named_by(later)}
+
+
+def wanted_by(snapshot: Snapshot, release: Release) -> Stack:
+    """The stack of a stored release. What came after the release counts as external, so that it is not pruned."""
+    stack = stack_of(snapshot, release)
+    if not release.pruning:
+        return stack
+    is_written = release.state != stacks.RELEASE_STATE_PENDING  # until then it must be able to hand volumes over
+    taken = taken_from(release, snapshot.releases.named(release.stack) if is_written else ())
+    current = current_objects(snapshot)
+    for kind in KINDS:
+        for obj in current.unused(stack, kind):
+            if obj.meta.created_index > release.meta.created_index or (kind == "service" and obj.spec.name in taken):
+                stack.external.append((kind, obj.spec.name))
+                if kind == "service":
+                    keep_objects(snapshot, stack, obj.spec)
+    return stack
+
+
+def spare(snapshot: Snapshot, stack: Stack, names: Collection[str]) -> None:
+    """Changes `stack` so that it leaves these services as they are, with the secrets and configs that they use."""
+    stack.services = [spec for spec in stack.services if spec.name not in names]
+    for service in filter(None, (service_named(snapshot, name) for name in sorted(names))):
+        stack.external.append(("service", service.spec.name))
+        used = set(kinds.used_by(service.spec))
+        for kind, specs in ((kinds.KINDS["secret"], stack.secrets), (kinds.KINDS["config"], stack.configs)):
+            newest = filter(None, (snapshot.table(kind).by_name(spec.name) for spec in specs))
+            current = {obj.spec.name for obj in newest if (kind, obj.id) in used}
+            specs[:] = [spec for spec in specs if spec.name not in current]
+        keep_objects(snapshot, stack, service.spec)
+
+
+def keep_objects(snapshot: Snapshot, stack: Stack, spec: ServiceSpec) -> None:
+    """Makes the objects that a stored spec uses external, if `stack` lacks them."""
+    for kind, name in _used_by(snapshot, spec):
+        if all(each.name != name for each in stack.specs(kind)) and (kind, name) not in stack.external:
+            stack.external.append((kind, name))
+
+
+def _used_by(snapshot: Snapshot, spec: ServiceSpec) -> Iterator[tuple[Kind, str]]:
+    for attachment in spec.task.networks:
+        if network := snapshot.networks.get(attachment.network) or snapshot.networks.by_name(attachment.network):
+            yield "network", network.spec.name
+    for kind, id_ in kinds.used_by(spec):
+        if kind in (kinds.SECRET, kinds.CONFIG) and (obj := snapshot.get(kind, id_)):
+            yield "secret" if kind is kinds.SECRET else "config", obj.spec.name
+
+
+def with_user(release: Release) -> str:
+    """Names a release and its user, for example `release 7 by bob`."""
+    return f"release {release.number}" + (f" by {release.actor.user}" if release.actor.user else "")

@@ -1,0 +1,126 @@
+"""Decides whether a request that has its contents is released, or waits for a user's approval. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from swarm.basics.errors import Conflict, DeadlineExceeded, FailedPrecondition, PermissionDenied, SwarmError
+from swarm.basics.ids import IdSource
+from swarm.basics.names import some_of
+from swarm.rules.feature_levels import RELEASE_RULES, REQUESTS, has_defaults
+from swarm.text.advice import swarmctl
+from swarm.v1 import stacks_pb2 as stacks
+from swarm.v1.stacks_pb2 import Rehearsal, Release, StackRequest
+
+from orchestrator.core.queries.stacks import services_of
+from orchestrator.core.store import Snapshot, Update, copy_of
+from orchestrator.features.delivery.clones import rehearsals
+from orchestrator.features.delivery.releases import candidates
+from orchestrator.features.delivery.releases.beginning import Submitted
+from orchestrator.features.delivery.releases.contents import stack_of
+from orchestrator.features.delivery.releases.history import MAX_ERROR, Commits, preceded_by
+from orchestrator.features.delivery.releases.options import ReleaseOptions
+from orchestrator.features.delivery.releases.policy import deploy_with_policy
+from orchestrator.features.delivery.requests import older_formats
+from orchestrator.features.delivery.requests.bases import changed_since, rebase
+from orchestrator.features.delivery.requests.ledger import Ledger
+from orchestrator.features.delivery.requests.states import UNATTENDED
+from orchestrator.stacks.model import CurrentObjects
+from orchestrator.stacks.replicas import keep_replicas
+from orchestrator.stacks.states import has_served, shrink
+
+
+def conclude(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) -> Commits:
+    """Ends a rehearsal that has taken its last stage, or makes it wait for approval. Returns the transactions.
+
+    It edits `rehearsal`, whose `error` says why there is no way back. Raises SwarmError."""
+    ledger, state = Ledger(snapshot, rehearsal.stack), rehearsal.rehearsal
+    request, risk = ledger.get(rehearsal.request), rehearsal.error
+    if request.trigger in UNATTENDED:
+        if not state.way_back and has_defaults(snapshot.cluster, REQUESTS):
+            risk = f"there may be no way back: release {state.previous} fails before the update"
+    elif risk and not state.spec.one_way:
+        raise DeadlineExceeded(f"{risk}; split the migration, or accept that with `stack deploy --one-way`")
+    elif risk:
+        rehearsal.warnings.append(risk)
+        risk = ""
+    commits = _release(ledger, rehearsal, [risk] if risk else [], now, ids)
+    if has_served(rehearsal):
+        rehearsal.steps.append("The rehearsal has passed")
+    return ledger.commits(ids, preceded_by([Update(rehearsal)], commits))
+
+
+def approve(
+    snapshot: Snapshot, name: str, number: int, now: float, *, ids: IdSource, options: ReleaseOptions
+) -> Submitted:
+    """Approves a waiting request, so that its rehearsal or its release can begin.
+
+    The approval covers only what the request waits for, so it may wait again. The result is a rehearsal. Raises SwarmError."""
+    ledger = Ledger(snapshot, name)
+    request = ledger.get(number)
+    if request.stage != StackRequest.STAGE_WAITING:
+        raise FailedPrecondition(
+            f'request {number} of stack "{name}" does not wait for approval; '
+            f"see `{swarmctl('stack history --requests {}', name)}`"
+        )
+    held = copy_of(snapshot.releases[request.rehearsal_id])
+    line, held.team = f"{options.user or 'A user'} has approved request {number}", options.team or held.team
+    commits: Commits = []
+    try:
+        if not (held.rehearsal.is_skipped or held.rehearsal.stage):  # its rehearsal is still to come
+            rehearsal = Rehearsal(spec=held.rehearsal.spec)
+            rehearsal.spec.leaves_data = True
+            again = replace(candidates.options_of(held), rehearsal=rehearsal, steps=[line])
+            made = rehearsals.begin(snapshot, stack_of(snapshot, held), again, now, ids)
+            ledger.supersede(lambda each: each.id == held.id, line)
+            request.rehearsal_id = made.release.id
+            return made._replace(commits=ledger.commits(ids, made.commits))
+        held.steps.append(line)
+        commits = _release(ledger, held, [], now, ids)
+    except PermissionDenied:
+        raise  # another user may have the rights
+    except SwarmError as error:  # otherwise `status` would advise the same approval again
+        candidates.fail(held, error)
+    return Submitted(ledger.commits(ids, preceded_by([Update(held)], commits)), held)
+
+
+def newer_changes(snapshot: Snapshot, request: StackRequest, changed: Sequence[str]) -> list[str]:
+    """A reason to wait, if users have `changed` what the request would overwrite. Raises Conflict for an image update."""
+    if changed and request.trigger == StackRequest.TRIGGER_IMAGE:
+        raise Conflict("the stack was changed meanwhile, so the image is rehearsed again")
+    if changed and has_defaults(snapshot.cluster, RELEASE_RULES):
+        since = "while it waited" if request.stage == StackRequest.STAGE_WAITING else "after it began"
+        return [f"a user changed or rolled back {some_of(changed)} {since}, and it would undo that"]
+    return []
+
+
+def hold(snapshot: Snapshot, request: StackRequest, record: Release, risks: list[str]) -> None:
+    """Makes the request wait for approval, and records the risks as the reason.
+
+    An approval then accepts these risks, and no change that comes after them."""
+    reason = "; ".join(risks)
+    record.state, record.error = stacks.RELEASE_STATE_WAITING, reason[:MAX_ERROR]
+    record.error_kind = DeadlineExceeded(reason).kind
+    rebase(snapshot, record.stack, request)
+
+
+def _release(ledger: Ledger, record: Release, risks: list[str], now: float, ids: IdSource) -> Commits:
+    """Ends the record as passed, unless it has to wait. The commits begin its release, if one follows."""
+    snapshot, state, commits = ledger.snapshot, record.rehearsal, Commits()
+    if not state.spec.only:
+        request, stack = ledger.get(record.request), stack_of(snapshot, record)
+        stack.uncounted = list(record.uncounted)
+        changed = older_formats.changed_since(snapshot, request, record, now, ids)
+        changed += changed_since(snapshot, request, stack, prune=bool(record.pruning))
+        if risks := [*risks, *newer_changes(snapshot, request, changed)]:
+            hold(snapshot, request, record, risks)
+            return []
+        one_way = state.way_back == Rehearsal.WAY_BACK_FAILS and has_defaults(snapshot.cluster, RELEASE_RULES)
+        options = replace(candidates.options_of(record), one_way=one_way, uncounted=())
+        keep_replicas(stack, CurrentObjects(services=services_of(snapshot, stack.name)))
+        begun = deploy_with_policy(snapshot, stack, options, now, ids)
+        commits, state.released_as = begun.commits, begun.release.number
+    record.state, record.error, record.error_kind = stacks.RELEASE_STATE_SERVED, "", ""
+    shrink(record)
+    return commits

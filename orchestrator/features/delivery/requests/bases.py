@@ -1,0 +1,55 @@
+"""Notices if users change a stack while a request is on its way. Its release would undo that. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from copy import deepcopy
+from zlib import crc32
+
+from swarm.basics.clock import seconds_of
+from swarm.v1.stacks_pb2 import RELEASE_SOURCE_AUTOMATIC_ROLLBACK, StackRequest
+from swarm.v1.types_pb2 import ServiceSpec
+
+from orchestrator.core.store import Snapshot
+from orchestrator.features.delivery.releases.contents import by_name, captured
+from orchestrator.features.delivery.releases.scope import named_by
+from orchestrator.stacks.model import Stack
+from orchestrator.stacks.states import has_outcome
+
+
+def rebase(snapshot: Snapshot, name: str, request: StackRequest) -> None:
+    request.ClearField("base")
+    request.base.update(_checksums(captured(snapshot, name).services))
+
+
+def changed_since(snapshot: Snapshot, request: StackRequest, stack: Stack, *, prune: bool) -> list[str]:
+    """Returns the names of the services that users have changed since the request's base was recorded.
+
+    It checks the services of `stack`, or with `prune` all services. Earlier requests and automatic rollbacks do not count."""
+    if not request.base:
+        return []
+    running = captured(snapshot, stack.name).services
+    current, released = _checksums(running), dict(request.base)
+    for release in snapshot.releases.of_stack(stack.name):
+        # What had ended before the request is in its base. If a service has that spec again, a user has returned to it.
+        is_recent = not has_outcome(release) or seconds_of(release.meta.updated_at) >= seconds_of(request.created_at)
+        if is_recent and (release.source == RELEASE_SOURCE_AUTOMATIC_ROLLBACK or 0 < release.request < request.number):
+            released |= _checksums(spec for spec in release.contents.services if spec.name in named_by(release))
+    wanted = by_name(stack, "service")
+    for spec in running:
+        if spec.name in wanted and spec.name in stack.uncounted:
+            spec.mode.CopyFrom(wanted[spec.name].mode)  # the release keeps a count that its files do not state
+    unscaled = _checksums(running)
+
+    def has_changed(name: str) -> bool:
+        return {current.get(name), unscaled.get(name)}.isdisjoint((request.base.get(name), released.get(name)))
+
+    return list(filter(has_changed, sorted({*wanted, *(current if prune else ())})))
+
+
+def _checksums(specs: Iterable[ServiceSpec]) -> dict[str, int]:
+    found = {}
+    for spec in map(deepcopy, specs):
+        spec.task.force_update, spec.maintenance = 0, False  # no release undoes a restart or this switch
+        found[spec.name] = crc32(spec.SerializeToString(deterministic=True))
+    return found

@@ -1,0 +1,160 @@
+"""Begins the requests that deploy. Pure."""
+
+from __future__ import annotations
+
+from copy import deepcopy
+from dataclasses import replace
+from itertools import chain
+
+from swarm.basics.errors import FailedPrecondition
+from swarm.basics.ids import IdSource
+from swarm.rules.feature_levels import OWN_CHANGES, RELEASE_RULES, REQUESTS, has_defaults
+from swarm.v1.control_pb2 import DeployStackRequest
+from swarm.v1.stacks_pb2 import Author, Rehearsal, Release, ReleaseCheck, StackRequest
+
+from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.queries.requests import keeps_requests
+from orchestrator.core.queries.stacks import services_of
+from orchestrator.core.store import Change, Snapshot, features
+from orchestrator.features.delivery.clones import rehearsals
+from orchestrator.features.delivery.clones.settings import is_in_use, lasting_settings, with_policy
+from orchestrator.features.delivery.releases import candidates
+from orchestrator.features.delivery.releases.beginning import Submitted
+from orchestrator.features.delivery.releases.history import History, preceded_by
+from orchestrator.features.delivery.releases.left_data import left_data
+from orchestrator.features.delivery.releases.options import ReleaseOptions
+from orchestrator.features.delivery.releases.policy import deploy_with_policy
+from orchestrator.features.delivery.requests.approval import hold, newer_changes
+from orchestrator.features.delivery.requests.bases import changed_since, rebase
+from orchestrator.features.delivery.requests.ledger import Ledger
+from orchestrator.features.delivery.requests.pushes import may_release
+from orchestrator.features.delivery.requests.states import UNATTENDED, is_unsubmitted, move
+from orchestrator.stacks.model import CurrentObjects, Stack
+from orchestrator.stacks.replicas import keep_replicas
+
+
+def deploy(
+    snapshot: Snapshot,
+    stack: Stack,
+    options: ReleaseOptions,
+    now: float,
+    *,
+    request: DeployStackRequest,
+    ids: IdSource,
+    trigger: StackRequest.Trigger.ValueType = StackRequest.TRIGGER_DEPLOY,
+) -> Submitted:
+    """Submits a stack from `clones.settings.as_deployed`. The result may be a rehearsal. Raises SwarmError.
+
+    An image update names the request that it retries in `options.request`."""
+    ledger = Ledger(snapshot, stack.name)
+    if request.uncounted:
+        stack = replace(stack, services=deepcopy(stack.services), uncounted=request.uncounted)
+        keep_replicas(stack, CurrentObjects(services=services_of(snapshot, stack.name)))
+    entry = _entry(ledger, trigger, options, now)
+    request = with_policy(snapshot, _with_authors(snapshot, request, options.author(trigger)))
+    changes, options = lasting_settings(snapshot, request, stack, options, now, ids=ids)
+    is_request = not request.rehearse.only
+    options = replace(options, request=entry.number if is_request and keeps_requests(snapshot) else 0)
+    if is_request and request.HasField("policy"):
+        options = replace(options, policy=request.policy)
+    made = _begin(snapshot.with_changes(changes), entry, stack, options, now, request=request, ids=ids)
+    made = made._replace(commits=preceded_by(changes, made.commits))
+    if not is_request:
+        return made
+    _supersede(ledger, entry, {spec.name for spec in stack.services}, prune=bool(options.pruning))
+    return submitted(ledger, entry, made, ids)
+
+
+def _with_authors(snapshot: Snapshot, request: DeployStackRequest, author: Author) -> DeployStackRequest:
+    """Returns a copy of the request in which each check has `author`.
+
+    It sets the author even if that is empty, which marks an administrator."""
+    request = deepcopy(request)
+    for check in (*request.policy.checks, *request.rehearse.checks, *request.scheduled.spec.checks):
+        check.ClearField("author")
+        if features.level_of(snapshot.cluster) >= RELEASE_RULES:
+            check.MergeFrom(ReleaseCheck(author=author))
+    return request
+
+
+def _begin(
+    snapshot: Snapshot,
+    entry: StackRequest,
+    stack: Stack,
+    options: ReleaseOptions,
+    now: float,
+    *,
+    request: DeployStackRequest,
+    ids: IdSource,
+) -> Submitted:
+    """Takes the first step of a request: holds it for approval, begins its rehearsal, or begins its release."""
+    name, prune, asks_rehearsal = stack.name, bool(options.pruning), request.HasField("rehearse")
+    made = deploy_with_policy(snapshot, stack, options, now, ids)
+    risks, may_wait = [], entry.trigger in UNATTENDED and keeps_requests(snapshot)
+    if may_wait and stack_named(snapshot, name).policy.rehearse and not asks_rehearsal:
+        risks.append("it turns rehearsals off, because its files lack `x-release.rehearse` or misspell it")
+    if not (made.is_new or risks or request.rehearse.only):
+        return made
+    rehearses = asks_rehearsal and is_in_use(snapshot, name, now, ids)
+    options = replace(options, rehearsal=Rehearsal(spec=request.rehearse, is_skipped=not rehearses))
+    if features.level_of(snapshot.cluster) >= OWN_CHANGES:
+        options = replace(options, uncounted=request.uncounted)
+    if may_wait and (rehearses or risks or has_defaults(snapshot.cluster, REQUESTS)):
+        risks += left_data(snapshot, stack, prune=prune)
+    if risks := [*risks, *newer_changes(snapshot, entry, changed_since(snapshot, entry, stack, prune=prune))]:
+        history, held = History(snapshot, name, ids), candidates.numbered(snapshot, name, options, ids)
+        history.adopt(now)
+        history.set_contents(held, stack)
+        hold(snapshot, entry, held, risks)
+        return Submitted(history.commits(candidates.added(snapshot, held)), held)
+    if rehearses:
+        return rehearsals.begin(snapshot, stack, options, now, ids)
+    if request.rehearse.only:
+        raise FailedPrecondition(f'stack "{name}" does not run yet, so there is nothing to rehearse on')
+    if asks_rehearsal:
+        made.release.warnings.append(f"stack {name} has not run yet, so there was nothing to rehearse on")
+    return made
+
+
+def submitted(ledger: Ledger, request: StackRequest, made: Submitted, ids: IdSource) -> Submitted:
+    """Stores the request together with what it has made."""
+    if made.release.HasField("rehearsal"):
+        request.rehearsal_id = made.release.id
+    else:
+        request.release = made.release.number
+    if not made.is_new:
+        move(request, StackRequest.CAUSE_NO_CHANGE)
+    return made._replace(commits=ledger.commits(ids, made.commits))
+
+
+def abandon(
+    snapshot: Snapshot, name: str, reason: str, now: float, *, ids: IdSource, options: ReleaseOptions
+) -> list[Change]:
+    """Records a deployment that was never accepted. It supersedes nothing, and creates no stack."""
+    ledger = Ledger(snapshot, name)
+    move(ledger.add(StackRequest.TRIGGER_DEPLOY, options, now), StackRequest.CAUSE_REFUSED, reason)
+    return [*chain(*ledger.commits(ids))] if snapshot.releases.named(name) else []
+
+
+def _entry(
+    ledger: Ledger, trigger: StackRequest.Trigger.ValueType, options: ReleaseOptions, now: float
+) -> StackRequest:
+    if trigger == StackRequest.TRIGGER_PUSH:
+        return ledger.push
+    if not (failed := ledger.get(options.request)).HasField("retry_at"):
+        return ledger.add(trigger, options, now)
+    move(failed, StackRequest.CAUSE_ATTEMPT_BEGAN)
+    rebase(ledger.snapshot, ledger.name, failed)  # an image update begins with the stack as it is now
+    return failed
+
+
+def _supersede(ledger: Ledger, request: StackRequest, names: set[str], *, prune: bool) -> None:
+    """Ends the earlier requests for the same services. A request that prunes is about all services."""
+
+    def overlaps(earlier: Release) -> bool:
+        return prune or bool(earlier.pruning) or any(spec.name in names for spec in earlier.contents.services)
+
+    ledger.supersede(overlaps, ledger.began(request))
+    is_ahead = request.trigger not in UNATTENDED and is_unsubmitted(ledger.push)
+    if is_ahead and (prune or may_release(ledger.snapshot, ledger.source, names)):
+        move(ledger.push, StackRequest.CAUSE_OVERTAKEN, "a user has deployed the stack since")

@@ -1,0 +1,27 @@
+"""The leader's loop that stores the stage of each open request, so that it outlives its rehearsal and its release."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+from swarm.basics.errors import Conflict, NotFound, OutcomeUnknown, Unavailable
+
+from orchestrator.core.store import kinds
+from orchestrator.features.delivery.releases.carrying import IDLE_PAUSE, Carrier
+from orchestrator.features.delivery.requests.ledger import Ledger
+from orchestrator.stacks.states import OPEN_STAGES
+
+
+async def keep_requests(carrier: Carrier) -> None:
+    """Stores the current stage of each open request when releases, stacks or sources change.
+
+    Runs until cancelled. Readers need not wait for it, because a ledger is always up to date."""
+    with carrier.store.changes(kinds.RELEASE, kinds.STACK, kinds.SOURCE) as watch:
+        async for _ in watch:
+            for stack in carrier.store.snapshot().table(kinds.STACK):
+                if any(each.stage in OPEN_STAGES for each in stack.requests):
+                    async with carrier.writing:
+                        with suppress(Conflict, NotFound, OutcomeUnknown, Unavailable):  # the next round repeats it
+                            await carrier.commit(Ledger(carrier.store.snapshot(), stack.spec.name).commits(carrier.ids))
+            await asyncio.sleep(IDLE_PAUSE)

@@ -1,0 +1,99 @@
+"""The requests of one stack, up to date with its releases. Every change of a request goes through a `Ledger`. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from itertools import chain
+
+from swarm.basics.clock import timestamp
+from swarm.basics.errors import Conflict
+from swarm.basics.ids import IdSource
+from swarm.v1.sources_pb2 import Source
+from swarm.v1.stacks_pb2 import Release, StackRequest
+
+from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.queries.requests import keeps_requests, open_rehearsals
+from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds, merge_changes
+from orchestrator.features.delivery.releases import candidates
+from orchestrator.features.delivery.releases.history import Commits, saved, stack_changes
+from orchestrator.features.delivery.releases.options import ReleaseOptions
+from orchestrator.features.delivery.requests import older_formats, pushes
+from orchestrator.features.delivery.requests.bases import rebase
+from orchestrator.features.delivery.requests.states import follow, is_unsubmitted, move
+from orchestrator.stacks.states import OPEN_STAGES
+
+KEPT_REQUESTS = 20  # the newest of each stack, besides the open ones
+
+
+class Ledger:
+    """A working copy of one stack's requests and source, up to date with its releases.
+
+    Callers `move` its `requests` and edit its `source`, and then store the result with `commits`.
+
+    `running`: the ids of the source's deployments whose processes run, if the caller knows them."""
+
+    def __init__(self, snapshot: Snapshot, name: str, running: Collection[str] | None = None) -> None:
+        self.snapshot, self.name, self._running = snapshot, name, running
+        self.requests = list(copy_of(stack_named(snapshot, name)).requests)  # the oldest first
+        self.source = copy_of(snapshot.table(kinds.SOURCE).by_name(name) or Source())
+        self._ended: list[Change] = []
+        older_formats.complete(snapshot, name, self.requests, self.source)
+        self._settle(snapshot)
+
+    @property
+    def push(self) -> StackRequest:
+        """The request of the source's newest commit. Empty if there is none."""
+        return self.get(next((each.request for each in self.source.status.deployments), 0))
+
+    def get(self, number: int) -> StackRequest:
+        """Returns the request with this number, or an empty one if there is none."""
+        return next((each for each in self.requests if each.number == number), StackRequest())
+
+    def add(self, trigger: StackRequest.Trigger.ValueType, options: ReleaseOptions, now: float) -> StackRequest:
+        """Adds a request, and begins its first attempt."""
+        made = StackRequest(trigger=trigger, created_at=timestamp(now), user=options.user, commit=options.commit)
+        made.number = 1 + max((each.number for each in self.requests), default=0)
+        made.author.MergeFrom(options.author(trigger))
+        move(made, StackRequest.CAUSE_ATTEMPT_BEGAN)
+        rebase(self.snapshot, self.name, made)
+        self.requests.append(made)
+        return made
+
+    def began(self, request: StackRequest) -> str:
+        """Returns the reason to give to the requests that `request` supersedes."""
+        return f"request {request.number} began" if keeps_requests(self.snapshot) else "a later request began"
+
+    def supersede(self, is_overtaken: Callable[[Release], bool], reason: str) -> None:
+        """Ends the chosen ones among the rehearsals that may still become a release. Their requests follow."""
+        for rehearsal in map(copy_of, filter(is_overtaken, open_rehearsals(self.snapshot, self.name))):
+            candidates.fail(rehearsal, Conflict(reason))
+            self._ended.append(Update(rehearsal))
+
+    def commits(self, ids: IdSource, decided: Commits | None = None) -> Commits:
+        """The `decided` transactions. The last one also stores the requests and the source as they then are."""
+        *earlier, last = decided or [[]]
+        after = self.snapshot.with_changes(merge_changes([*chain(*earlier), *last, *self._ended]))
+        self._settle(after)
+        stack, source = copy_of(stack_named(after, self.name)), copy_of(self.source)
+        del stack.requests[:]
+        for each in self.requests:
+            if each.stage in OPEN_STAGES or each is self.push or self.requests[-1].number - each.number < KEPT_REQUESTS:
+                stack.requests.append(each)
+        older_formats.reduce(after, stack, source)
+        changes = [*last, *self._ended, *stack_changes(after, self.name, stack, ids)]
+        if source.id:
+            changes += saved(after.get(kinds.SOURCE, source.id), source)
+        return list(filter(None, [*earlier, merge_changes(changes)]))
+
+    def _settle(self, snapshot: Snapshot) -> None:
+        for request in self.requests:
+            # Once a later request exists, a failed rehearsal is not judged again.
+            if request.stage != StackRequest.STAGE_FAILED or request.release or request is self.requests[-1]:
+                follow(snapshot, self.name, request)
+            if request.trigger == StackRequest.TRIGGER_PUSH and request is not self.push:
+                request.ClearField("retry_at")
+                if is_unsubmitted(request):
+                    move(request, StackRequest.CAUSE_OVERTAKEN, "its commit is no longer the newest")
+            if request.release or not (request.stage in OPEN_STAGES or is_unsubmitted(request)):
+                request.ClearField("base")
+        pushes.derive(snapshot, self.source, self.get, self._running)

@@ -1,0 +1,253 @@
+"""A user's rollback: whether it goes out, and to which release. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from copy import deepcopy
+from dataclasses import replace
+
+from swarm.basics.clock import seconds_of
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound
+from swarm.basics.ids import IdSource
+from swarm.rules.feature_levels import RELEASE_RULES, REQUESTS, has_defaults
+from swarm.specs.comparison import RESTART, changed_settings
+from swarm.text.advice import swarmctl
+from swarm.v1 import stacks_pb2 as stacks
+from swarm.v1.stacks_pb2 import Release, StackRequest
+from swarm.v1.types_pb2 import UPDATE_STATE_ROLLBACK_STARTED, ServiceSpec
+
+from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.queries.requests import keeps_requests, open_rehearsals
+from orchestrator.core.queries.stacks import services_of
+from orchestrator.core.queries.update_status import is_automatic_rollback
+from orchestrator.core.store import Snapshot, copy_of
+from orchestrator.features.delivery.releases import beginning
+from orchestrator.features.delivery.releases.beginning import Submitted
+from orchestrator.features.delivery.releases.contents import by_name, captured
+from orchestrator.features.delivery.releases.history import History
+from orchestrator.features.delivery.releases.options import ReleaseOptions
+from orchestrator.features.delivery.releases.outcomes import is_broken, serves
+from orchestrator.features.delivery.releases.rollbacks import undoing
+from orchestrator.features.delivery.requests.deploying import submitted
+from orchestrator.features.delivery.requests.ledger import Ledger
+from orchestrator.features.delivery.requests.pushes import note_rollback
+from orchestrator.features.delivery.requests.states import is_unsubmitted, record_of, with_shared_outcome
+from orchestrator.stacks.model import Stack
+from orchestrator.stacks.states import OPEN_STAGES, has_failed, has_outcome, has_run, has_served
+
+SCRIPT_DELAY = 30.0  # seconds in which a script runs its rollback; a release that began meanwhile is not its target
+_AUTOMATIC = stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK
+_ASKED = (stacks.RELEASE_SOURCE_DEPLOY, stacks.RELEASE_SOURCE_ROLLBACK)
+_FAILURES = (
+    StackRequest.STAGE_FAILED,
+    StackRequest.STAGE_ROLLED_BACK,
+    StackRequest.STAGE_SUPERSEDED,
+    StackRequest.STAGE_WAITING,
+)
+
+
+def roll_back(
+    snapshot: Snapshot,
+    name: str,
+    number: int,
+    now: float,
+    *,
+    ids: IdSource,
+    options: ReleaseOptions,
+    dry_run: bool = False,
+    crosses_one_way: bool = False,
+    if_failed: bool = False,
+) -> Submitted:
+    """Returns to release `number`, or with 0 to the last one that served. Raises SwarmError.
+
+    `if_failed`: only if the last release is a deployment that has not served."""
+    if number and if_failed:
+        raise InvalidArgument("--if-failed returns to what ran before the failed release; give it without --to")
+    beginning.check_size(snapshot, Stack(name))
+    if stack_named(snapshot, name).removing:
+        raise FailedPrecondition(f'stack "{name}" is being removed; deploy it again when it is gone')
+    ledger, history = Ledger(snapshot, name), History(snapshot, name, ids)
+    joined = None if number else _joined(history)
+    if number or not (joined or (history.releases and has_failed(history.last))):
+        history.adopt(now)
+    if not history.releases:
+        raise NotFound(f"nothing found in stack: {name}")
+    has_rules, user = has_defaults(snapshot.cluster, RELEASE_RULES), options.user
+    is_disarmed = not number and _is_disarmed(ledger, history, user, now, if_failed=if_failed)
+    target = _numbered(history, number) if number else None if is_disarmed else joined or _previous(history, now)
+    if if_failed or (not number and _is_own_unserved(ledger, history, user)):
+        options = undoing(snapshot, history.last, options)
+
+    has_work = is_unsubmitted(ledger.push) or bool(open_rehearsals(snapshot, name))
+    request = ledger.add(StackRequest.TRIGGER_ROLLBACK, options, now)
+    options = replace(options, request=request.number if keeps_requests(snapshot) else 0)
+    # With the rules, other requests continue, and then wait because their base has changed.
+    ledger.supersede(lambda each: not has_rules or (is_disarmed and each.actor.user == user), ledger.began(request))
+    if target is None:
+        made = staying(snapshot, name)
+    else:
+        if (one_way := history.one_way_since(target)) is not None:
+            risk = f"release {one_way.number} was approved as one-way: earlier ones failed on its data in the rehearsal"
+            if not (crosses_one_way or dry_run):
+                advice = (
+                    f"deploy a fix, or return to its snapshots as `{swarmctl('status')}` says; --yes keeps today's data"
+                )
+                raise FailedPrecondition(f"{risk}; {advice}")
+            options = replace(options, warnings=[*options.warnings, risk])
+        made = beginning.roll_back(history, target, options, now, dry_run=dry_run)
+    if ledger.source.id and (target or (has_work and not has_rules)):
+        note_rollback(ledger.source, (target or history.last).number)
+        made.release.warnings.append("a rollback pauses following; to continue: " + swarmctl("source resume {}", name))
+    return made if dry_run else submitted(ledger, request, made, ids)
+
+
+def _own_request(ledger: Ledger, user: str) -> StackRequest:
+    """Returns the user's last request, or an empty one if there is none."""
+    return next((each for each in reversed(ledger.requests) if each.user == user), StackRequest())
+
+
+def _is_last_deployer(ledger: Ledger, history: History, user: str) -> bool:
+    """Whether the user's last request is a deployment, and its release the last one."""
+    own, last = _own_request(ledger, user), history.last
+    return (own.trigger, own.release) == (StackRequest.TRIGGER_DEPLOY, last.number) and not last.restores
+
+
+def _is_own_unserved(ledger: Ledger, history: History, user: str) -> bool:
+    """Whether the last release is the user's last deployment, and has failed or has no outcome yet."""
+    last = history.last
+    is_unserved = not has_outcome(last) or (last.state == stacks.RELEASE_STATE_FAILED and not has_run(last))
+    return is_unserved and _is_last_deployer(ledger, history, user)
+
+
+def _is_disarmed(ledger: Ledger, history: History, user: str, now: float, *, if_failed: bool) -> bool:
+    """Whether a rollback without a target changes nothing."""
+    snapshot, last = history.snapshot, history.last
+    if last.state == stacks.RELEASE_STATE_SUPERSEDED and _is_last_deployer(ledger, history, user):
+        return True  # what runs is the change of another command
+    if not if_failed:
+        if has_defaults(snapshot.cluster, RELEASE_RULES):
+            return _follows_own_failure(ledger, history, user, now)
+        return _follows_any_failure(ledger, history, user)
+    if _is_own_unserved(ledger, history, user):
+        return False
+    is_failure = last.source == stacks.RELEASE_SOURCE_DEPLOY and last.state == stacks.RELEASE_STATE_FAILED
+    return not is_failure or all(serves(snapshot, each, now) for each in services_of(snapshot, history.name))
+
+
+def _follows_own_failure(ledger: Ledger, history: History, user: str, now: float) -> bool:
+    """Whether this is the second half of `deploy || rollback`. It is a request too, so the next rollback goes out."""
+    own = _own_request(ledger, user)
+    if record := record_of(ledger.snapshot, ledger.name, own):
+        own = with_shared_outcome(ledger.snapshot, ledger.name, own)
+    if own.trigger != StackRequest.TRIGGER_DEPLOY or own.stage not in _FAILURES:
+        return False
+    if own.release == history.last.number:
+        return False  # its changes are still to be undone
+    if record and record.undone_by:  # the command waits for that rollback too
+        record = ledger.snapshot.releases.numbered(ledger.name, record.undone_by) or record
+    ended_at = seconds_of(record.meta.updated_at if record else own.created_at)
+    later = (each for each in history.releases if seconds_of(each.meta.created_at) > ended_at)
+    later = (each for each in later if has_outcome(each) or now > ended_at + SCRIPT_DELAY)
+    return not any(each.source in _ASKED and each.state != stacks.RELEASE_STATE_ROLLED_BACK for each in later)
+
+
+def _follows_any_failure(ledger: Ledger, history: History, user: str) -> bool:
+    """Whether the last request has left no release of its own, whoever made it.
+
+    This rule applies without the defaults of level 9."""
+    snapshot, last = ledger.snapshot, history.last
+    if last.source == _AUTOMATIC or not has_served(last) or last.id not in snapshot.releases:
+        return last.source == _AUTOMATIC and (has_served(last) or bool(last.kept))
+    rehearsals = (each for each in snapshot.releases.rehearsals_of(ledger.name) if not each.rehearsal.spec.only)
+    rehearsed = {each.request for each in rehearsals if each.meta.created_index > last.meta.created_index}
+    for each in reversed(ledger.requests if keeps_requests(snapshot) else []):
+        is_idle = (each.trigger, each.stage) == (StackRequest.TRIGGER_ROLLBACK, StackRequest.STAGE_UNCHANGED)
+        if not is_idle and (each.number in rehearsed or each.stage not in OPEN_STAGES):
+            is_newer = seconds_of(each.created_at) >= seconds_of(last.meta.created_at)
+            counts = is_newer and (each.user == user or has_defaults(snapshot.cluster, REQUESTS))
+            return each.number in rehearsed or (each.stage == StackRequest.STAGE_FAILED and counts)
+    return bool(rehearsed)
+
+
+def _numbered(history: History, number: int) -> Release:
+    name, advice = history.name, f"`{swarmctl('stack history {}', history.name)}` lists the releases"
+    release = next((each for each in history.releases if each.number == number), None)
+    if release is None:
+        lacks = "no longer keeps" if number < history.last.number else "has no"
+        raise NotFound(f'stack "{name}" {lacks} release {number}; {advice}')
+    if not has_served(release):
+        raise FailedPrecondition(f'release {number} of stack "{name}" has not served; {advice}')
+    return release
+
+
+def _joined(history: History) -> Release | None:
+    """The release to which a `service rollback` is taking the stack. As a manual change, it would be undone instead."""
+    if history.unfinished or not history.served or history.served[-1] is not history.last:
+        return None
+    released = {entry.revision_id for entry in history.last.services}
+    for service in services_of(history.snapshot, history.name):
+        if service.update_status.state == UPDATE_STATE_ROLLBACK_STARTED and not is_automatic_rollback(service):
+            earlier = [each for each in history.served if each.number < (history.last.restores or history.last.number)]
+            return earlier[-1] if earlier and service.previous_revision_id in released else history.last
+    return None
+
+
+def _unreached(history: History, rollback: Release) -> Release | None:
+    """The target of a rollback, if a service that it has kept still runs something else."""
+    target = next((each for each in history.served if each.number == rollback.restores), None)
+    if target is None or not rollback.kept:
+        return None
+    wanted = by_name(history.as_served(target), "service")
+    for spec in captured(history.snapshot, history.name).services:
+        tasks = (ServiceSpec(task=each.task) for each in (spec, wanted.get(spec.name, ServiceSpec())))
+        if spec.name in rollback.kept and changed_settings(*tasks) - {RESTART}:
+            return target
+    return None
+
+
+def _previous(history: History, now: float) -> Release | None:
+    """Chooses the target of a rollback that names no release. Returns None if the stack is going back already."""
+    current, served = history.last, [each for each in history.served if each is not history.last]
+    if current.restores and not has_outcome(current):
+        kept = (each for each in services_of(history.snapshot, history.name) if each.spec.name in current.kept)
+        # It may never finish while a service that it has kept is broken.
+        return _unreached(history, current) if any(is_broken(history.snapshot, each, now) for each in kept) else None
+    running = captured(history.snapshot, history.name).services
+    if has_served(current) and not history.unfinished and not _has_tasks_of(current, running):
+        return current  # a manual update has not served, so no release has adopted it
+    if has_run(current):
+        # Scaling or restarting a release does not make it another one.
+        while (
+            served
+            and current.source == stacks.RELEASE_SOURCE_ADOPTED
+            and _has_tasks_of(current, served[-1].contents.services)
+        ):
+            current = served.pop()
+        if target := _unreached(history, current):
+            return target
+        served = [each for each in served if each.number < (current.restores or current.number)]
+    elif current.restores and current.state == stacks.RELEASE_STATE_SUPERSEDED:
+        # Another command has interrupted a rollback. The release that it was to undo must not return.
+        served = [each for each in served if each.number <= current.restores]
+    served = [each for each in served if each.contents.services]
+    if not served:
+        raise FailedPrecondition(f'stack "{history.name}" has no earlier release that served; deploy files that work')
+    return served[-1]
+
+
+def _has_tasks_of(release: Release, specs: Iterable[ServiceSpec]) -> bool:
+    own, others = ([deepcopy(spec.task) for spec in each] for each in (release.contents.services, specs))
+    for task in (*own, *others):
+        task.force_update = 0
+    return own == others
+
+
+def staying(snapshot: Snapshot, name: str) -> Submitted:
+    """Returns the result of a rollback that changes nothing.
+
+    A release that restores itself tells the client that nothing has gone back."""
+    last = copy_of(snapshot.releases.of_stack(name)[-1])
+    del last.warnings[:]
+    if last.source != _AUTOMATIC and (has_outcome(last) or not last.restores):
+        last.restores = last.number
+    return Submitted([], last, is_new=False)

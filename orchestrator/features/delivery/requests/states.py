@@ -1,0 +1,132 @@
+"""The stages of a request, and the one function that moves it. Pure.
+
+QUEUED → BUILDING → REHEARSING → RELEASING → SERVED        it may skip stages, and be WAITING before its release
+
+A request is one deployment, push, image update or rollback of a stack. Its *stage* says how far it has come, and a *cause* is
+an event that may change the stage. The table `RULES` has one rule for each cause, and `move` applies it. A rule's `stage` is
+the request's next stage. `after` lists the stages in which the cause applies; by default these are the open ones, QUEUED to
+RELEASING. `attempts` limits the retries of unattended requests, which are pushes and image updates. Such a request gets a
+retry time until it has had that many attempts, and the delay doubles each time. If a rule has `attempts` and no retry follows,
+the request fails. `follow` finds the cause in the request's rehearsal or release.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from copy import deepcopy
+from typing import NamedTuple, TypeAlias
+
+from swarm.basics.clock import seconds_of, timestamp
+from swarm.basics.errors import InternalError, Unavailable
+from swarm.v1 import stacks_pb2 as stacks
+from swarm.v1.stacks_pb2 import Release
+from swarm.v1.stacks_pb2 import StackRequest as Request
+
+from orchestrator.core.store import Snapshot
+from orchestrator.features.delivery.releases.history import MAX_ERROR
+from orchestrator.stacks.states import OPEN_STAGES, has_outcome, has_served
+
+Cause: TypeAlias = Request.Cause.ValueType
+Stage: TypeAlias = Request.Stage.ValueType
+
+FIRST_RETRY = 10.0  # seconds; the pause doubles with each attempt
+DETECTION = 60.0  # seconds for which a failing node may break tasks before it counts as down
+UNATTENDED = (Request.TRIGGER_PUSH, Request.TRIGGER_IMAGE)
+UNSUBMITTED = (Request.STAGE_QUEUED, Request.STAGE_BUILDING)
+_OPEN_OR_FAILED = (*OPEN_STAGES, Request.STAGE_FAILED)
+_OUTCOMES = {  # of releases and rehearsals; their other outcomes are failures
+    stacks.RELEASE_STATE_WAITING: Request.CAUSE_NEEDS_APPROVAL,
+    stacks.RELEASE_STATE_SERVED: Request.CAUSE_CONVERGED,
+    stacks.RELEASE_STATE_ROLLED_BACK: Request.CAUSE_UNDONE,
+    stacks.RELEASE_STATE_SUPERSEDED: Request.CAUSE_OVERTAKEN,
+}
+
+
+class Rule(NamedTuple):
+    stage: Stage
+    after: Collection[Stage] = OPEN_STAGES  # in other stages, the cause changes nothing
+    attempts: int = 0  # an unattended request is retried until it has had so many
+
+
+RULES = {
+    Request.CAUSE_ATTEMPT_BEGAN: Rule(Request.STAGE_QUEUED, (Request.STAGE_UNSPECIFIED, *_OPEN_OR_FAILED)),
+    Request.CAUSE_BUILD_BEGAN: Rule(Request.STAGE_BUILDING, [Request.STAGE_QUEUED]),
+    Request.CAUSE_REHEARSAL_BEGAN: Rule(Request.STAGE_REHEARSING),
+    Request.CAUSE_NEEDS_APPROVAL: Rule(Request.STAGE_WAITING),
+    Request.CAUSE_RELEASE_BEGAN: Rule(Request.STAGE_RELEASING),
+    Request.CAUSE_NO_CHANGE: Rule(Request.STAGE_UNCHANGED, UNSUBMITTED),
+    Request.CAUSE_CONVERGED: Rule(Request.STAGE_SERVED, _OPEN_OR_FAILED),  # crashing tasks may recover
+    Request.CAUSE_REFUSED: Rule(Request.STAGE_FAILED, UNSUBMITTED),
+    Request.CAUSE_BUILD_FAILED: Rule(Request.STAGE_FAILED, UNSUBMITTED, attempts=9),  # CI may still push its image
+    Request.CAUSE_INTERRUPTED: Rule(Request.STAGE_QUEUED, UNSUBMITTED, attempts=3),  # it may be what stops the leader
+    Request.CAUSE_REHEARSAL_FAILED: Rule(Request.STAGE_FAILED),
+    Request.CAUSE_NO_VERDICT: Rule(Request.STAGE_FAILED, _OPEN_OR_FAILED, attempts=3),  # each one clones production
+    Request.CAUSE_RELEASE_FAILED: Rule(Request.STAGE_FAILED, (*OPEN_STAGES, Request.STAGE_SERVED)),
+    Request.CAUSE_UNDONE: Rule(Request.STAGE_ROLLED_BACK),
+    Request.CAUSE_OVERTAKEN: Rule(Request.STAGE_SUPERSEDED, _OPEN_OR_FAILED),
+}
+
+
+def move(request: Request, cause: Cause, detail: str = "", at: float = 0.0) -> None:
+    """Moves the request to the stage that `RULES` gives for `cause`, and schedules a retry if the rule allows one.
+
+    It edits the request in place. A retry counts from the wall-clock time `at`. Repeating a cause changes only the detail."""
+    rule = RULES[cause]
+    if cause != request.cause and request.stage in rule.after:
+        request.stage, request.cause = rule.stage, cause
+        request.ClearField("retry_at")
+        if cause == Request.CAUSE_ATTEMPT_BEGAN:
+            request.attempts, request.rehearsal_id = request.attempts + 1, ""
+        elif request.trigger in UNATTENDED and request.attempts < rule.attempts:
+            request.retry_at.CopyFrom(timestamp(at + FIRST_RETRY * 2 ** (request.attempts - 1)))
+        elif rule.attempts:
+            request.stage = Request.STAGE_FAILED
+    if cause == request.cause:
+        request.detail = detail[:MAX_ERROR]
+
+
+def is_unsubmitted(request: Request) -> bool:
+    """Whether the managers have yet to get the contents of its next attempt."""
+    return request.stage in UNSUBMITTED or request.HasField("retry_at")
+
+
+def record_of(snapshot: Snapshot, name: str, request: Request) -> Release | None:
+    """Returns the request's release, or its rehearsal if it has no release yet."""
+    if request.release:
+        return snapshot.releases.numbered(name, request.release)
+    return snapshot.releases.get(request.rehearsal_id)
+
+
+def follow(snapshot: Snapshot, name: str, request: Request) -> None:
+    """Moves the request by what has become of its rehearsal or release."""
+    if (rehearsal := snapshot.releases.get(request.rehearsal_id)) and has_served(rehearsal):
+        request.release = rehearsal.rehearsal.released_as
+    if record := record_of(snapshot, name, request):
+        move(request, _cause_in(snapshot, record), record.error, seconds_of(record.meta.updated_at))
+    elif request.stage in OPEN_STAGES and request.stage not in UNSUBMITTED:
+        move(request, Request.CAUSE_OVERTAKEN, "the stack's history no longer has it")
+
+
+def with_shared_outcome(snapshot: Snapshot, name: str, request: Request) -> Request:
+    """Returns a copy of the request, with the stage of the release that it shares if it changed nothing.
+
+    A request that changed nothing waits for the release that has its files."""
+    found = deepcopy(request)
+    if found.stage == Request.STAGE_UNCHANGED:
+        found.stage = Request.STAGE_RELEASING
+        follow(snapshot, name, found)
+    return found
+
+
+def _cause_in(snapshot: Snapshot, record: Release) -> Cause:
+    if not has_outcome(record):
+        return Request.CAUSE_REHEARSAL_BEGAN if record.HasField("rehearsal") else Request.CAUSE_RELEASE_BEGAN
+    if record.state in _OUTCOMES or not record.HasField("rehearsal"):
+        return _OUTCOMES.get(record.state, Request.CAUSE_RELEASE_FAILED)
+    began, ended = seconds_of(record.meta.created_at), seconds_of(record.meta.updated_at)
+    was_disturbed = any(began < seconds_of(node.status.since) < ended + DETECTION for node in snapshot.nodes)
+    if record.error_kind in (Unavailable.__name__, InternalError.__name__) or (
+        record.rehearsal.stage and was_disturbed
+    ):
+        return Request.CAUSE_NO_VERDICT
+    return Request.CAUSE_REHEARSAL_FAILED

@@ -1,0 +1,181 @@
+"""Brings the files of the workspace to a commit, with those of its submodules and of Git LFS.
+
+Git keeps an index of the files that it wrote, and so writes only those that differ.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import shutil
+from collections.abc import Iterator, Sequence
+from pathlib import Path, PurePosixPath
+from typing import NamedTuple
+
+from orchestrator.features.delivery.sources.confined import lfs
+from orchestrator.features.delivery.sources.confined.limits import CACHE
+from orchestrator.features.delivery.sources.confined.programs import Credentials, Failed, Refused, run
+from orchestrator.features.delivery.sources.confined.remotes import Remote, shown_server
+
+MAX_NESTING = 8  # of submodules
+MAX_PACKS = 200  # of one repository; each fetch adds one or two, and Git searches them all
+_SHA1_DIGITS = 40
+_WHOLE_HISTORY = 2**31 - 1  # as a depth, by the manual of git-fetch
+_SKIP = "set `update = none` for it in .gitmodules if the stack does not need it"
+
+
+class FetchFailed(Failed):
+    """A fetch has failed. The server has just listed the branch, so it may object to a commit that an earlier poll fetched."""
+
+
+class Submodule(NamedTuple):
+    directory: Path
+    remote: Remote
+    commit: str
+
+
+class Checkout:
+    """Checks out one repository into `directory`.
+
+    The methods raise Failed, Refused and OSError.
+
+    If `is_partial`, Git fetches only the files that it needs, if the server allows that."""
+
+    def __init__(
+        self, remote: Remote, credentials: Credentials, commit: str, directory: Path, *, is_partial: bool = False
+    ) -> None:
+        self.commit = commit
+        self._remote, self._credentials, self._directory, self._is_partial = remote, credentials, directory, is_partial
+        self._git_directory = Path(CACHE, "git", _digest(str(directory)))
+        hashes = "sha1" if len(commit) == _SHA1_DIGITS else "sha256"
+        origin = _digest(f"{remote.url} {hashes} {is_partial}")
+        if self._taken("origin") != origin or len(list(self._git_directory.glob("objects/pack/*.pack"))) > MAX_PACKS:
+            self._git_directory.mkdir(parents=True, exist_ok=True)
+            empty(self._git_directory)
+            run("git", "init", "--quiet", "--bare", f"--object-format={hashes}", str(self._git_directory))
+            self._git("remote", "add", "--", "origin", remote.url)
+        self._record("origin", origin)
+
+    def _record(self, name: str, value: str) -> None:
+        (self._git_directory / name).write_text(value)
+
+    def _taken(self, name: str) -> str:
+        """Removes a record. So the next poll finds none if this one fails before it records a new value."""
+        file = self._git_directory / name
+        value = file.read_text() if file.exists() else ""
+        file.unlink(missing_ok=True)
+        return value
+
+    def _git(self, *arguments: str) -> str:
+        return run("git", "-C", str(self._directory), f"--git-dir={self._git_directory}", "--work-tree=.", *arguments)
+
+    def _fetch(self, *arguments: str) -> None:
+        self._git("fetch", "--quiet", "--no-tags", "--no-recurse-submodules", "--refmap=", *arguments)
+
+    def fetch(self, ref: str) -> str:
+        """Fetches the newest commit of `ref`, and returns its subject."""
+        try:
+            self._fetch("--depth=1", *(["--filter=blob:none"] if self._is_partial else []), "origin", ref)
+        except Failed as error:
+            raise FetchFailed(str(error)) from None
+        self.commit, _, subject = self._git("log", "-1", "--format=%H %s", "FETCH_HEAD", "--").partition(" ")
+        return subject
+
+    def _fetch_commit(self) -> None:
+        try:
+            self._fetch("--depth=1", "origin", self.commit)
+        except Failed:  # some servers hand out only branches and tags
+            refs = ("+refs/heads/*:refs/remotes/origin/*", "+refs/tags/*:refs/tags/*")
+            self._fetch(f"--depth={_WHOLE_HISTORY}", "--prune", "origin", *refs)
+            if not self._git("rev-list", "-1", "--ignore-missing", self.commit, "--"):
+                raise Failed(f"the server lacks its commit {self.commit[:7]}; push that") from None
+
+    def write(self, path: str = "", nesting: int = 0, *, is_whole: bool = True) -> str:
+        """Writes this directory of the commit, with submodules and LFS files if `is_whole`. Returns the id of its tree."""
+        self._git("update-ref", "refs/fetched", self.commit)  # the next fetch tells the server that we have it
+        tree = self._tree(path)
+        entries = self._git("ls-tree", "-r", "-z", tree).split("\0")
+        submodules = list(self._submodules(entries, path)) if is_whole else []
+        # Git neither removes the files of a submodule, nor rewrites a file whose attributes have changed.
+        attributes = [each for each in entries if each.endswith(".gitattributes")]
+        layout = _digest(repr((attributes, [each.directory for each in submodules])))
+        if self._taken("layout") != layout:
+            empty(self._directory)
+        self._git("read-tree", "--reset", "-u", tree)
+        self._record("layout", layout)
+        if is_whole:
+            self._write_large_files(path, [each.directory for each in submodules])
+        for submodule in submodules:
+            self._write_submodule(*submodule, nesting + 1)
+        return tree
+
+    def _write_large_files(self, path: str, submodules: Sequence[Path]) -> None:
+        pointers = list(lfs.pointers(self._directory, submodules))
+        settings = self._settings(".lfsconfig") if pointers else {}
+        wanted = []
+        for pointer in pointers:
+            name = PurePosixPath(path, pointer.file.relative_to(self._directory))
+            if not lfs.is_excluded(name, settings.get("lfs.fetchexclude", "")):
+                wanted.append(pointer)
+        if wanted:
+            lfs.Downloads(self._remote, self._credentials, settings.get("lfs.url", "")).replace(wanted)
+
+    def _write_submodule(self, directory: Path, remote: Remote, commit: str, nesting: int) -> None:
+        if nesting > MAX_NESTING:
+            raise Refused(f'the submodule "{directory}" is nested more than {MAX_NESTING} deep; {_SKIP}')
+        if directory.resolve() != directory.absolute():  # it could overwrite the settings of Git
+            raise Refused(f'the submodule "{directory}" is behind a symbolic link; remove one of them')
+        try:
+            checkout = Checkout(remote, self._credentials, commit, directory)
+            checkout._fetch_commit()
+        except Failed as error:
+            raise Failed(f'the submodule "{directory}": {error}') from None
+        checkout.write(nesting=nesting)
+
+    def _tree(self, path: str) -> str:
+        if not path:
+            return self._git("rev-parse", f"{self.commit}^{{tree}}").strip()
+        entry = self._git("ls-tree", self.commit, "--", path).split()
+        if entry[1:2] != ["tree"]:
+            raise Refused(f'it has no directory "{path}"; choose another with `source update --path`')
+        return entry[2]
+
+    def _settings(self, file: str) -> dict[str, str]:
+        """The settings in a Git configuration file at the top of the commit."""
+        if not self._git("ls-tree", self.commit, "--", file):
+            return {}
+        listed = self._git("config", "--null", "--list", "--no-includes", f"--blob={self.commit}:{file}")
+        return dict(entry.partition("\n")[::2] for entry in listed.split("\0"))
+
+    def _submodules(self, entries: Sequence[str], path: str) -> Iterator[Submodule]:
+        """Yields the submodules to check out. `entries` are the lines of `ls-tree`."""
+        links = [each.split("\t", 1) for each in entries if each.startswith("160000 ")]
+        settings = self._settings(".gitmodules") if links else {}
+        sections = {Path(value): key.removesuffix(".path") for key, value in settings.items() if key.endswith(".path")}
+        for entry, name in links:
+            section, directory = sections.get(Path(path, name), ""), self._directory / name
+            if settings.get(f"{section}.update") == "none":
+                continue
+            if not (url := settings.get(f"{section}.url")):
+                raise Refused(
+                    f'the submodule "{directory}" has no URL in .gitmodules; add one, or remove the submodule'
+                )
+            if (remote := self._remote.sibling(url)) is None:
+                raise Refused(
+                    f'the submodule "{directory}" is at {shown_server(url)}, not on the followed server; '
+                    f"mirror it there, or {_SKIP}"
+                )
+            yield Submodule(directory, remote, entry.split()[2])
+
+
+def empty(directory: Path) -> None:
+    """Removes everything in the directory. It follows no links."""
+    for entry in directory.iterdir():
+        if entry.is_dir() and not entry.is_symlink():
+            shutil.rmtree(entry)
+        else:
+            entry.unlink()
+
+
+def _digest(text: str) -> str:
+    return hashlib.sha256(os.fsencode(text)).hexdigest()

@@ -1,0 +1,59 @@
+"""`python -m orchestrator.features.delivery.sources.confined.fetching` polls a repository from within a sandbox.
+
+It reads a job from its input, and prints the fields of `Polled`; both are JSON. If the branch has another commit than the
+known one, and if the sandbox has a workspace, it writes the files of the path there. They include nothing of `.git`.
+"""
+
+import json
+import sys
+from pathlib import Path
+from typing import Any
+
+from orchestrator.features.delivery.sources.confined.limits import WORKSPACE
+from orchestrator.features.delivery.sources.confined.programs import KNOWN_HOSTS, Credentials, Failed, configure, run
+
+_MAX_TEXTS = {"subject": 300, "error": 800, "refusal": 800}  # characters that a server or a commit chooses
+_MAX_KNOWN_HOSTS = 8192  # characters
+
+
+def _head(url: str, branch: str) -> tuple[str, str]:
+    """The full name of the branch or tag, and its commit."""
+    refs = ["HEAD"]
+    if branch:
+        refs = [f"refs/heads/{branch}", f"refs/tags/{branch}", branch, f"refs/heads/{branch.removeprefix('origin/')}"]
+    listed = run("git", "ls-remote", "--", url, *refs, *(f"{ref}^{{}}" for ref in refs))
+    commits = {line.partition("\t")[2]: line.partition("\t")[0] for line in listed.splitlines()}
+    for ref in refs:
+        if ref in commits:
+            return ref, commits.get(f"{ref}^{{}}", commits[ref])  # an annotated tag has an id of its own
+    raise Failed(
+        f'it has no branch or tag "{branch}"' if branch else "it has no default branch; push, or give --branch"
+    )
+
+
+def _fetch(job: dict[str, Any], credentials: Credentials) -> dict[str, str]:
+    ref, head = _head(job["url"], job["branch"])
+    if head == job["known_commit"] or not Path(WORKSPACE).exists():
+        return {"commit": head}
+    from orchestrator.features.delivery.sources.confined.updating import update  # most polls do not need it
+
+    return update(job, credentials, ref, head)
+
+
+def _one_line(text: str) -> str:
+    return " ".join("".join(each if each.isprintable() else " " for each in text).split())
+
+
+def main() -> None:
+    job = json.load(sys.stdin)
+    try:
+        result = _fetch(job, configure(job))
+    except Failed as error:
+        result = {"error": str(error).replace(job["password"], "***") if job["password"] else str(error)}
+    for name, limit in _MAX_TEXTS.items():
+        result[name] = _one_line(result.get(name, ""))[:limit]
+    json.dump({**result, "known_hosts": KNOWN_HOSTS.read_text()[:_MAX_KNOWN_HOSTS].strip()}, sys.stdout)
+
+
+if __name__ == "__main__":
+    main()

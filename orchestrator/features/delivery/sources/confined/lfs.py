@@ -1,0 +1,227 @@
+"""Replaces the pointers of Git LFS with their files, by the batch API of the repository's server.
+
+Hosts have no `git-lfs`, and a download needs only two kinds of requests. The server may name other hosts for both.
+These get only the headers that it gives for them, never our credentials.
+
+Git puts the pointers back at each checkout. So each downloaded file has a second name in the workspace's cache.
+"""
+
+from __future__ import annotations
+
+import errno
+import hashlib
+import json
+import os
+import re
+import shlex
+import socket
+import ssl
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager, suppress
+from fnmatch import fnmatchcase
+from http import HTTPStatus
+from http.client import HTTPException, HTTPResponse, HTTPSConnection
+from pathlib import Path, PurePosixPath
+from typing import Any, NamedTuple
+from urllib.parse import urljoin
+
+from orchestrator.features.delivery.sources.confined.limits import CACHE, TUNNEL_PORT
+from orchestrator.features.delivery.sources.confined.programs import (
+    SYSTEM_CAS,
+    Credentials,
+    Failed,
+    Refused,
+    TooLarge,
+    free_bytes,
+    run,
+)
+from orchestrator.features.delivery.sources.confined.remotes import HTTPS_PORT, Remote, parsed, shown_server
+
+MAX_POINTER = 1024  # bytes, by the specification
+MAX_BATCH = 100  # objects; servers refuse more
+MAX_REDIRECTS = 5
+TIMEOUT = 60.0  # seconds of silence
+_CHUNK = 1 << 20  # bytes
+_KEPT = Path(CACHE, "lfs")
+_MEDIA_TYPE = "application/vnd.git-lfs+json"
+_POINTER = re.compile(rb"version https://git-lfs\.github\.com/spec/v1\s+oid sha256:([0-9a-f]{64})\s+size ([0-9]+)\s*")
+
+
+class Pointer(NamedTuple):
+    file: Path
+    oid: str
+    size: int
+
+    @property
+    def kept(self) -> Path:
+        """The path at which the cache keeps the downloaded file.
+
+        It includes the mode, because all names of a file have the same mode."""
+        return _KEPT / f"{self.oid}-{self.file.stat().st_mode:o}"
+
+
+def remove_unused() -> None:
+    for file in _KEPT.glob("*"):
+        if file.stat().st_nlink == 1:
+            file.unlink()
+
+
+def pointers(directory: Path, submodules: Sequence[Path]) -> Iterator[Pointer]:
+    """Yields the LFS pointers in the directory, outside its submodules. It follows no links."""
+    skipped = set(submodules)
+    for parent, below, names in os.walk(directory):
+        if skipped:
+            below[:] = [each for each in below if Path(parent, each) not in skipped]
+        for name in sorted(names):
+            if os.lstat(f"{parent}/{name}").st_size > MAX_POINTER or (file := Path(parent, name)).is_symlink():
+                continue
+            if found := _POINTER.fullmatch(file.read_bytes()):
+                yield Pointer(file, found[1].decode(), int(found[2]))
+
+
+def is_excluded(path: PurePosixPath, patterns: str) -> bool:
+    """Whether one of the patterns matches the path.
+
+    `patterns` is the value of `lfs.fetchexclude`. As in .gitignore, one without a slash matches at any depth."""
+    for written in patterns.split(","):
+        pattern = written.strip().rstrip("/")
+        candidates = map(str, (path, *path.parents)) if "/" in pattern else path.parts
+        if any(fnmatchcase(each, pattern.lstrip("/")) for each in candidates):
+            return True
+    return False
+
+
+class Downloads:
+    """Downloads the LFS files of one repository. `url` is the setting `lfs.url`, or empty."""
+
+    def __init__(self, remote: Remote, credentials: Credentials, url: str) -> None:
+        self._remote, self._credentials, self._url = remote, credentials, url
+        self._server = (remote.host, HTTPS_PORT if remote.scheme == "ssh" else remote.port)
+        self._tls, self._tls_elsewhere = _trusting(credentials.ca_file), _trusting(credentials.ca_file, SYSTEM_CAS)
+
+    def replace(self, wanted: Sequence[Pointer]) -> None:
+        """Replaces the pointers with their files, from the cache or the server. Raises Failed, Refused, OSError."""
+        _KEPT.mkdir(exist_ok=True)
+        missing = [each for each in wanted if not _restored(each)]
+        if sum(each.size for each in missing) > free_bytes():
+            raise TooLarge
+        for start in range(0, len(missing), MAX_BATCH):
+            batch = missing[start : start + MAX_BATCH]
+            with _naming(batch[0]):
+                answers = self._ask(batch)
+            for pointer in batch:
+                with _naming(pointer):
+                    self._download(pointer, answers[pointer.oid])
+                with suppress(FileExistsError):  # another pointer names it too
+                    pointer.kept.hardlink_to(pointer.file)
+
+    def _endpoint(self) -> dict[str, Any]:
+        remote = self._remote
+        if self._url and _server_of(self._url) != self._server:  # whoever can push could choose any host
+            raise _Elsewhere(f"{shown_server(self._url)}, not on the followed server; remove `lfs.url` from .lfsconfig")
+        if self._url or remote.scheme != "ssh":
+            return {"href": self._url or f"{remote.url.rstrip('/').removesuffix('.git')}.git/info/lfs"}
+        command = shlex.join(("git-lfs-authenticate", remote.path, "download"))
+        answer = run(*self._credentials.ssh, f"-p{remote.port}", f"{remote.user}@{remote.host}", command)
+        return dict(json.loads(answer))
+
+    def _ask(self, batch: Sequence[Pointer]) -> dict[str, Any]:
+        endpoint = self._endpoint()
+        objects = {each.oid: {"oid": each.oid, "size": each.size} for each in batch}
+        body = json.dumps({"operation": "download", "transfers": ["basic"], "objects": list(objects.values())})
+        headers = {"Accept": _MEDIA_TYPE, "Content-Type": _MEDIA_TYPE} | (endpoint.get("header") or {})
+        with self._request(f"{endpoint['href'].rstrip('/')}/objects/batch", headers, body) as response:
+            return {each["oid"]: each for each in json.load(response)["objects"]}
+
+    def _download(self, pointer: Pointer, answer: Mapping[str, Any]) -> None:
+        if error := answer.get("error"):
+            raise Failed(f"the server says: {error['message']}")
+        action, digest = answer["actions"]["download"], hashlib.sha256()
+        with self._request(action["href"], action.get("header") or {}) as response, pointer.file.open("wb") as file:
+            while file.tell() <= pointer.size and (chunk := response.read(_CHUNK)):
+                digest.update(chunk)
+                file.write(chunk)
+        if digest.hexdigest() != pointer.oid:
+            raise Failed("what the server sent has another checksum")
+
+    @contextmanager
+    def _request(self, url: str, headers: Mapping[str, str], body: str | None = None) -> Iterator[HTTPResponse]:
+        named = _server_of(url)
+        for _ in range(MAX_REDIRECTS):
+            target, server = parsed(url), _server_of(url)
+            if target is None or (target.scheme != "https" and server != self._server):
+                raise _Elsewhere(f"{shown_server(url)}, without HTTPS; let the server name an https:// URL")
+            sent = {"User-Agent": "git-lfs (swarmd)", **(self._credentials.headers if server == self._server else {})}
+            if server == named:  # a redirect to another host gets no token
+                sent |= {name.title(): value for name, value in headers.items()}
+            with closing(self._connect(target)) as connection:
+                connection.request("POST" if body else "GET", target.path, body, sent)
+                response = connection.getresponse()
+                if response.status == HTTPStatus.OK:
+                    yield response
+                    return
+                if not (location := response.getheader("Location")):
+                    raise Failed(f"the server says: {response.status} {_message(response)}")
+                url = urljoin(url, location)
+        raise Failed("the server redirects too often")
+
+    def _connect(self, target: Remote) -> HTTPSConnection:
+        tls = self._tls if (target.host, target.port) == self._server else self._tls_elsewhere
+        connection = HTTPSConnection(target.host, target.port, context=tls)
+        try:
+            with socket.create_connection((self._remote.host, TUNNEL_PORT), TIMEOUT) as tunnel:
+                tunnel.sendall(f"{target.host}:{target.port}\n".encode())
+                if refusal := tunnel.makefile(encoding="utf-8").readline().strip():
+                    raise OSError(refusal)
+                connection.sock = tls.wrap_socket(tunnel, server_hostname=target.host)
+        except OSError as error:
+            raise Failed(f"cannot connect to {target.host}: {error}") from None
+        return connection
+
+
+def _restored(pointer: Pointer) -> bool:
+    """Whether an earlier poll has downloaded its file."""
+    if not (kept := pointer.kept).exists():
+        return False
+    pointer.file.unlink()
+    pointer.file.hardlink_to(kept)
+    return True
+
+
+def _server_of(url: str) -> tuple[str, int] | None:
+    return (remote.host, remote.port) if (remote := parsed(url)) else None
+
+
+def _trusting(*ca_files: Path) -> ssl.SSLContext:
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    tls.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # as Git does
+    for file in filter(Path.exists, set(ca_files)):
+        tls.load_verify_locations(file)
+    return tls
+
+
+class _Elsewhere(Exception):
+    """Says where a file is, and what to do."""
+
+
+def _message(response: HTTPResponse) -> str:
+    with suppress(ValueError, LookupError, TypeError):
+        return str(json.loads(response.read(_CHUNK))["message"])
+    return response.reason
+
+
+@contextmanager
+def _naming(pointer: Pointer) -> Iterator[None]:
+    name = f'the Git LFS file "{pointer.file}"'
+    try:
+        yield
+    except _Elsewhere as place:
+        raise Refused(
+            f"{name} is at {place}, or list it in `lfs.fetchexclude` of .lfsconfig if the stack does not need it"
+        ) from None
+    except (Failed, OSError, HTTPException) as error:
+        if isinstance(error, OSError) and error.errno == errno.ENOSPC:
+            raise TooLarge from None
+        raise Failed(f"{name}: {error}") from None
+    except (ValueError, LookupError, TypeError, AttributeError):
+        raise Failed(f"{name}: the server's answer is not one of Git LFS") from None

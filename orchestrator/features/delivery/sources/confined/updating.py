@@ -1,0 +1,64 @@
+"""Updates the workspace to a new commit. If the files of earlier polls get in the way, it starts again without them."""
+
+from __future__ import annotations
+
+import errno
+import sys
+from pathlib import Path
+from typing import Any
+
+from swarm.host.durable import syncfs
+
+from orchestrator.features.delivery.sources.confined import lfs
+from orchestrator.features.delivery.sources.confined.checkouts import Checkout, FetchFailed, empty
+from orchestrator.features.delivery.sources.confined.limits import CACHE, FILES
+from orchestrator.features.delivery.sources.confined.programs import Credentials, Failed, Refused, TooLarge
+from orchestrator.features.delivery.sources.confined.remotes import parsed
+
+
+def update(job: dict[str, Any], credentials: Credentials, ref: str, head: str) -> dict[str, str]:
+    """Brings the workspace to the newest commit.
+
+    Returns fields of `Polled`. Raises Failed. Exits with an error if the workspace cannot be trusted any more."""
+    result = {"commit": head}
+    try:
+        is_reused = any(Path(CACHE).iterdir())
+        try:
+            _check_out(job, credentials, ref, result)
+        except (TooLarge, FetchFailed):
+            _empty_workspace()
+            if not is_reused:
+                raise
+            _check_out(job, credentials, ref, result)
+    except Refused as refusal:
+        result |= {"tree": result["commit"], "refusal": str(refusal)}
+    except OSError as error:
+        sys.exit(f"the leader cannot write the checkout to its disk: {error.strerror}")
+    finally:
+        # The workspace is a sparse file. Only a sync tells whether the disk below it has taken what was written.
+        try:
+            syncfs(Path(FILES))
+        except OSError:
+            sys.exit("the leader cannot write the checkout to its disk; check whether that is full")
+    return result
+
+
+def _check_out(job: dict[str, Any], credentials: Credentials, ref: str, result: dict[str, str]) -> None:
+    """Fetches and writes the commit. It fills `result` step by step, because a refusal also names its commit."""
+    if (remote := parsed(job["url"])) is None:
+        raise Failed("its URL names no server")
+    try:
+        checkout = Checkout(remote, credentials, result["commit"], Path(), is_partial=bool(job["path"]))
+        result["subject"] = checkout.fetch(ref)
+        result["commit"] = checkout.commit
+        result["tree"] = checkout.write(job["path"], is_whole=job["is_whole"])
+    except OSError as error:
+        if error.errno == errno.ENOSPC:
+            raise TooLarge from None
+        raise
+    lfs.remove_unused()
+
+
+def _empty_workspace() -> None:
+    for directory in (CACHE, FILES):
+        empty(Path(directory))

@@ -1,0 +1,231 @@
+"""The leader's loop that follows repositories.
+
+Each source has a task, which polls and deploys in turn. A change of its spec restarts that, except for a sync
+while the newest commit builds or is rehearsed. The store has each step before it is taken, so the
+next leader repeats a deployment exactly if that has made no release.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import hmac
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from contextlib import AsyncExitStack, nullcontext, suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+from swarm.basics.clock import Clock
+from swarm.basics.errors import AlreadyExists, Conflict, NotFound, Unavailable
+from swarm.basics.ids import IdSource
+from swarm.concurrency.cancellation import cancel_and_wait
+from swarm.concurrency.supervision import Supervisor
+from swarm.concurrency.task_groups import first_failure
+from swarm.v1.sources_pb2 import Source, SourceDeployment, SourceSpec
+from swarm.v1.stacks_pb2 import Release, StackRequest
+
+from orchestrator.core.queries.standby import is_on_standby
+from orchestrator.core.store import Snapshot, Store, Transactions, copy_of, kinds
+from orchestrator.core.store.jobs import Job, run_jobs
+from orchestrator.core.store.watch import Events
+from orchestrator.features.delivery.requests.ledger import Ledger
+from orchestrator.features.delivery.requests.states import FIRST_RETRY, move
+from orchestrator.features.delivery.sources import deployments
+from orchestrator.features.delivery.sources.budget import Workspaces
+from orchestrator.features.delivery.sources.repository import Polled
+from orchestrator.features.delivery.sources.workers import Workers
+from orchestrator.features.delivery.sources.workspace import Workspace
+
+MAX_DEPLOYMENTS = 2  # at once; each team has at most one, so that its long build does not stop the others
+MAX_POLLS = 4  # at once; each team has at most two
+MIN_PAUSE = 1.0  # seconds between two polls, however often the webhook is called
+MAX_CONFLICTS = 10  # in a row
+
+
+@dataclass(eq=False)
+class SourceFollower:
+    store: Store
+    transactions: Transactions
+    clock: Clock
+    ids: IdSource
+    workers: Workers
+    workspaces: Workspaces
+
+    def __post_init__(self) -> None:
+        self._triggers: dict[str, asyncio.Event] = {}  # by the id of the source
+        self._running: set[str] = set()  # ids of deployments
+        self._polls, self._deployments = asyncio.Semaphore(MAX_POLLS), asyncio.Semaphore(MAX_DEPLOYMENTS)
+        self._polls_of: defaultdict[str, asyncio.Semaphore] = defaultdict(partial(asyncio.Semaphore, MAX_POLLS // 2))
+        self._deployment_of: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)  # both by the id of the team
+
+    def trigger(self, stack: str, token: str) -> None:
+        """Polls now, unless the source is paused. Raises NotFound."""
+        source = self.store.snapshot().table(kinds.SOURCE).by_name(stack)
+        if source is None or not hmac.compare_digest(source.spec.webhook_hash, hashlib.sha256(token.encode()).digest()):
+            raise NotFound("there is no such webhook")
+        if trigger := self._triggers.get(source.id):
+            trigger.set()
+
+    async def run(self, supervisor: Supervisor) -> None:
+        await run_jobs(self.store, (kinds.SOURCE, kinds.CLUSTER), self._jobs, supervisor)
+
+    def _jobs(self, snapshot: Snapshot) -> Iterator[Job]:
+        for source in snapshot.table(kinds.SOURCE):
+            if source.spec.url:
+                polls = not (source.spec.paused or is_on_standby(snapshot.cluster))
+                keep = partial(self._keep, source.id, source.spec.name, polls=polls)
+                yield Job(f"source {source.spec.name}", keep, (source.id, _settings(source), polls))
+
+    async def _keep(self, source_id: str, name: str, *, polls: bool) -> None:
+        """Follows one source, and returns if its settings change so that the job must begin again.
+
+        A source that does not poll still takes over the outcomes of its releases."""
+        with self.store.changes(kinds.SOURCE, kinds.RELEASE, kinds.STACK) as watch:
+            source = await self._settle(source_id)
+            async with first_failure() as group:
+                following = group.create_task(self._follow(source_id)) if polls else None
+                async for events in watch:
+                    if not _concerns(events, name):
+                        continue
+                    before, source = source, await self._settle(source_id)
+                    if not (following and before and source) or before.spec == source.spec:
+                        continue
+                    if _settings(before) != _settings(source) or not await self._joins(before, source):
+                        await cancel_and_wait(following)
+                        return  # the job begins again
+
+    async def _settle(self, source_id: str) -> Source | None:
+        return await self._edit(source_id, lambda _: None)
+
+    async def _joins(self, before: Source, source: Source) -> bool:
+        """Lets a running build or rehearsal count for a sync, if the repository has no newer commit."""
+        running = next(iter(source.status.deployments), SourceDeployment())
+        if running.state not in (SourceDeployment.BUILDING, SourceDeployment.REHEARSING):
+            return False
+        if running.generation < before.spec.generation:  # a rehearsal outlasts a change of the settings
+            return False
+        polled = await self._poll(source, running.commit, None)
+        if polled.commit != running.commit:
+            return False
+
+        def join(ledger: Ledger) -> None:
+            for each in (status := ledger.source.status).deployments:
+                if each.id == running.id and each.state != SourceDeployment.SUPERSEDED:
+                    each.generation = status.generation = source.spec.generation
+                    status.ClearField("error")  # of an earlier poll
+
+        joined = await self._edit(source.id, join)
+        return joined is not None and joined.status.generation == source.spec.generation
+
+    async def _edit(self, source_id: str, edit: Callable[[Ledger], None]) -> Source | None:
+        """Returns the edited source, or None if it was removed."""
+        for _ in range(MAX_CONFLICTS):
+            snapshot = self.store.snapshot()
+            if (stored := snapshot.table(kinds.SOURCE).get(source_id)) is None:
+                return None
+            edit(ledger := Ledger(snapshot, stored.spec.name, self._running))
+            with suppress(AlreadyExists, Conflict, NotFound):
+                for changes in ledger.commits(self.ids):
+                    await self.transactions.commit(changes)
+                return ledger.source
+        raise Conflict(f"source {source_id} keeps changing")
+
+    async def _follow(self, source_id: str) -> None:
+        trigger = self._triggers[source_id] = asyncio.Event()
+        try:
+            while source := self.store.snapshot().table(kinds.SOURCE).get(source_id):
+                trigger.clear()
+                earliest, deployment_id = self.clock.monotonic() + MIN_PAUSE, self.ids()
+                self._running.add(deployment_id)
+                try:
+                    with self.workspaces.lent(source_id) as workspace:
+                        await self._poll_and_deploy(source, deployment_id, workspace)
+                finally:
+                    self._running.discard(deployment_id)
+                await self._until_next_poll(source_id, trigger)
+                await asyncio.sleep(earliest - self.clock.monotonic())
+        finally:
+            del self._triggers[source_id]
+
+    async def _until_next_poll(self, source_id: str, trigger: asyncio.Event) -> None:
+        """Waits until the next poll is due or triggered.
+
+        It looks again now and then, because a rehearsal or a lost node may call for a retry meanwhile."""
+        last, began = self.clock.wall(), self.clock.monotonic()
+        while not trigger.is_set() and (source := await self._settle(source_id)):
+            left = deployments.next_poll(source, last) - last - (self.clock.monotonic() - began)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(min(left, FIRST_RETRY)):
+                    await trigger.wait()
+            if left <= FIRST_RETRY:
+                return
+
+    async def _poll(self, source: Source, known_commit: str, workspace: Workspace | None) -> Polled:
+        async with self._polls_of[source.team_id], self._polls:
+            return await self.workers.poll(source, known_commit, workspace)
+
+    async def _poll_and_deploy(self, source: Source, deployment_id: str, workspace: Workspace) -> None:
+        known_commit = "" if deployments.is_due(source, self.clock.wall()) else source.status.head
+        polled = await self._poll(source, known_commit, workspace)
+        noted = await self._edit(source.id, partial(self._note_poll, source.spec, polled, deployment_id))
+        if noted is None or not _is_newest(noted, deployment_id, SourceDeployment.QUEUED):
+            return
+
+        def start(ledger: Ledger) -> None:
+            move(ledger.push, StackRequest.CAUSE_BUILD_BEGAN, ledger.push.detail)
+
+        workspace.has_checkout = bool(polled.tree)
+        async with AsyncExitStack() as turn:
+            for lock in (self._deployment_of[source.team_id], self._deployments):
+                with self.workspaces.queued(workspace) if lock.locked() else nullcontext():
+                    await turn.enter_async_context(lock)
+            started = await self._edit(source.id, start)
+            if not started or not _is_newest(started, deployment_id, SourceDeployment.BUILDING):
+                return
+            if workspace.has_checkout or await self._fetched_again(started, polled, workspace):
+                await self._deploy(source, deployment_id, workspace)
+
+    async def _fetched_again(self, source: Source, first: Polled, workspace: Workspace) -> bool:
+        """Fetches the files again into a workspace that had no room, and returns whether they are the same.
+
+        If they are not, it interrupts the deployment."""
+        again = await self._poll(source, "", workspace)
+        if again.tree == first.tree:
+            return True
+        code, error = Unavailable.exit_code, again.error or again.refusal or f"commit {again.commit[:7]} was pushed"
+        await self._edit(source.id, partial(deployments.note_exit, code=code, error=error, now=self.clock.wall()))
+        return False
+
+    def _note_poll(self, spec: SourceSpec, polled: Polled, new_id: str, ledger: Ledger) -> None:
+        if ledger.source.spec == spec:  # otherwise this task is about to be cancelled
+            deployments.note_poll(ledger, polled, new_id, self.clock.wall())
+
+    async def _deploy(self, source: Source, deployment_id: str, workspace: Workspace) -> None:
+        async def on_log(text: str, skipped: int) -> None:
+            def note_log(ledger: Ledger) -> None:
+                ledger.source.status.log, ledger.source.status.log_skipped = text, skipped
+
+            await self._edit(source.id, note_log)
+
+        code, error = await self.workers.deploy(source, deployment_id, workspace, on_log)
+        await self._edit(source.id, partial(deployments.note_exit, code=code, error=error, now=self.clock.wall()))
+
+
+def _concerns(events: Events, stack: str) -> bool:
+    changed: Iterator[Any] = (each.new or each.old for each in events.changes or ())
+    names = (each.stack if isinstance(each, Release) else each.spec.name for each in changed)
+    return events.changes is None or stack in names
+
+
+def _settings(source: Source) -> SourceSpec:
+    """The spec without the counters that a sync raises."""
+    spec = copy_of(source).spec
+    spec.generation = spec.images.generation = 0
+    return spec
+
+
+def _is_newest(source: Source, deployment_id: str, state: SourceDeployment.State.ValueType) -> bool:
+    deployments = source.status.deployments
+    return bool(deployments) and (deployments[0].id, deployments[0].state) == (deployment_id, state)

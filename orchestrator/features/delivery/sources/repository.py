@@ -1,0 +1,161 @@
+"""Polls a repository, if the team may connect to its server."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import socket
+from contextlib import suppress
+from enum import IntEnum, auto
+from functools import partial
+from ipaddress import IPv4Network, ip_address
+from typing import NamedTuple
+
+from swarm.basics.errors import FailedPrecondition, PermissionDenied, SwarmError
+from swarm.network.subnets import is_public
+from swarm.rules.feature_levels import WHOLE_CHECKOUTS, has_defaults
+from swarm.specs.https.proxies import PROXY_PORTS
+from swarm.specs.teams.egress import METADATA, is_open
+from swarm.specs.teams.limits import task_limits
+from swarm.specs.teams.ownership import who_can
+from swarm.v1.sources_pb2 import Source
+from swarm.v1.teams_pb2 import TeamSpec
+
+from orchestrator.core.store import Snapshot
+from orchestrator.core.teams.sources import team_of
+from orchestrator.features.delivery.sources.container import WHOLE
+from orchestrator.features.delivery.sources.sandbox import Mounted, Sandbox
+from orchestrator.features.delivery.sources.workspace import Workspace
+from orchestrator.validation.sources import server_of
+
+FETCH_TIMEOUT = 300.0  # seconds
+
+
+class Polled(NamedTuple):
+    commit: str = ""
+    tree: str = ""  # empty if no files were written
+    subject: str = ""
+    known_hosts: str = ""
+    error: str = ""  # the next poll may succeed
+    refusal: str = ""  # why this commit can never be checked out; `tree` is then the commit
+
+
+async def poll(snapshot: Snapshot, source: Source, known_commit: str, workspace: Workspace | None) -> Polled:
+    """Writes the files of a new commit to the workspace, if there is one. Failures are in the result."""
+    if workspace is not None and workspace.namespace is None and known_commit:  # most polls find nothing to write
+        polled = await poll(snapshot, source, known_commit, None)
+        if polled.error or polled.commit == known_commit:
+            return polled
+    try:
+        return await _poll(snapshot, source, known_commit, workspace)
+    except SwarmError as error:
+        return Polled(error=str(error))
+
+
+async def _poll(snapshot: Snapshot, source: Source, known_commit: str, workspace: Workspace | None) -> Polled:
+    """Polls the repository from a sandbox. Raises SwarmError."""
+    spec, server = source.spec, server_of(source.spec.url)
+    job = {name: getattr(spec, name) for name in ("url", "branch", "path", "username", "password", "ssh_key", "ca_pem")}
+    job |= {"known_hosts": spec.known_hosts or source.status.known_hosts, "known_commit": known_commit}
+    job["is_whole"] = has_defaults(snapshot.cluster, WHOLE_CHECKOUTS)  # an unused submodule may refuse a commit
+    team = team_of(snapshot, source)
+    addresses = _allowed(snapshot, team, await _resolved(team, server.host), server.port)
+    sandbox = Sandbox(server.host, server.port, addresses)
+    if job["is_whole"]:
+        sandbox.tunnel = partial(lfs_addresses, snapshot, team, addresses)
+    code = None
+    try:
+        if workspace is not None:
+            sandbox.workspace = Mounted(await workspace.provide(), WHOLE)
+        code = await sandbox.run(f"{__package__}.confined.fetching", job, {}, FETCH_TIMEOUT)
+    finally:
+        if code != 0 and workspace is not None:  # it may be half written
+            workspace.clear()
+    last_line = sandbox.output.decode(errors="replace").strip().rpartition("\n")[2]
+    if code != 0:
+        return Polled(error=last_line.removeprefix("Error: ") or "the process that fetches it was killed")
+    polled = Polled(**json.loads(last_line))
+    if polled.error and sandbox.connection_error:
+        return polled._replace(error=f"{sandbox.connection_error} ({polled.error})")
+    return polled
+
+
+async def _resolved(team: TeamSpec | None, host: str) -> list[str]:
+    """The addresses of a host.
+
+    Raises FailedPrecondition. Tasks have no IPv6, so teams have no rules for it, and do not use it."""
+    family = socket.AF_UNSPEC if team is None else socket.AF_INET
+    try:
+        found = await asyncio.get_running_loop().getaddrinfo(host, None, family=family, type=socket.SOCK_STREAM)
+    except socket.gaierror as error:
+        raise FailedPrecondition(f"the leader cannot resolve {host}: {error.strerror}") from error
+    return [str(entry[4][0]) for entry in found]
+
+
+async def lfs_addresses(
+    snapshot: Snapshot, team: TeamSpec | None, server: list[str], host: str, port: int
+) -> list[str]:
+    """The addresses at which a host with Git LFS files may be reached.
+
+    `server` has the addresses of the followed server. Raises SwarmError.
+
+    Without a team, the server may name no address of a narrower scope than its own, or it could probe our network."""
+    addresses = await _resolved(team, host)
+    if team is not None:
+        return _allowed(snapshot, team, addresses, port)
+    least = max(map(_scope, server))
+    if allowed := [each for each in addresses if _scope(each) >= least]:
+        return allowed
+    place = "loopback address of the leader" if _scope(addresses[0]) is _Scope.LOOPBACK else "private address"
+    raise PermissionDenied(f"that is a {place}; let the server name a public one")
+
+
+class _Scope(IntEnum):
+    LOOPBACK = auto()
+    PRIVATE = auto()
+    PUBLIC = auto()
+
+
+def _scope(address: str) -> _Scope:
+    parsed = ip_address(address)
+    parsed = getattr(parsed, "ipv4_mapped", None) or parsed
+    if parsed.is_loopback or parsed.is_unspecified:
+        return _Scope.LOOPBACK
+    is_metadata = any(parsed in IPv4Network(each) for each in METADATA)
+    return _Scope.PUBLIC if is_public(parsed) and not is_metadata else _Scope.PRIVATE
+
+
+def _allowed(snapshot: Snapshot, team: TeamSpec | None, addresses: list[str], port: int) -> list[str]:
+    """Raises PermissionDenied if the team may connect to none of them."""
+    if team is None:
+        return addresses
+    if allowed := [each for each in addresses if may_connect(snapshot, team, each, port, is_own=_is_own(each))]:
+        return allowed
+    if _scope(first := addresses[0]) is _Scope.LOOPBACK:
+        raise PermissionDenied(f"{first} is the leader itself, to which no team may connect")
+    place = f"{first}:{port}"
+    advice = who_can(team.name, f"--allow-add egress={place}")
+    raise PermissionDenied(f"team {team.name} may not connect to {place}; {advice}")
+
+
+def may_connect(snapshot: Snapshot, team: TeamSpec, address: str, port: int, *, is_own: bool) -> bool:
+    """Whether a task of the team on the leader's host could. `is_own`: that host has the address. Pure."""
+    if _scope(address) is _Scope.LOOPBACK:
+        return False
+    is_node = is_own or any(node.description.address == address for node in snapshot.nodes)
+    is_node |= snapshot.cluster is not None and address in snapshot.cluster.spec.proxy.addresses
+    published = (each for service in snapshot.services for each in service.spec.ports if not each.host_ip)
+    is_published = is_node and (port in PROXY_PORTS or any(each.published_port == port for each in published))
+    egress = task_limits(snapshot.cluster, team).egress
+    return is_open(egress, IPv4Network(address), port, is_host=is_own, is_public=is_published)
+
+
+def _is_own(address: str) -> bool:
+    """Whether this host has the address.
+
+    The kernel sends from an address to itself only if it has that address. This sends no packet."""
+    with suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as probe:
+        probe.bind((address, 0))
+        probe.connect((address, 1))
+        return True
+    return False

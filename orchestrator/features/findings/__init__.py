@@ -1,0 +1,111 @@
+"""All problems of the swarm: the one list for `swarmctl status`, the console, `watch`, metrics and notifications.
+
+Each finding says what is wrong, where, since when, how urgent it is, and what to do. Pure functions of a snapshot and of
+what the leading manager observes (`Observed`). May import `controllers`, `identity` and the layers below them.
+
+Begin with `all_findings` below, which runs each check. The checks are grouped by subject: `cluster/`, `network/`, `routes/`,
+`workloads/`, `storage/` and `stacks/`. `finding` has the fields and kinds, and `teams` decides which members see a finding.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from swarm.v1.overview_pb2 import Finding
+
+from orchestrator.core.store import Snapshot
+from orchestrator.features.findings.cluster.clocks import future_findings
+from orchestrator.features.findings.cluster.faults import fault_findings, state_findings, unchecked_findings
+from orchestrator.features.findings.cluster.fitness import fitness_findings
+from orchestrator.features.findings.cluster.leaderless import leaderless_findings
+from orchestrator.features.findings.cluster.limits import limit_findings
+from orchestrator.features.findings.cluster.managers import manager_findings
+from orchestrator.features.findings.cluster.nodes import node_findings
+from orchestrator.features.findings.cluster.swarm import swarm_findings
+from orchestrator.features.findings.finding import STEP, Observed, most_urgent_first
+from orchestrator.features.findings.network.encryption import encryption_findings
+from orchestrator.features.findings.network.paths import path_findings, reported_paths
+from orchestrator.features.findings.network.subnets import subnet_findings
+from orchestrator.features.findings.routes.floating import floating_findings
+from orchestrator.features.findings.routes.proxies import proxy_findings, record_findings
+from orchestrator.features.findings.routes.sites import site_findings
+from orchestrator.features.findings.routes.traffic import traffic_findings
+from orchestrator.features.findings.stacks.clones import clone_findings, without_alerts_of_clones
+from orchestrator.features.findings.stacks.releases import release_findings
+from orchestrator.features.findings.stacks.sources import source_findings
+from orchestrator.features.findings.stacks.unfinished import unfinished_findings
+from orchestrator.features.findings.storage.backups import backup_findings, restore_findings, set_findings
+from orchestrator.features.findings.storage.comparisons import comparison_findings
+from orchestrator.features.findings.storage.data import anonymous_data_findings
+from orchestrator.features.findings.storage.majorities import majority_findings
+from orchestrator.features.findings.storage.plugins import plugin_findings
+from orchestrator.features.findings.storage.read_back import read_back_findings
+from orchestrator.features.findings.storage.volumes import volume_findings
+from orchestrator.features.findings.teams import with_teams
+from orchestrator.features.findings.workloads.images import image_findings
+from orchestrator.features.findings.workloads.listeners import listener_findings
+from orchestrator.features.findings.workloads.memory import memory_findings
+from orchestrator.features.findings.workloads.quorums import quorum_findings
+from orchestrator.features.findings.workloads.services import service_findings
+from orchestrator.features.findings.workloads.team_limits import team_limit_findings
+from orchestrator.features.findings.workloads.trust import trust_findings
+
+__all__ = ["Observed", "all_findings"]
+
+
+def all_findings(snapshot: Snapshot, observed: Observed, now: float) -> list[Finding]:
+    """The most urgent first. `now` is the wall-clock time."""
+    faults = observed.own_faults
+    found: list[Finding] = []
+    for subject, check in _checks(snapshot, observed, now).items():
+        with faults.guard(f"{STEP} with {subject}"):
+            found += check()  # an exception keeps the earlier ones
+    with faults.guard(f"{STEP} with clones"):
+        found = list(without_alerts_of_clones(snapshot, found))
+    faults.end_round()
+    found += unchecked_findings(snapshot, faults.found)
+    once = {finding.SerializeToString(): finding for finding in found}  # services may share a volume
+    return with_teams(snapshot, most_urgent_first(once.values()))
+
+
+def _checks(snapshot: Snapshot, observed: Observed, now: float) -> dict[str, Callable[[], Iterable[Finding]]]:
+    """By their subjects, which users see if one raises."""
+    return {
+        "unfit nodes": lambda: fitness_findings(snapshot),
+        "managers": lambda: manager_findings(snapshot, observed, now),
+        "tasks without a leader": lambda: leaderless_findings(snapshot, observed.answers),
+        "nodes": lambda: node_findings(snapshot, observed, now),
+        "objects that are set aside": lambda: fault_findings(snapshot, observed.faults),
+        "the managers' states": lambda: state_findings(snapshot, observed),
+        "plugins": lambda: plugin_findings(snapshot),
+        "paths between nodes": lambda: path_findings(snapshot, reported_paths(snapshot, now)),
+        "encryption": lambda: encryption_findings(snapshot, now),
+        "majorities of members": lambda: majority_findings(snapshot),
+        "services": lambda: service_findings(snapshot, now, observed.own_faults),
+        "quorums": lambda: quorum_findings(snapshot, now),
+        "kills for memory": lambda: memory_findings(snapshot, now),
+        "releases": lambda: release_findings(snapshot, now),
+        "sources": lambda: source_findings(snapshot),
+        "clones": lambda: clone_findings(snapshot, now),
+        "listeners": lambda: listener_findings(snapshot),
+        "traffic": lambda: traffic_findings(snapshot, observed.failing),
+        "proxies": lambda: proxy_findings(snapshot),
+        "floating addresses": lambda: floating_findings(snapshot),
+        "DNS records": lambda: record_findings(snapshot, observed),
+        "sites": lambda: site_findings(snapshot, now),
+        "images": lambda: image_findings(snapshot, now),
+        "trust rules": lambda: trust_findings(snapshot),
+        "volumes": lambda: volume_findings(snapshot, now, observed.own_faults),
+        "comparisons of copies": lambda: comparison_findings(snapshot, now, observed.own_faults),
+        "anonymous volumes": lambda: anonymous_data_findings(snapshot),
+        "backups": lambda: backup_findings(snapshot, now),
+        "backup sets": lambda: set_findings(snapshot),
+        "reading backups back": lambda: read_back_findings(snapshot, now),
+        "dates in the future": lambda: future_findings(snapshot, now),
+        "restores": lambda: restore_findings(snapshot),
+        "limits of teams": lambda: team_limit_findings(snapshot),
+        "limits": lambda: limit_findings(snapshot, now),
+        "subnets": lambda: subnet_findings(snapshot),
+        "unfinished deployments": lambda: unfinished_findings(snapshot),
+        "the swarm's settings": lambda: swarm_findings(snapshot, observed, now),
+    }

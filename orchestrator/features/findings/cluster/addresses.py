@@ -1,0 +1,66 @@
+"""The advice for nodes that a changed address has cut off. Other modules add it to their findings."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from ipaddress import IPv4Network
+
+from swarm.basics.clock import seconds_of
+from swarm.network.addresses import split_address
+from swarm.network.subnets import is_summary
+from swarm.text.advice import swarmctl
+from swarm.v1.types_pb2 import Node
+
+from orchestrator.core.allocator.hosts import ipv4, networks_of
+from orchestrator.core.queries.addresses import lost_address
+from orchestrator.core.queries.advice import reported_advice
+from orchestrator.core.store import Snapshot
+
+SILENCE_AFTER_MOVE = 600.0  # seconds within which a node counts as down if it has lost its managers by their move
+
+
+def to_regain_address(snapshot: Snapshot, node: Node) -> str:
+    """The remedy that the node reports. Empty if it has its address."""
+    lost = lost_address(node)
+    return reported_advice(snapshot, node, lost.advice) if lost else ""
+
+
+def if_moved(snapshot: Snapshot, node: Node) -> str:
+    """Further sentences for a silent node, each with a full stop before it. Empty if a new address would not cut it off."""
+    advice, managers = "", [each for each in snapshot.nodes.managers() if each.manager.address]
+    silent_since = seconds_of(node.status.since)
+    if managers and all(_has_moved_since(each, silent_since - SILENCE_AFTER_MOVE) for each in managers):
+        rejoin = swarmctl("swarm rejoin {}", sorted(split_address(each.manager.address)[0] for each in managers))
+        advice += f". If it runs, it does not know where the managers have moved: run `{rejoin}` there"
+    if snapshot.cluster is not None and snapshot.cluster.spec.firewall and not node.behind_nat:
+        subnets = (each for each in _private_subnets(node) if str(each) not in snapshot.cluster.spec.allow_from)
+        source = max(subnets, key=lambda subnet: subnet.prefixlen, default="ADDRESS")
+        allow = swarmctl("swarm update --allow-from {}", str(source))
+        advice += f". If it has a new address, which `{swarmctl('info')}` shows there, run `{allow}`"
+    return advice
+
+
+def to_find_managers(snapshot: Snapshot, own_address: str) -> str:
+    """For a manager that has moved to HOST:PORT, and reaches no majority."""
+    has_firewall = snapshot.cluster is not None and snapshot.cluster.spec.firewall
+    own = split_address(own_address)[0]
+    rejoin = swarmctl("swarm rejoin {} ADDRESS…", own)
+    where = "on each manager" if has_firewall else "here"
+    advice = (
+        f"this manager has moved to {own}. If the others have moved too, run `{rejoin}` {where}, with their addresses"
+    )
+    if has_firewall:
+        advice += f". If they have a leader, run `{swarmctl('swarm update --allow-from {}', own)}` there"
+    return advice
+
+
+def _has_moved_since(node: Node, time: float) -> bool:
+    return node.status.HasField("moved_at") and seconds_of(node.status.moved_at) >= time
+
+
+def _private_subnets(node: Node) -> Iterator[IPv4Network]:
+    """Those of its host around its last address. DHCP takes the next one from the same subnet."""
+    address = ipv4(node.description.address)
+    if address is not None and not address.is_global:
+        subnets = (each for each in networks_of([node]) if address in each)
+        yield from (each for each in subnets if each.num_addresses > 1 and not is_summary(each))

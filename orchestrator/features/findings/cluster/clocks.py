@@ -1,0 +1,44 @@
+"""What remains after a clock was ahead: runs of jobs and dates of backups that lie in the future."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarm.basics.clock import is_ahead, seconds_of
+from swarm.specs.scheduling.schedules import next_firing, show_time
+from swarm.v1.overview_pb2 import Finding
+from swarm.v1.types_pb2 import Service, Volume
+
+from orchestrator.core.controllers.planned_times import ran_until
+from orchestrator.core.controllers.runs import is_scheduled
+from orchestrator.core.controllers.volumes.backups import subjects
+from orchestrator.core.store import Snapshot
+from orchestrator.features.findings.finding import NOTE, finding
+
+_CHECK = "check the leader's clock. If it is right, "
+
+
+def future_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
+    """`now` is the wall-clock time."""
+    for service in sorted(filter(is_scheduled, snapshot.services), key=lambda each: each.spec.name):
+        if not service.removing and is_ahead(until := _skips_until(service, now), now):
+            when = show_time(until, service.spec.schedule.time_zone)
+            problem = f"skips its runs until {when}, because it has run for those times already"
+            yield finding("service", service.spec.name, "runs-ahead", problem, _CHECK + "wait", severity=NOTE)
+    for subject in subjects(snapshot):
+        if is_ahead(date := seconds_of(subject.backup.contents_at), now):
+            problem = (
+                f"has a backup dated {show_time(date, '')}. New ones get later dates, so the retention keeps fewer"
+            )
+            advice = _CHECK + "wait for that date, or choose another target"
+            if isinstance(subject, Volume):
+                yield finding("volume", subject.spec.name, "backups-ahead", problem, advice, severity=NOTE)
+            else:
+                yield finding("swarm", "", "backups-ahead", f"The swarm's state {problem}", advice, severity=NOTE)
+
+
+def _skips_until(service: Service, now: float) -> float:
+    """0 if its next planned time gets a run."""
+    planned = next_firing(service.spec.schedule.cron, service.spec.schedule.time_zone, now) or 0.0
+    decided = seconds_of(service.schedule_status.decided_until)
+    return max(decided if planned <= decided else 0.0, ran_until(service, planned))

@@ -1,0 +1,107 @@
+"""Bugs of our own: objects that the managers have set aside or could not check, and managers whose state differs."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator
+
+from swarm.text.advice import swarmctl
+from swarm.v1.overview_pb2 import Finding
+from swarm.v1.types_pb2 import Node, Service, Task, Volume
+
+from orchestrator.core.queries.advice import reference
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.faults import Fault
+from orchestrator.core.store.hashes import Difference
+from orchestrator.features.findings.finding import NOTE, Compared, Observed, finding
+
+REPORT = f"This is a bug: please report it with the file of `{swarmctl('doctor --report FILE')}`"
+# Comparisons that have failed in a row. There is one each minute, and a restart of a manager may cost one.
+MISSES_FOR_NOTE, MISSES_FOR_WARNING = 2, 10
+
+
+def fault_findings(snapshot: Snapshot, faults: Iterable[Fault]) -> Iterator[Finding]:
+    """One for each object."""
+    found: dict[tuple[str, str], Finding] = {}
+    for fault in faults:
+        each = _set_aside(snapshot, fault)
+        found.setdefault((each.type, each.name), each)
+    return iter(found.values())
+
+
+def unchecked_findings(snapshot: Snapshot, faults: Iterable[Fault]) -> Iterator[Finding]:
+    """For the faults in the computation of findings."""
+    for fault in faults:
+        type_, name = _subject(snapshot, fault)
+        start = "may have further problems" if name else "This list may be incomplete"
+        problem = f"{start}, because {fault.step} fails{' on it' if name else ''} ({fault.error})"
+        yield finding(type_, name, "not-checked", problem, REPORT)
+
+
+def _subject(snapshot: Snapshot, fault: Fault) -> tuple[str, str]:
+    """The type and the name for a finding. A task's fault counts as that of its service."""
+    found = snapshot.table(fault.kind).get(fault.id) if fault.kind else None
+    if isinstance(found, Task):
+        found = snapshot.services.get(found.service_id)
+    if isinstance(found, Node):
+        return "node", snapshot.nodes.name_of(found.id)
+    if isinstance(found, Service | Volume):
+        return "service" if isinstance(found, Service) else "volume", found.spec.name
+    return "swarm", ""
+
+
+def _set_aside(snapshot: Snapshot, fault: Fault) -> Finding:
+    type_, name = _subject(snapshot, fault)
+    problem, advice = f"is set aside, because {fault.step} fails on it ({fault.error})", REPORT
+    if type_ == "service":
+        problem += ": its tasks keep running, but it may get no new ones"
+        advice = f"an update of the service may end it. {REPORT}"
+        if (service := snapshot.services.by_name(name)) and service.previous_revision_id:
+            advice = f"an update may end it; to undo the last one: `{swarmctl('service rollback {}', name)}`. {REPORT}"
+    elif type_ == "volume":
+        problem += ": it may not move or fail over"
+    elif fault.kind is None:
+        problem = f"On the leader, {fault.step} fails ({fault.error})"
+    elif type_ == "swarm":
+        problem = f"The {fault.kind.name} {fault.id} {problem}"
+    return finding(type_, name, "set-aside", problem, advice)
+
+
+def state_findings(snapshot: Snapshot, observed: Observed) -> Iterator[Finding]:
+    """The state of a majority counts as right. Without one, that of the leader does, because it is in force."""
+    voters = [each for each in observed.consensus.members if not each.learner]
+    differences: dict[str, Difference] = {observed.consensus.leader_id: frozenset()}
+    for each in voters:
+        compared = observed.compared.get(each.member, Compared())
+        if compared.difference is not None:
+            differences[each.member.node_id] = compared.difference
+        if compared.misses >= MISSES_FOR_NOTE and each.reachable:
+            yield _not_compared(snapshot.nodes.name_of(each.member.node_id), compared)
+    ((common, count),) = Counter(differences.values()).most_common(1)
+    has_majority = 2 * count > len(voters)
+    right: Difference = common if has_majority else frozenset()
+    for node_id, found in sorted(differences.items()):
+        if found != right and (node := snapshot.nodes.get(node_id)) is not None:
+            what = ", ".join(sorted({kind for kind, _ in found ^ right}))
+            others = "most managers" if has_majority else "the leader, and no majority shows which is right"
+            name = reference(snapshot, node)
+            rejoin = f"{swarmctl('node demote {}', name)} && {swarmctl('node promote {}', name)}"
+            advice = f"give it a fresh copy; on another manager, run `{rejoin}`"
+            if not has_majority and len(differences) < len(voters):  # this one may have the last good copy
+                advice = "demote no manager until the leader has compared all; they must be up and run the same version"
+            problem = f"has another state ({what}) than {others}"
+            yield finding("manager", snapshot.nodes.name_of(node_id), "state-differs", problem, f"{advice}. {REPORT}")
+
+
+def _not_compared(name: str, compared: Compared) -> Finding:
+    """Different versions are normal during an upgrade, however long it takes."""
+    problem = f"has a state that was not compared with the leader's: {compared.why}"
+    if compared.is_other_version:
+        advice = "the leader compares it when both run the same version"
+    elif compared.misses < MISSES_FOR_WARNING:
+        advice = "the leader tries each minute"
+    else:
+        problem = f"has a state that was not compared with the leader's in {compared.misses} attempts: {compared.why}"
+        advice = f"a difference would go unnoticed; check its host with `{swarmctl('doctor')}`, or restart swarmd there"
+        return finding("manager", name, "not-compared", problem, advice)
+    return finding("manager", name, "not-compared", problem, advice, severity=NOTE)

@@ -1,0 +1,64 @@
+"""Nodes that are unfit: the cause, what the swarm has done about it, and the remedy."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarm.basics.clock import seconds_of
+from swarm.basics.names import VXLAN_PORT
+from swarm.rules.task_causes import is_out_of_service, why_unfit
+from swarm.text.advice import swarmctl
+from swarm.v1.overview_pb2 import Finding
+from swarm.v1.types_pb2 import NODE_STATE_READY, Cluster, HostFault, Node, Unfitness
+
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.tables import node_name
+from orchestrator.features.findings.cluster.addresses import to_regain_address
+from orchestrator.features.findings.finding import CRITICAL, WARNING, Kind, finding
+from orchestrator.features.findings.network.paths import MESH_PORTS
+
+UNFIT: Kind = "unfit"
+_SPARED = {
+    Unfitness.SPARED_OLD_DEFAULTS: "this swarm has the defaults of an earlier version",
+    Unfitness.SPARED_TOO_MANY: "too few other nodes are fit",
+    Unfitness.SPARED_LAST_PROXY: "it has the last proxy",
+}
+
+
+def fitness_findings(snapshot: Snapshot) -> Iterator[Finding]:
+    for node in sorted(snapshot.nodes, key=node_name):
+        if found := unfit_finding(snapshot, node):
+            yield found
+
+
+def unfit_finding(snapshot: Snapshot, node: Node) -> Finding | None:
+    """None if the node is fit, or silent."""
+    if not node.status.HasField("unfit") or not (node.status.state == NODE_STATE_READY or is_out_of_service(node)):
+        return None
+    unfit, name = node.status.unfit, node_name(node)
+    problem, advice = f"is unfit: {why_unfit(node)}", _repair(snapshot, node)
+    if unfit.spared:
+        problem += f". It stays in service, because {_SPARED[unfit.spared]}"
+        if unfit.spared == Unfitness.SPARED_OLD_DEFAULTS:
+            advice += ". To take unfit nodes out of service: " + swarmctl("swarm update --defaults-level 8")
+    elif node.description.HasField("fault"):
+        problem += ". It counts as down until that has ended"
+    else:
+        problem = f"works again after it was unfit ({why_unfit(node)}), but still counts as down"
+        advice = "wait: it returns within two minutes"
+    severity = CRITICAL if unfit.spared else WARNING
+    return finding("node", name, UNFIT, problem, advice, severity=severity, since=seconds_of(unfit.since))
+
+
+def _repair(snapshot: Snapshot, node: Node) -> str:
+    if node.status.unfit.fault.kind != HostFault.KIND_TUNNELS:
+        return "see `dmesg` on that host, repair its disk, and reboot it"
+    if remedy := to_regain_address(snapshot, node):
+        return remedy
+    ingress, port = snapshot.networks.ingress(), (snapshot.cluster or Cluster()).spec.data_path_port or VXLAN_PORT
+    ports = MESH_PORTS if ingress is not None and ingress.encrypted else f"UDP port {port}"
+    return (
+        f"open {ports} between all hosts, also in the provider's firewall. "
+        f"If `{swarmctl('doctor')}` finds no closed port, only TCP is lost: "
+        "check that host's `nft list ruleset bridge`, and try `ethtool -K INTERFACE tx off` there"
+    )

@@ -1,0 +1,71 @@
+"""What is down while the managers have no leader.
+
+The store cannot change then, so it still shows tasks of dead hosts as running. The answers of the agents correct it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarm.basics.names import some_of
+from swarm.specs.scheduling.modes import is_job
+from swarm.v1 import types_pb2 as types
+from swarm.v1.overview_pb2 import Finding
+
+from orchestrator.core.controllers.progress import TaskCounts
+from orchestrator.core.queries.proxies import proxy_nodes
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import is_live
+from orchestrator.features.findings.finding import CRITICAL, WARNING, Answers, finding
+from orchestrator.features.findings.routes.proxies import unserved_routes
+
+
+def missing_tasks(snapshot: Snapshot, answers: Answers) -> Iterator[types.Task]:
+    """The tasks that the store counts as running, but that have stopped or whose node does not answer."""
+    for node_id, answer in answers.items():
+        running = set(answer.task_ids) if answer is not None else set()
+        for task in snapshot.tasks.on_node(node_id):
+            if (
+                is_live(task)
+                and task.status.state == types.TASK_STATE_RUNNING
+                and not task.canary
+                and task.id not in running
+            ):
+                yield task
+
+
+def leaderless_findings(snapshot: Snapshot, answers: Answers) -> Iterator[Finding]:
+    if not answers:
+        return
+    missing: dict[str, list[types.Task]] = {}
+    for task in missing_tasks(snapshot, answers):
+        missing.setdefault(task.service_id, []).append(task)
+    counts = TaskCounts(snapshot)
+    for service in sorted(snapshot.services, key=lambda service: service.spec.name):
+        if service.id in missing and not is_job(service.spec):
+            found = counts.of(service)
+            left = found.running - len(missing[service.id])
+            why = _reasons(snapshot, missing[service.id], answers)
+            yield finding(
+                "service",
+                service.spec.name,
+                "lacks-tasks" if left else "down",
+                f"{'lacks tasks' if left else 'is down'} ({left} of {found.desired} known to run): {why}",
+                "bring back the managers: only a leader replaces tasks",
+                severity=WARNING if left else CRITICAL,
+            )
+    if _has_no_proxy(snapshot, answers):
+        yield from unserved_routes(snapshot, "bring back the managers: after a reboot, a proxy needs a leader to start")
+
+
+def _reasons(snapshot: Snapshot, missing: list[types.Task], answers: Answers) -> str:
+    names = {task.node_id: snapshot.nodes.name_of(task.node_id) for task in missing}
+    stopped = some_of(sorted(name for id_, name in names.items() if answers[id_] is not None))
+    silent = some_of(sorted(name for id_, name in names.items() if answers[id_] is None))
+    return "; ".join(filter(None, (stopped and f"stopped on {stopped}", silent and f"no answer from {silent}")))
+
+
+def _has_no_proxy(snapshot: Snapshot, answers: Answers) -> bool:
+    proxies = [node.id for node in proxy_nodes(snapshot) if node.status.state != types.NODE_STATE_DOWN]
+    without = {node_id for node_id, answer in answers.items() if answer is None or not answer.proxy}
+    return bool(proxies) and without.issuperset(proxies)

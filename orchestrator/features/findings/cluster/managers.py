@@ -1,0 +1,189 @@
+"""Managers that are lost, are not voters yet, or are too few."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarm.basics.clock import seconds_of
+from swarm.basics.names import some_of
+from swarm.rpc.silence import Silence
+from swarm.rules.feature_levels import FAILED_REQUESTS, has_defaults
+from swarm.rules.task_causes import why_unfit
+from swarm.text.advice import quotation, swarmctl
+from swarm.v1 import types_pb2 as types
+from swarm.v1.overview_pb2 import Finding
+
+from orchestrator.core.consensus import ConsensusStatus
+from orchestrator.core.queries.advice import reference, references
+from orchestrator.core.scheduler.volumes.members import why_needed
+from orchestrator.core.scheduler.volumes.primaries import volumes_on
+from orchestrator.core.scheduler.volumes.remedies import volume_named
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.tables import node_name
+from orchestrator.features.findings.cluster.addresses import if_moved, to_find_managers, to_regain_address
+from orchestrator.features.findings.cluster.silence import advice_for
+from orchestrator.features.findings.finding import CRITICAL, NOTE, WARNING, Observed, finding
+
+JOIN_GRACE_PERIOD = 60.0  # seconds that a new manager may need to join the others and become a voter
+_MAY_BE_CUT_OFF = "this manager may be the one that is cut off, so first look at the status on another manager"
+_TO_RECOVER = (
+    "one manager can continue alone. That loses all changes that it has not received, and splits the swarm if the others "
+    f"still run. To accept that, on a manager that is left: {swarmctl('swarm recover')}"
+)
+
+
+def manager_findings(snapshot: Snapshot, observed: Observed, now: float) -> Iterator[Finding]:
+    consensus = observed.consensus
+    if observed.has_expired:  # it reaches no other manager, so it knows nothing about them
+        problem = "The certificate of this manager has expired, so all nodes refuse it"
+        advice = "if its clock is right: " + swarmctl("swarm rejoin")
+        yield finding("manager", "", "certificate-expired", problem, advice, severity=CRITICAL)
+        return
+    if not consensus.members:
+        return
+    if not consensus.leader_id and not lost_managers(consensus):
+        problem = "The managers have no leader, so the swarm cannot be changed and replaces no tasks"
+        advice = "if this lasts, see on their hosts why: /var/lib/swarm/logs/manager.log"
+        yield finding("manager", "", "no-leader", problem, advice, severity=CRITICAL)
+    if consensus.leader_id and observed.has_just_started:
+        problem = "The managers have just started, and do not know yet whether the nodes and services work"
+        advice = "wait a few seconds for the nodes' reports, and look again"
+        severity = WARNING if has_defaults(snapshot.cluster, FAILED_REQUESTS) else NOTE
+        yield finding("swarm", "", "just-started", problem, advice, severity=severity)
+    yield from _lost(snapshot, observed, now)
+    yield from _without_vote(snapshot, consensus, now)
+    yield from _too_few(snapshot, consensus)
+
+
+def voters(consensus: ConsensusStatus) -> list[str]:
+    """The ids of the managers with a vote."""
+    return [member.member.node_id for member in consensus.members if not member.learner]
+
+
+def lost_managers(consensus: ConsensusStatus) -> set[str]:
+    """The ids of the voters that are unreachable."""
+    return {member.member.node_id for member in consensus.members if not member.learner and not member.reachable}
+
+
+def has_expired(node: types.Node, now: float) -> bool:
+    """Whether the last certificate that the node reported has expired."""
+    return 0 < seconds_of(node.description.certificate_expires_at) <= now
+
+
+def way_back(node: types.Node | None, now: float, silence: Silence | None = None) -> str:
+    """The advice for a node that does not answer."""
+    if silence:
+        return advice_for(silence)
+    if node is not None and has_expired(node, now):
+        return f"its certificate has expired: start swarmd there, and run `{swarmctl('swarm rejoin')}`"
+    if node is not None and why_unfit(node):
+        return f"repair that host, and reboot it: {quotation(why_unfit(node))}"
+    return "start swarmd there"
+
+
+def to_give_up(snapshot: Snapshot, node_id: str) -> str:
+    """The advice for a node whose host is lost. It first names the volumes that lose data."""
+    node, names = references(snapshot, [node_id]), volumes_on(snapshot, node_id)
+    commands = f"{swarmctl('node replace {} HOST', node)}; or: {swarmctl('node rm --force {}', node)}"
+    if not names:
+        return commands
+    if need := next(filter(None, (why_needed(snapshot, volume_named(snapshot, name)) for name in names)), ""):
+        return f"{need}. To give up the data that only that host has in {some_of(names)}: {commands}"
+    return f"first follow the advice for {some_of(names)}. Then give up the data that only that host has: {commands}"
+
+
+def _lost(snapshot: Snapshot, observed: Observed, now: float) -> Iterator[Finding]:
+    consensus = observed.consensus
+    count, lost = len(voters(consensus)), lost_managers(consensus)
+    needed, left = count // 2 + 1, count - len(lost)
+    remaining = f"{left} of {count} managers {'is' if left == 1 else 'are'} left, and {needed} are needed"
+    if left < needed:
+        remaining += "; until another one is back, the swarm cannot be changed"
+    elif left == needed:
+        remaining += "; if another manager fails, the swarm cannot be changed"
+    for node_id in sorted(lost, key=snapshot.nodes.name_of):
+        name, node = snapshot.nodes.name_of(node_id), snapshot.nodes.get(node_id)
+        since, silence = observed.reached_at.get(node_id, 0.0), observed.silences.get(node_id)
+        if consensus.leader_id and node is not None and (remedy := to_regain_address(snapshot, node)):
+            advice = f"its host has lost its address: {remedy}"
+        # If its agent responds, its host is up. Only a leader checks this.
+        elif consensus.leader_id and node is not None and node.status.state == types.NODE_STATE_READY and not silence:
+            if snapshot.cluster is not None and snapshot.cluster.spec.autolock:
+                advice = "it may wait for the unlock key. Run there: " + swarmctl("swarm unlock")
+            else:
+                advice = "see on that host why it does not run: /var/lib/swarm/logs/manager.log"
+        else:
+            final = to_give_up(snapshot, node_id) if left >= needed else _TO_RECOVER
+            moved = if_moved(snapshot, node) if node is not None and consensus.leader_id else ""
+            advice = f"{way_back(node, now, silence)}{moved}. If the host is lost: {final}"
+            if consensus.moved_to:
+                advice = f"{to_find_managers(snapshot, consensus.moved_to)}. Otherwise {advice}"
+            if left < needed:
+                advice = f"{_MAY_BE_CUT_OFF}. If that has no leader either, {advice}"
+            if not since and node is not None and node.status.state == types.NODE_STATE_DOWN:
+                since = seconds_of(node.status.since)
+        yield finding(
+            "manager",
+            name,
+            "unreachable",
+            f"is not reachable: {remaining}",
+            advice,
+            severity=CRITICAL if left <= needed else WARNING,
+            since=since,
+        )
+
+
+def _without_vote(snapshot: Snapshot, consensus: ConsensusStatus, now: float) -> Iterator[Finding]:
+    """Managers that are still joining. It is a problem if they take too long."""
+    voting, members = set(voters(consensus)), {member.member.node_id for member in consensus.members}
+    for node in sorted(snapshot.nodes, key=node_name):
+        if (node.spec.desired_role or node.role) != types.NODE_ROLE_MANAGER or node.id in voting:
+            continue
+        since = seconds_of(node.meta.updated_at)  # the promotion, or a later change
+        what = "has no vote yet" if node.id in members else "has not joined the other managers yet"
+        demote = swarmctl("node demote {}", reference(snapshot, node))
+        yield finding(
+            "manager",
+            node_name(node),
+            "without-vote",
+            f"{what}, so it protects the swarm from no failure",
+            f"see on that host why: /var/lib/swarm/logs/manager.log. To cancel the promotion: {demote}",
+            severity=WARNING if now - since > JOIN_GRACE_PERIOD else NOTE,
+            since=since,
+        )
+
+
+def _too_few(snapshot: Snapshot, consensus: ConsensusStatus) -> Iterator[Finding]:
+    count, cluster = len(voters(consensus)), snapshot.cluster
+    left_behind = [] if cluster is None else [each for each in cluster.revoked_nodes if each.epoch == cluster.epoch]
+    advice = _to_add_managers(2 if count == 1 else 1, workers=sum(map(_can_be_promoted, snapshot.nodes)))
+    severity, since = NOTE, 0.0
+    if count == 1 and len(left_behind) > 1:
+        problem = "has had a single manager since it was recovered: if that host is lost, so is the swarm"
+        severity, since = WARNING, min(seconds_of(each.at) for each in left_behind)
+    elif count == 1 and len(snapshot.nodes) == 1:
+        problem = "has one host. Keep a copy of its settings elsewhere"
+        advice = swarmctl("swarm snapshot save FILE")
+    elif count == 1:
+        problem = "has a single manager: if that host is lost, so is the swarm. Three protect it from a failure"
+    elif count == 2:
+        problem = "has two managers and needs both. A third one protects it from a failure"
+    elif count % 2 == 0:
+        problem = f"has {count} managers, which protect it no better than {count - 1}"
+    else:
+        return
+    yield finding("manager", "", "few-managers", f"The swarm {problem}", advice, severity=severity, since=since)
+
+
+def _to_add_managers(missing: int, *, workers: int) -> str:
+    """A single manager needs two more. With only one more, the failure of either would stop the swarm."""
+    if workers >= missing:
+        return swarmctl("node promote NODE") if missing == 1 else swarmctl("node promote NODE1 NODE2")
+    hosts = "a host as a manager" if missing - workers == 1 else "two hosts as managers"
+    add = f"add {hosts}: {swarmctl('swarm join-token manager')}"
+    return f"{add}; then: {swarmctl('node promote NODE')}" if workers else add
+
+
+def _can_be_promoted(node: types.Node) -> bool:
+    is_worker = (node.spec.desired_role or node.role) != types.NODE_ROLE_MANAGER
+    return is_worker and not node.behind_nat and node.status.state != types.NODE_STATE_DOWN

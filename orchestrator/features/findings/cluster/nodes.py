@@ -1,0 +1,132 @@
+"""Nodes that are lost or unstable, and what their agents report about their hosts."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+
+from swarm.basics.clock import is_ahead, seconds_of
+from swarm.basics.names import DISK_FULL, MEMORY_RAN_OUT, NO_MEMORY_RESERVE
+from swarm.rpc.silence import Silence
+from swarm.rules.feature_levels import FIREWALL, level_of_node
+from swarm.rules.task_causes import has_left, has_only_lost_tunnels, is_out_of_service
+from swarm.text.advice import swarmctl
+from swarm.v1 import types_pb2 as types
+from swarm.v1.overview_pb2 import Finding
+
+from orchestrator.core.controllers.losses import FLAP_WINDOW, FLAPS
+from orchestrator.core.queries.advice import reference, reported_advice
+from orchestrator.core.store import Snapshot, kinds
+from orchestrator.core.store.history import History
+from orchestrator.core.store.tables import node_name
+from orchestrator.features.findings.cluster.addresses import if_moved
+from orchestrator.features.findings.cluster.managers import lost_managers, to_give_up, way_back
+from orchestrator.features.findings.finding import CRITICAL, NOTE, STEP, WARNING, Kind, Observed, OpenKind, finding
+
+CONNECT_GRACE_PERIOD = 60.0  # seconds in which a new node opens its first session
+
+
+def losses(history: History, now: float) -> Counter[str]:
+    """How often each node went down recently, by node id."""
+    return Counter(
+        event.id
+        for event in history.of("node", "update", since=now - FLAP_WINDOW)
+        if event.attributes.get("state.new") == "down"
+        and "cause" not in event.attributes
+        and not is_ahead(event.at.seconds, now)
+    )
+
+
+def node_findings(snapshot: Snapshot, observed: Observed, now: float) -> Iterator[Finding]:
+    lost = lost_managers(observed.consensus)
+    for node in sorted(snapshot.nodes, key=node_name):
+        with observed.own_faults.guard(STEP, kinds.NODE, node.id):
+            if node.id not in lost and (state := node_state(snapshot, node, now, observed.silences.get(node.id))):
+                yield state
+            yield from _of_node(snapshot, observed, node)
+
+
+def _of_node(snapshot: Snapshot, observed: Observed, node: types.Node) -> Iterator[Finding]:
+    yield from _host_problems(snapshot, node, observed.problems.get(node.id, ()))
+    if node.status.state == types.NODE_STATE_READY:
+        yield from _port_conflicts(node)
+        if (
+            snapshot.cluster is not None
+            and snapshot.cluster.spec.firewall
+            and level_of_node(node.description) < FIREWALL
+        ):
+            problem = "runs a version that does not know --firewall, so its cluster ports are not protected"
+            yield finding("node", node_name(node), "firewall", problem, swarmctl("swarm upgrade"))
+        if observed.losses.get(node.id, 0) >= FLAPS and node.spec.availability != types.AVAILABILITY_DRAIN:
+            drain = swarmctl("node update --availability drain {}", reference(snapshot, node))
+            yield finding(
+                "node",
+                node_name(node),
+                "unstable",
+                f"was lost {observed.losses[node.id]} times in the last hour",
+                f"look at its host and network, or drain it: {drain}",
+            )
+    if node.spec.availability in (types.AVAILABILITY_DRAIN, types.AVAILABILITY_PAUSE):
+        drained = node.spec.availability == types.AVAILABILITY_DRAIN
+        yield finding(
+            "node",
+            node_name(node),
+            "drained" if drained else "paused",
+            "is drained and gets no tasks" if drained else "is paused and gets no new tasks",
+            swarmctl("node update --availability active {}", reference(snapshot, node)),
+            severity=NOTE,
+        )
+
+
+def node_state(snapshot: Snapshot, node: types.Node, now: float, silence: Silence | None = None) -> Finding | None:
+    """Whether the node is down, has left, has not connected yet, or is cloned."""
+    name, message = node_name(node), node.status.message
+    severity, since = WARNING, seconds_of(node.status.since)
+    if is_out_of_service(node):  # `fitness` has its finding
+        return None
+    kind: Kind
+    match node.status.state:
+        case types.NODE_STATE_READY:
+            if not message:
+                return None
+            kind, problem = "cloned", f"reports: {message}"
+            advice = swarmctl("node inspect --pretty {}", reference(snapshot, node))
+        case types.NODE_STATE_DOWN if has_left(node):
+            kind, problem, advice, severity = "left", "left the swarm", swarmctl("node rm {}", node.id), NOTE
+        case types.NODE_STATE_DOWN:
+            kind, problem = "down", f"is down: {message}" if message else "is down"
+            advice = way_back(node, now, silence) + if_moved(snapshot, node)
+            advice += f". If the host is lost: {to_give_up(snapshot, node.id)}"
+        case _:
+            since = seconds_of(node.meta.created_at)
+            kind, problem, advice = "unconnected", "has not connected yet", "check that swarmd runs there"
+            severity = WARNING if now - since > CONNECT_GRACE_PERIOD else NOTE
+    return finding("node", name, kind, problem, advice, severity=severity, since=since)
+
+
+def _host_problems(snapshot: Snapshot, node: types.Node, observed: Sequence[types.HostProblem]) -> Iterator[Finding]:
+    is_current = node.status.state == types.NODE_STATE_READY or has_only_lost_tunnels(node)
+    reported = node.description.problems if is_current else ()
+    known = {problem.kind for problem in observed}
+    for problem in (*observed, *(each for each in reported if each.kind not in known)):
+        full = problem.kind == DISK_FULL
+        yield finding(
+            "node",
+            node_name(node),
+            OpenKind(problem.kind),
+            problem.problem + (", so it gets no new tasks" if full else ""),
+            reported_advice(snapshot, node, problem.advice),
+            severity=CRITICAL if full else NOTE if problem.kind in (MEMORY_RAN_OUT, NO_MEMORY_RESERVE) else WARNING,
+            since=seconds_of(problem.since),
+        )
+
+
+def _port_conflicts(node: types.Node) -> Iterator[Finding]:
+    for conflict in node.description.port_conflicts:
+        yield finding(
+            "node",
+            node_name(node),
+            OpenKind(f"port-{conflict.port}"),
+            f"does not forward the published port {conflict.port}: {conflict.program} uses it",
+            "stop that program, or publish another port",
+        )

@@ -1,0 +1,135 @@
+"""The fields of a finding, and what the managers know besides the replicated state."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Literal, NamedTuple, NewType
+
+from swarm.basics.clock import timestamp
+from swarm.rpc.silence import Silence
+from swarm.text.advice import without_arrow
+from swarm.v1.overview_pb2 import Finding
+from swarm.v1.site_certificates_pb2 import SiteProblem
+from swarm.v1.system_pb2 import Running
+from swarm.v1.types_pb2 import HostProblem
+
+from orchestrator.core.consensus import ConsensusStatus, Member
+from orchestrator.core.store.faults import STRICT, Fault, Faults
+from orchestrator.core.store.hashes import Difference
+
+# Severities, the most urgent first. A note is not a problem: the state is intended or temporary.
+CRITICAL = "critical"  # a service, data or the control of the swarm is lost, or will be after the next failure
+WARNING = "warning"
+NOTE = "note"
+SEVERITIES = (CRITICAL, WARNING, NOTE)
+STEP = "the search for problems"  # for faults
+
+# `tests/simulation/advice/test_kinds.py` says for each kind how its advice is tried.
+Kind = Literal[
+    "address-doubled", "address-excluded", "address-unheld", "anonymous-data", "backup-failed", "backup-missing",
+    "backup-partial", "backups-damaged", "backups-unread", "restoring",
+    "backups-elsewhere", "ca-expiring", "ca-rotation", "canary", "canary-failed", "cannot-encrypt", "certificate-expired",
+    "cloned", "contents-conflict", "contents-ignored", "contents-set-aside", "copies-late", "copies-slow", "copies-unusable",
+    "comparison-overdue", "copy-differs", "copy-failed", "copy-in-use", "file-unreadable",
+    "crashing", "crowded", "data-elsewhere", "deploy-unfinished", "deployment-failed", "down", "drained",
+    "egress-refused", "exited", "no-node", "majority-on-one-host",
+    "few-managers", "firewall", "held", "hides-host-network", "holds-release", "home-lost", "image-failed", "image-lost",
+    "image-one-holder", "image-refused", "image-unreachable", "ipv6-unencrypted", "job-failed", "key-rotation",
+    "lacks-tasks", "left", "maintenance", "mixed-versions", "moving", "near-limit", "needs-approval", "new-image", "no-console",
+    "no-leader", "no-majority", "no-proxy", "no-relay", "no-team-limits", "not-listening", "not-ready", "not-removed",
+    "notifications", "no-room", "other-contents", "others-ahead",
+    "paused", "plain-ingress", "plugin-failed", "pools-exhausted", "proxy-constraint", "proxy-dns", "rehearsal", "restarting",
+    "restore-unfinished", "rolled-back", "server-errors", "size-limit", "stalled", "standby", "starting", "stopped",
+    "superseded", "team-constraint", "unconnected", "unfit", "unreachable", "unstable", "untrusted-image", "update-paused",
+    "out-of-memory", "upgrade-running", "upgrade-unfinished", "waits-for-data", "wireguard-go", "without-vote",
+    "backups-ahead", "runs-ahead", "just-started", "not-checked", "not-compared", "set-aside", "state-differs",
+]  # fmt: skip
+OpenKind = NewType("OpenKind", str)  # one that has a port or a role in it, or that an agent or an issuer reports
+
+Answers = Mapping[str, Running | None]  # what agents run, by node id; None: the node does not answer
+
+
+class Requests(NamedTuple):
+    """The latest requests of a service."""
+
+    responses: int
+    errors: int  # of these responses
+    closed: int  # further requests, which got no response
+    blamed: frozenset[str]  # ids of the revisions that caused the failures
+    is_silent: bool  # the proxies made all these responses
+
+    @property
+    def total(self) -> int:
+        return self.responses + self.closed
+
+    @property
+    def failed(self) -> int:
+        return self.errors + self.closed
+
+
+class Failing(NamedTuple):
+    """A service that fails many requests. It is reported if one of the two flags is set. Times are wall-clock times."""
+
+    since: float
+    seen_at: float
+    requests: Requests
+    is_mostly: bool = False
+    is_lasting: bool = False
+
+
+class Compared(NamedTuple):
+    """How the state of a follower compares with the leader's."""
+
+    difference: Difference | None = None  # None if it is not known
+    misses: int = 0  # failed attempts in a row, while the follower was reachable
+    why: str = ""  # the last of them failed
+    is_other_version: bool = False  # the cause of all these misses
+
+
+@dataclass(frozen=True)
+class Observed:
+    """What a manager knows besides the store."""
+
+    consensus: ConsensusStatus
+    has_expired: bool = field(default=False, kw_only=True)  # this manager's own certificate
+    has_just_started: bool = field(default=False, kw_only=True)  # so the store may still have the state from before
+    losses: Mapping[str, int] = field(default_factory=dict)  # node id → how often the node went down recently
+    undelivered: Mapping[str, str] = field(default_factory=dict)  # why notifications fail, by team; "" is the swarm
+    stale_records: Mapping[str, SiteProblem] = field(default_factory=dict)  # by a name of `--proxy-dns`
+    failing: Mapping[str, Failing] = field(default_factory=dict)  # by service id
+    reached_at: Mapping[str, float] = field(default_factory=dict)  # node id → when that manager was last reachable
+    silences: Mapping[str, Silence] = field(default_factory=dict, kw_only=True)  # by the id of a silent node
+    answers: Answers = field(default_factory=dict)  # only without a leader
+    # Of this manager, by its node id. Its agent reports them too, but a failed loop may keep that report from the store.
+    problems: Mapping[str, Sequence[HostProblem]] = field(default_factory=dict)
+    faults: Sequence[Fault] = ()  # of the control loop and the assignments
+    own_faults: Faults = STRICT  # guards the computation of these findings
+    compared: Mapping[Member, Compared] = field(default_factory=dict)  # only on the leader
+
+
+def most_urgent_first(findings: Iterable[Finding]) -> list[Finding]:
+    """Keeps the order within each severity."""
+    return sorted(findings, key=lambda each: SEVERITIES.index(each.severity))
+
+
+def finding(
+    type_: str,
+    name: str,
+    kind: Kind | OpenKind,
+    problem: str,
+    advice: str,
+    *,
+    severity: str = WARNING,
+    since: float = 0.0,
+) -> Finding:
+    """`problem` completes a sentence that begins with type and name. `swarm.text.advice` makes the commands in `advice`.
+
+    `kind` never changes: it identifies the finding in alerts and notifications. `since` is a wall-clock time, or 0."""
+    name, problem = without_arrow(name), without_arrow(problem)  # nodes write parts of both
+    made = Finding(
+        type=type_, name=name, kind=kind, problem=problem, advice=advice, severity=severity, note=severity == NOTE
+    )
+    if since:
+        made.since.CopyFrom(timestamp(since))
+    return made

@@ -1,0 +1,131 @@
+"""Nodes that cannot encrypt or do it slowly, key rotations that hang, and nodes that need the mesh or its relay.
+
+`wireguard-go` is a note, not a problem. Everything works with it, and some hosts cannot change their kernel.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from swarm.basics.clock import seconds_of
+from swarm.basics.names import some_of
+from swarm.network.mesh import Phase, held_generations, phase_of, port_of
+from swarm.text.advice import swarmctl
+from swarm.v1 import types_pb2 as types
+from swarm.v1.control_pb2 import MeshProgress
+from swarm.v1.overview_pb2 import Finding
+
+from orchestrator.core.controllers.mesh import awaited_nodes
+from orchestrator.core.queries.advice import reported_advice
+from orchestrator.core.queries.mesh_keys import cannot_encrypt, is_too_old, key_for_tasks
+from orchestrator.core.queries.task_networks import needs_ingress
+from orchestrator.core.queries.tunnels import has_ipv6_tunnel, has_keys
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.tables import node_name
+from orchestrator.features.findings.finding import NOTE, finding
+from orchestrator.features.findings.network.paths import MAX_NAMED
+
+STEP_TIMEOUT = 120.0  # seconds for all nodes to apply a step of the mesh
+_ENCRYPT = swarmctl("swarm update --encrypted")
+
+
+def encryption_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
+    cluster = snapshot.cluster
+    if cluster is None:
+        return
+    ready = _ready(snapshot)
+    if not cluster.spec.encryption.enabled and len(snapshot.nodes) > 1:
+        yield from _ipv6(ready)
+    if cluster.HasField("mesh"):
+        yield from filter(None, (inability(snapshot, node) for node in ready))
+        yield from _stuck(snapshot, cluster.mesh, now)
+        yield from _relay(ready, cluster.mesh)
+        yield from _userspace(ready)
+        yield from _plain_ingress(snapshot)
+
+
+def mesh_progress(snapshot: Snapshot) -> MeshProgress | None:
+    """The nodes that have not applied the mesh's current step, and those that cannot encrypt. None without a mesh."""
+    if snapshot.cluster is None or not snapshot.cluster.HasField("mesh"):
+        return None
+    awaited = awaited_nodes(snapshot.cluster.mesh, snapshot.nodes)
+    unable = (node for node in _ready(snapshot) if cannot_encrypt(node))
+    return MeshProgress(waiting_for=_names(awaited), unable=_names(unable))
+
+
+def inability(snapshot: Snapshot, node: types.Node) -> Finding | None:
+    """Why a node of a swarm with a mesh cannot create its keys. None if it can."""
+    if is_too_old(node):
+        reason, advice = "its version is too old", swarmctl("swarm upgrade")
+    elif node.description.mesh.error:
+        reason, _, advice = node.description.mesh.error.partition("; ")
+        advice = reported_advice(snapshot, node, advice)
+    else:
+        return None
+    effect = (
+        "cannot create its next key" if has_keys(node) else "cannot encrypt, so it is cut off from encrypted networks"
+    )
+    problem = f"{effect}: {reason}"
+    return finding("node", node_name(node), "cannot-encrypt", problem, advice or "see the log of swarmd there")
+
+
+def _ipv6(ready: Iterable[types.Node]) -> Iterator[Finding]:
+    if names := _listed(filter(has_ipv6_tunnel, ready)):
+        problem = f"Nodes with an IPv6 address cannot use overlay networks that are not encrypted: {names}"
+        yield finding("swarm", "", "ipv6-unencrypted", problem, _ENCRYPT)
+
+
+def _stuck(snapshot: Snapshot, mesh: types.Mesh, now: float) -> Iterator[Finding]:
+    since = seconds_of(mesh.stepped_at)
+    if phase_of(mesh.step) is Phase.STEADY or now - since < STEP_TIMEOUT:
+        return
+    if names := _listed(awaited_nodes(mesh, snapshot.nodes)):
+        problem = f"The rotation of the encryption keys waits for {names}"
+        advice = "see the log of swarmd there"
+        if phase_of(mesh.step) is Phase.LEARN:  # nodes wait for handshakes with the next keys
+            port = port_of(held_generations(mesh.step)[-1])
+            advice = (
+                f"open UDP port {port} between all hosts, also in the provider's firewall; "
+                f"`{swarmctl('doctor')}` shows where it is closed"
+            )
+        yield finding("swarm", "", "key-rotation", problem, advice, since=since)
+
+
+def _relay(ready: list[types.Node], mesh: types.Mesh) -> Iterator[Finding]:
+    behind = [node for node in ready if node.behind_nat]
+    if len(behind) > 1 and not any(node.id == mesh.relay_id and node.description.mesh.peer.keys for node in ready):
+        problem = f"Nodes behind NAT have no relay, so they may not reach each other: {_listed(behind)}"
+        yield finding("swarm", "", "no-relay", problem, "start a node that can encrypt and is not behind NAT")
+
+
+def _userspace(ready: Iterable[types.Node]) -> Iterator[Finding]:
+    """Only a note, because everything works."""
+    if names := _listed(node for node in ready if node.description.mesh.userspace and not node.description.mesh.error):
+        problem = f"Encryption is slow on {names}: the kernel lacks WireGuard, so wireguard-go is in use"
+        yield finding("swarm", "", "wireguard-go", problem, "use a kernel with the module wireguard", severity=NOTE)
+
+
+def _plain_ingress(snapshot: Snapshot) -> Iterator[Finding]:
+    """Only a note, because the clients of these services may use TLS."""
+    ingress = snapshot.networks.ingress()
+    if ingress is None or ingress.encrypted:
+        return
+    entered = (service for service in snapshot.services if needs_ingress(service) and not service.removing)
+    if names := sorted(one.spec.name for one in entered if key_for_tasks(snapshot, one.id, one.spec.task)):
+        problem = (
+            "Published ports and routes cross between hosts in clear text, although their services are on encrypted "
+            f"networks: {some_of(names, MAX_NAMED)}"
+        )
+        yield finding("swarm", "", "plain-ingress", problem, _ENCRYPT, severity=NOTE)
+
+
+def _ready(snapshot: Snapshot) -> list[types.Node]:
+    return sorted((node for node in snapshot.nodes if node.status.state == types.NODE_STATE_READY), key=node_name)
+
+
+def _names(nodes: Iterable[types.Node]) -> list[str]:
+    return sorted(map(node_name, nodes))
+
+
+def _listed(nodes: Iterable[types.Node]) -> str:
+    return some_of(_names(nodes), MAX_NAMED)

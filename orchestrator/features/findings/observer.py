@@ -1,0 +1,159 @@
+"""Collects what the findings need on a manager."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import math
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
+
+from swarm.basics.clock import Clock
+from swarm.concurrency.timers import sleep_about
+from swarm.rpc.silence import Examine, Silence
+from swarm.rules.feature_levels import EXAMINED_SILENCE, has_defaults
+from swarm.rules.traffic import WINDOW
+from swarm.v1.overview_pb2 import Finding
+from swarm.v1.site_certificates_pb2 import SiteProblem
+from swarm.v1.traffic_pb2 import Traffic
+from swarm.v1.types_pb2 import NODE_STATE_DOWN, HostProblem
+
+from orchestrator.core.consensus import Consensus, Member
+from orchestrator.core.queries.standby import may_serve_original
+from orchestrator.core.store import Snapshot, Store
+from orchestrator.core.store.faults import STRICT, Faults
+from orchestrator.core.store.threads import in_thread
+from orchestrator.features.findings import Observed, all_findings
+from orchestrator.features.findings.cluster.managers import lost_managers
+from orchestrator.features.findings.cluster.nodes import losses
+from orchestrator.features.findings.cluster.silence import address_to_examine, is_unheard
+from orchestrator.features.findings.finding import Compared, Failing
+from orchestrator.features.findings.routes.traffic import (
+    RECENT_WINDOW,
+    SHORT_WINDOW,
+    failing_services,
+    has_errors,
+    newest_sufficient,
+)
+
+TRAFFIC_INTERVAL = 5.0  # seconds between two questions to the proxies
+FOLLOWER_ROUNDS = 6  # a follower asks only once in so many intervals while no service fails
+MANAGERS_INTERVAL = 2.0  # seconds between two looks at the other managers
+SILENCE_INTERVAL = 5.0  # seconds between two rounds
+START_INTERVAL = 0.25  # seconds between two looks at the nodes after this manager has started
+FIRST_REPORTS = TRAFFIC_INTERVAL + 1.0  # seconds in which nodes that have connected report their tasks and requests
+MAX_EXAMINED = 10  # silent nodes in one round
+
+
+class Observer:
+    """`undelivered` says why notifications do not arrive. The notifier sets it. `stale_records` says the same for
+    the DNS records of proxies."""
+
+    def __init__(
+        self,
+        store: Store,
+        consensus: Consensus,
+        clock: Clock,
+        problems: Callable[[], Mapping[str, Sequence[HostProblem]]] = dict,
+        certificate_expiry: Callable[[], float] = lambda: math.inf,
+        *,
+        faults: Faults = STRICT,
+    ) -> None:
+        self._faults = faults
+        self._certificate_expiry = certificate_expiry
+        self._problems = problems
+        self._store = store
+        self._consensus = consensus
+        self._clock = clock
+        self.undelivered: Mapping[str, str] = {}
+        self.stale_records: dict[str, SiteProblem] = {}
+        self.control_faults, self.assignment_faults = Faults(), Faults()
+        self.compared: dict[Member, Compared] = {}
+        self._failing: dict[str, Failing] = {}
+        self._has_just_started = False
+        self._reached_at: dict[str, float] = {}
+        self._silences: dict[str, Silence] = {}  # by node id; the node that was examined last comes last
+
+    def observed(self) -> Observed:
+        lost = losses(self._store.history, self._clock.wall())
+        return Observed(
+            self._consensus.status(),
+            has_expired=self._certificate_expiry() <= self._clock.wall(),
+            has_just_started=self._has_just_started,
+            losses=lost,
+            undelivered=self.undelivered,
+            stale_records=dict(self.stale_records),
+            failing=self._failing,
+            reached_at=self._reached_at,
+            silences=dict(self._silences),
+            problems=self._problems(),
+            faults=(*self.control_faults.found, *self.assignment_faults.found),
+            own_faults=self._faults.fork(),
+            compared=dict(self.compared),
+        )
+
+    async def watch_traffic(self, read: Callable[[Snapshot, float], Awaitable[Traffic]]) -> None:
+        """Runs on every manager, so that a new leader has the same findings as the old one. `read` takes seconds."""
+        for number in itertools.count():
+            leadership = self._consensus.leadership()
+            if leadership.is_leader or not leadership.leader_id or self._failing or number % FOLLOWER_ROUNDS == 0:
+                traffic, recent = await read(self._store.snapshot(), WINDOW), Traffic()
+                if has_errors(traffic):
+                    traffic = newest_sufficient(traffic, await read(self._store.snapshot(), SHORT_WINDOW))
+                    recent = await read(self._store.snapshot(), RECENT_WINDOW)
+                before, now = self._failing, self._clock.wall()
+                decide = partial(failing_services, traffic=traffic, recent=recent, before=before, now=now)
+                self._failing = await in_thread(self._store.snapshot(), decide)
+            await asyncio.sleep(TRAFFIC_INTERVAL)
+
+    async def watch_start(self, knows_nodes: Callable[[], bool]) -> None:
+        """Notes when the store has caught up with what happened while no manager ran.
+
+        A change of the leader among running managers leaves no such gap, so this happens once in a process."""
+        self._has_just_started = True
+        while not knows_nodes():  # no event announces it
+            await sleep_about(START_INTERVAL)
+        if any(self._store.snapshot().tasks.service_ids()):
+            await asyncio.sleep(FIRST_REPORTS)
+        self._has_just_started = False
+
+    async def watch_managers(self) -> None:
+        """Notes when each manager was last reachable. Without a quorum, the store cannot record that."""
+        while True:
+            now, before = self._clock.wall(), self._reached_at
+            self._reached_at = {
+                each.member.node_id: now if each.reachable else before.get(each.member.node_id, 0.0)
+                for each in self._consensus.status().members
+            }
+            await sleep_about(MANAGERS_INTERVAL)
+
+    async def watch_silent_nodes(self, examine: Examine) -> None:
+        """Finds out why nodes are silent. If there are many, they take turns."""
+        while True:
+            await sleep_about(SILENCE_INTERVAL)
+            addresses = self._silent_nodes()
+            self._silences = {id_: found for id_, found in self._silences.items() if id_ in addresses}
+            chosen = [*sorted(addresses.keys() - self._silences.keys()), *self._silences][:MAX_EXAMINED]
+            for id_, found in zip(
+                chosen, await asyncio.gather(*(examine(addresses[id_]) for id_ in chosen)), strict=True
+            ):
+                self._silences.pop(id_, None)
+                self._silences[id_] = found
+
+    def _silent_nodes(self) -> dict[str, str]:
+        """Their addresses by their ids. None on a follower, because its leader answers `status`."""
+        snapshot, leadership = self._store.snapshot(), self._consensus.leadership()
+        if (leadership.leader_id and not leadership.is_leader) or not has_defaults(snapshot.cluster, EXAMINED_SILENCE):
+            return {}
+        lost = lost_managers(self._consensus.status())
+        nodes = filter(None, map(snapshot.nodes.get, {*snapshot.nodes.ids_in(NODE_STATE_DOWN), *lost}))
+        silent = (
+            node for node in nodes if (node.id in lost or is_unheard(node)) and not may_serve_original(snapshot, node)
+        )
+        return {node.id: address for node in silent if (address := address_to_examine(node))}
+
+    async def findings(self) -> list[Finding]:
+        """The most urgent first."""
+        return await in_thread(
+            self._store.snapshot(), partial(all_findings, observed=self.observed(), now=self._clock.wall())
+        )

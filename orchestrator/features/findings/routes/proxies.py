@@ -1,0 +1,149 @@
+"""Routes that no node serves. Problems of single proxies are problems of their nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarm.basics.names import some_of
+from swarm.rules.feature_levels import level_of_node
+from swarm.rules.task_causes import cannot_run_proxy
+from swarm.specs.https.console import ENABLE
+from swarm.specs.https.proxies import (
+    ADDRESS_LABEL,
+    DEFAULT_CONSTRAINTS,
+    FORGEABLE,
+    forgeable_constraints,
+    is_proxy_node,
+    meets,
+    public_addresses,
+    remembered,
+)
+from swarm.specs.scheduling.constraints import parse_constraint
+from swarm.text.advice import swarmctl
+from swarm.v1.overview_pb2 import Finding
+from swarm.v1.types_pb2 import NODE_ROLE_MANAGER, NODE_STATE_DOWN, Cluster, Node
+
+from orchestrator.core.queries.advice import reference, references
+from orchestrator.core.queries.proxies import proxy_nodes
+from orchestrator.core.queries.routes import all_routed, closed_logins, console_service
+from orchestrator.core.store import Snapshot, features
+from orchestrator.core.store.tables import node_name
+from orchestrator.features.findings.finding import CRITICAL, NOTE, Observed, finding
+from orchestrator.features.https.records import dns_names
+
+
+def proxy_findings(snapshot: Snapshot) -> Iterator[Finding]:
+    if not all_routed(snapshot):
+        return
+    missing = list(missing_proxies(snapshot))
+    yield from missing
+    alive = [node for node in proxy_nodes(snapshot) if node.status.state != NODE_STATE_DOWN]
+    if missing or (alive and all(map(cannot_run_proxy, alive))):
+        yield from unserved_routes(snapshot, "")  # the finding about the nodes has the advice
+    yield from _login_findings(snapshot, alive)
+    if snapshot.cluster is not None:
+        yield from _forgeable(snapshot, snapshot.cluster)
+        yield from _changed_names(snapshot, snapshot.cluster)
+
+
+def _forgeable(snapshot: Snapshot, cluster: Cluster) -> Iterator[Finding]:
+    """A note if only its own reports keep a worker from being a proxy."""
+    if not (forgeable := forgeable_constraints(cluster)):
+        return
+    others = [text for text in cluster.spec.proxy.constraints if text not in forgeable]
+    workers = (node for node in snapshot.nodes if node.role != NODE_ROLE_MANAGER and not is_proxy_node(cluster, node))
+    if any(all(meets(cluster, text, node) for text in others) for node in workers):
+        problem = f"Proxies are chosen by their own reports: {FORGEABLE.format(' and '.join(forgeable))}"
+        label = swarmctl("node update --label-add KEY=VALUE NODE")
+        replace = swarmctl("swarm update --proxy-constraint-rm {} --proxy-constraint node.labels.KEY==VALUE", forgeable)
+        advice = f"label each proxy node with `{label}`; then: {replace}"
+        yield finding("swarm", "", "proxy-constraint", problem, advice, severity=NOTE)
+
+
+def _changed_names(snapshot: Snapshot, cluster: Cluster) -> Iterator[Finding]:
+    """A note if a host name does not select the one node that has it now. The advice leaves the choice to the reader."""
+    for text in cluster.spec.proxy.constraints:
+        constraint = parse_constraint(text)
+        if not constraint.equal or (named := remembered(cluster, constraint)) is None:
+            continue
+        chosen, bearers = sorted(named.node_ids), sorted(node.id for node in snapshot.nodes if constraint.allows(node))
+        if chosen != bearers or len(chosen) > 1:
+            problem = (
+                f"The proxy constraint {text} selects {_nodes(chosen)}, and that name belongs to {_nodes(bearers)}"
+            )
+            by_id = swarmctl("swarm update --proxy-constraint-rm {} --proxy-constraint node.id==ID", text)
+            advice = f"any host can take a name, so choose the proxy by its id: {by_id}"
+            yield finding("swarm", "", "proxy-constraint", problem, advice, severity=NOTE)
+
+
+def _nodes(ids: list[str]) -> str:
+    return f"{'nodes' if len(ids) > 1 else 'node'} {some_of(ids)}" if ids else "no node"
+
+
+def record_findings(snapshot: Snapshot, observed: Observed) -> Iterator[Finding]:
+    """DNS records of `--proxy-dns` that do not follow the proxies."""
+    names = dns_names(snapshot)
+    for name in names:
+        if (stale := observed.stale_records.get(name)) is not None:
+            problem = f"the DNS records of {name} do not follow the proxies: {stale.problem}"
+            yield finding("swarm", "", "proxy-dns", problem, stale.advice)
+    if not names:
+        return
+    for node in sorted(proxy_nodes(snapshot), key=node_name):
+        if not public_addresses(node):
+            advice = swarmctl("node update --label-add {}=IP {}", ADDRESS_LABEL, reference(snapshot, node))
+            yield finding("node", node_name(node), "proxy-dns", "has no known public address for DNS", advice)
+
+
+def _login_findings(snapshot: Snapshot, proxies: list[Node]) -> Iterator[Finding]:
+    for service in snapshot.services.routed():
+        if not service.stopped and (problem := closed_logins(snapshot, service.spec)):
+            yield finding("service", service.spec.name, "no-console", problem, ENABLE)
+    if not console_service(snapshot):
+        return
+    for node in proxies:
+        if level_of_node(node.description) < features.USERS:
+            problem = "has a proxy, but its swarmd is too old for the console"
+            yield finding("node", node_name(node), "no-console", problem, swarmctl("swarm upgrade"))
+
+
+def unserved_routes(snapshot: Snapshot, advice: str) -> Iterator[Finding]:
+    """Names the services that are affected while no proxy runs."""
+    for service in sorted(all_routed(snapshot), key=lambda service: service.spec.name):
+        if not service.stopped and not service.removing:
+            domains = some_of(sorted({route.domain for route in service.spec.routes}))
+            problem = f"is not reachable at {domains}: no proxy is known to run"
+            yield finding("service", service.spec.name, "unreachable", problem, advice, severity=CRITICAL)
+
+
+def to_choose_proxies(snapshot: Snapshot) -> str:
+    """The command that replaces the constraints of the proxies. A further one could only select fewer nodes."""
+    constraints = (snapshot.cluster or Cluster()).spec.proxy.constraints
+    return swarmctl("swarm update --proxy-constraint-rm {} --proxy-constraint CONSTRAINT", constraints)
+
+
+def missing_proxies(snapshot: Snapshot) -> Iterator[Finding]:
+    """A finding if no node could serve a route."""
+    if snapshot.cluster is None:
+        return
+    proxy = snapshot.cluster.spec.proxy
+    selected = [node for node in snapshot.nodes if is_proxy_node(snapshot.cluster, node)]
+    # After an election, nodes are neither ready nor down for a moment.
+    alive = [node for node in selected if node.status.state != NODE_STATE_DOWN]
+    if any(level_of_node(node.description) >= features.ROUTES for node in alive):
+        return
+    names = some_of(sorted(map(node_name, alive or selected))) if selected else ""
+    others = f"choose other nodes: {to_choose_proxies(snapshot)}"
+    if alive:
+        reason, advice = f"the swarmd of {names} is too old", swarmctl("swarm upgrade")
+    elif selected:
+        reason, advice = (
+            "all proxy nodes are down",
+            f"bring back {references(snapshot, (node.id for node in selected))}, or {others}",
+        )
+    else:
+        reason = f"no node meets {' and '.join(proxy.constraints or DEFAULT_CONSTRAINTS)}"
+        can_label = any(parse_constraint(text).key.startswith("node.labels.") for text in proxy.constraints)
+        label = f"label a node with `{swarmctl('node update --label-add KEY=VALUE NODE')}`, or "
+        advice = label + others if can_label else others
+    yield finding("swarm", "", "no-proxy", f"no node serves the domains: {reason}", advice, severity=CRITICAL)

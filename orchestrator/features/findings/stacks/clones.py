@@ -1,0 +1,76 @@
+"""Scheduled rehearsals that failed, and stacks that cannot be removed."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterable, Iterator
+
+from swarm.basics.clock import seconds_of
+from swarm.rules.feature_levels import YIELDING_CLONES, has_defaults
+from swarm.text.advice import swarmctl
+from swarm.v1.overview_pb2 import Finding
+from swarm.v1.stacks_pb2 import Stack
+
+from orchestrator.core.queries.clones import clone_owning
+from orchestrator.core.store import Snapshot, kinds
+from orchestrator.features.findings.finding import NOTE, finding
+from orchestrator.stacks.states import has_failed, has_outcome
+
+SLOW_REMOVAL = 120.0  # seconds
+
+
+def clone_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
+    for stack in sorted(snapshot.table(kinds.STACK), key=lambda each: each.spec.name):
+        name, since = stack.spec.name, seconds_of(stack.meta.updated_at)
+        if stack.removing and now > since + SLOW_REMOVAL:
+            problem = "is not removed yet: a node with its tasks, volumes or images is down, or others use its objects"
+            advice = "bring that node back or remove it, or remove what uses the stack's networks and volumes"
+            yield finding("stack", name, "not-removed", problem, advice, severity=NOTE, since=since)
+        tried = [
+            each
+            for each in snapshot.releases.rehearsals_of(name)
+            if each.rehearsal.spec.from_backups and has_outcome(each)
+            if each.rehearsal.is_scheduled or not has_failed(each)  # new files may fail for reasons of their own
+        ]
+        if stack.scheduled.cron and tried and has_failed(last := tried[-1]):
+            advice = f"correct it, and try again: {_to_repeat(stack)}"
+            if last.rehearsal.failed_task_id:
+                logs = swarmctl("service logs --all {}", last.rehearsal.failed_task_id[:12])
+                advice = f"read `{logs}`, {advice}"
+            problem = f"failed its rehearsal from the newest backups: {last.error}"
+            yield finding("stack", name, "rehearsal", problem, advice, since=seconds_of(last.meta.updated_at))
+
+
+def _to_repeat(stack: Stack) -> str:
+    """Without the schedule's egress a restore could fail, and without its check a broken backup could pass."""
+    spec = stack.scheduled.spec
+    check = f"{spec.check_service}={shlex.join(spec.check_command)}" if spec.check_service else None
+    return swarmctl(
+        "stack deploy --rehearse-only --from-backups --rehearse-check {} --allow-egress {} {}",
+        check,
+        spec.egress,
+        stack.spec.name,
+    )
+
+
+def without_alerts_of_clones(snapshot: Snapshot, findings: Iterable[Finding]) -> Iterator[Finding]:
+    """A rehearsal reports what fails in its clone. The problems of a preview become notes, which alert nobody."""
+    for found in findings:
+        clone = _clone_of(snapshot, found)
+        if clone is not None and clone.copy.rehearsal_id and found.type != "stack":
+            continue
+        if clone is not None and has_defaults(snapshot.cluster, YIELDING_CLONES):
+            found.severity, found.note = NOTE, True
+        yield found
+
+
+def _clone_of(snapshot: Snapshot, found: Finding) -> Stack | None:
+    if found.type == "certificate":
+        specs = [each.spec for each in snapshot.services.routed()]
+        owners = [
+            clone_owning(snapshot, spec.name) for spec in specs if found.name in (each.domain for each in spec.routes)
+        ]
+        return owners[0] if owners and None not in owners else None
+    if found.type in ("stack", "source"):
+        return clone_owning(snapshot, f"{found.name}_")
+    return clone_owning(snapshot, found.name) if found.type in ("service", "volume", "network") else None

@@ -1,0 +1,81 @@
+"""Releases that wait for a job or keep crashing, and the ways back that work."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+
+from swarm.basics.clock import seconds_of
+from swarm.basics.errors import SwarmError
+from swarm.text.advice import swarmctl
+from swarm.v1 import stacks_pb2 as stacks
+from swarm.v1.overview_pb2 import Finding
+from swarm.v1.types_pb2 import Service, Task
+
+from orchestrator.core.controllers.runs import running_task
+from orchestrator.core.queries.advice import origin_of
+from orchestrator.core.services.changes import roll_back_service
+from orchestrator.core.services.databases import endangers_data
+from orchestrator.core.services.verdicts import has_crashed
+from orchestrator.core.store import Snapshot
+from orchestrator.features.findings.finding import NOTE, WARNING, finding
+from orchestrator.features.findings.storage.data import way_back
+
+LONG_WAIT = 600.0  # seconds after which a job that holds up a release is a problem
+
+
+def release_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
+    for release in sorted(snapshot.releases, key=lambda release: (release.stack, release.number)):
+        if release.state != stacks.RELEASE_STATE_PENDING and not release.pruning:
+            continue
+        for job in filter(None, map(snapshot.services.by_name, release.awaited)):
+            if running_task(snapshot, job) is not None and _began_before(job, release):
+                name, since = job.spec.name, seconds_of(release.meta.updated_at)
+                yield finding(
+                    "service",
+                    name,
+                    "holds-release",
+                    f"still runs, so release {release.number} of stack {release.stack} waits for it",
+                    "wait, or interrupt it: " + swarmctl("service stop {}", name),
+                    severity=WARNING if now - since > LONG_WAIT else NOTE,
+                    since=since,
+                )
+
+
+def _began_before(job: Service, release: stacks.Release) -> bool:
+    """False for the job's run that the release itself has started."""
+    return all(entry.id != job.id for entry in release.services)
+
+
+def crashing_finding(
+    snapshot: Snapshot, service: Service, release: stacks.Release, now: float, *, running: str, severity: str
+) -> Finding:
+    """The finding for a service whose crashes made `release` fail. `running` says how many of its tasks run."""
+    name = service.spec.name
+    advice = swarmctl("service logs --all {}", name) + _or_return(snapshot, service, now)
+    problem = f"keeps failing ({running}), so release {release.number} does not count as served"
+    errors = (
+        each.status.error for each in sorted(snapshot.tasks.of_service(service.id), key=_age) if has_crashed(each)
+    )
+    return finding("service", name, "crashing", f"{problem}: {next(errors, 'it exits')}", advice, severity=severity)
+
+
+def _age(task: Task) -> int:
+    return -task.meta.created_index
+
+
+def paused_advice(snapshot: Snapshot, service: Service, now: float) -> str:
+    update = swarmctl("service update [OPTIONS] {}", service.spec.name)
+    correct = origin_of(snapshot, service.spec.labels).correct("it", update)
+    return correct + (_or_return(snapshot, service, now) or way_back(snapshot, service))
+
+
+def _or_return(snapshot: Snapshot, service: Service, now: float) -> str:
+    """Names a rollback only if the managers would make it, and if it harms no data. That of the stack might."""
+    previous = snapshot.revisions.get(service.previous_revision_id)
+    if previous is None or endangers_data(snapshot, service, previous.spec):
+        return ""
+    with suppress(SwarmError):
+        if roll_back_service(snapshot, service, service.meta.version, now).changes:
+            return ", or return: " + swarmctl("service rollback {}", service.spec.name)
+    return ""

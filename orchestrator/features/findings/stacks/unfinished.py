@@ -1,0 +1,35 @@
+"""Restores and deploys that the managers cannot finish without the operator."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarm.basics.names import UNFINISHED_DEPLOY
+from swarm.text.advice import swarmctl
+from swarm.v1.overview_pb2 import Finding
+
+from orchestrator.core.queries.advice import origin_of
+from orchestrator.core.queries.standby import RESUME, is_on_standby
+from orchestrator.core.store import Snapshot
+from orchestrator.features.findings.finding import CRITICAL, finding
+
+
+def unfinished_findings(snapshot: Snapshot) -> Iterator[Finding]:
+    if is_on_standby(snapshot.cluster):
+        problem = (
+            "This restored swarm is on standby: it makes no backups, sends no notifications and orders no certificates"
+        )
+        yield finding("swarm", "", "standby", problem, f"in a test, leave it so; {RESUME}")
+    for service in sorted((each for each in snapshot.services if not each.removing), key=lambda each: each.spec.name):
+        name, stop = service.spec.name, service.restore_stop
+        if stop.volume and not stop.HasField("until"):
+            problem = f"is stopped until its lost volume {stop.volume} is restored"
+            advice = (
+                f"if `{swarmctl('volume restore --restart {}', stop.volume)}` was interrupted, repeat it; "
+                f"if the volume's own node is back and still its primary: {swarmctl('service start {}', name)}"
+            )
+            yield finding("service", name, "restore-unfinished", problem, advice, severity=CRITICAL)
+        elif UNFINISHED_DEPLOY in service.spec.task.placement.constraints:
+            problem = "has no tasks until a deploy has replaced its network or handed over its volume"
+            advice = f"if it was interrupted, repeat it: {origin_of(snapshot, service.spec.labels).redeploy()}"
+            yield finding("service", name, "deploy-unfinished", problem, advice, severity=CRITICAL)

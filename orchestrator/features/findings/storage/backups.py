@@ -1,0 +1,109 @@
+"""Scheduled backups that failed, are missing, form no set, or stayed behind on another node. Also the restores of stacks."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+
+from swarm.basics.clock import seconds_of, timestamp
+from swarm.basics.names import some_of
+from swarm.rules.feature_levels import BACKUP_SETS, EXPECTED_TASKS, has_defaults
+from swarm.specs.scheduling.schedules import show_time
+from swarm.specs.storage.backups import left_behind
+from swarm.text.advice import swarmctl
+from swarm.v1.overview_pb2 import BackupAge, Finding
+from swarm.v1.stacks_pb2 import Stack, StackRestore
+from swarm.v1.types_pb2 import Volume
+
+from orchestrator.core.controllers.volumes.backup_dates import backed_up_at
+from orchestrator.core.controllers.volumes.backup_sets import groups, has_sets, last_complete
+from orchestrator.core.controllers.volumes.backups import due_at, obstacle, subjects
+from orchestrator.core.queries.restores import awaited_by, is_half_restored, is_running, stopped_for
+from orchestrator.core.queries.standby import is_on_standby
+from orchestrator.core.store import Snapshot, kinds
+from orchestrator.features.findings.finding import CRITICAL, NOTE, WARNING, Kind, finding
+
+LATE = 3600.0  # seconds after its planned time at which a backup counts as missing
+
+
+def backup_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
+    """`now` is the wall-clock time."""
+    if is_on_standby(snapshot.cluster):
+        return  # that has a finding of its own
+    for subject in subjects(snapshot):
+        if not isinstance(subject, Volume):
+            type_, name, what = "swarm", "", "The swarm's state was"
+            other_way = "choose another target: " + swarmctl("swarm update --backup-to TARGET")
+        elif subject.home.node_id and not subject.home.conflict:
+            type_, name, what = "volume", subject.spec.name, "was"
+            other_way = "try now: " + swarmctl("volume backups --now {}", name)
+        else:
+            continue  # it has no data yet, or a finding of its own
+        due = due_at(snapshot, subject) or seconds_of(subject.meta.updated_at)
+        left = left_behind(subject, subject.home.node_id) if isinstance(subject, Volume) else None
+        kind: Kind
+        if subject.backup.problem:
+            kind, why = "backup-failed", subject.backup.problem
+        elif now > due + LATE:
+            kind, why = "backup-missing", obstacle(snapshot, subject) or "the next backup is not complete yet"
+        else:
+            if left and isinstance(subject, Volume):
+                problem = f"is on {snapshot.nodes.name_of(subject.home.node_id)} now; {left.problem}"
+                yield finding(type_, name, "backups-elsewhere", problem, left.advice, severity=NOTE)
+            continue
+        last = seconds_of(subject.backup.contents_at)
+        when = f"last backed up at {show_time(last, '')}" if last else "never backed up"
+        advice = f"remove the cause; then wait for the next attempt, or {other_way}"
+        if left:
+            why, advice = f"{why}; {left.problem}", left.advice
+        yield finding(type_, name, kind, f"{what} {when}: {why}", advice)
+
+
+def set_findings(snapshot: Snapshot) -> Iterator[Finding]:
+    """Volumes whose backups each work, but not at one instant."""
+    if is_on_standby(snapshot.cluster) or not any(each.backup.set_problem for each in snapshot.table(kinds.VOLUME)):
+        return
+    for _, (first, *others) in groups(snapshot):
+        if others and (why := first.backup.set_problem):
+            name, rest = first.spec.name, some_of([each.spec.name for each in others])
+            problem = f"was not backed up at one instant with {rest}, so a restore would mix moments: {why}"
+            advice = "remove the cause; then: " + swarmctl("volume backups --now {}", name)
+            severity = WARNING if has_defaults(snapshot.cluster, BACKUP_SETS) else NOTE
+            yield finding("volume", name, "backup-partial", problem, advice, severity=severity)
+
+
+def restore_findings(snapshot: Snapshot) -> Iterator[Finding]:
+    for stack in snapshot.table(kinds.STACK):
+        name, restore = stack.spec.name, stack.restore
+        if is_running(restore):
+            yield _restoring(snapshot, stack)
+        elif is_half_restored(snapshot, stack):
+            at = max(each.contents_at.seconds for each in restore.volumes if each.backup_id)
+            repeat = swarmctl(
+                "stack restore --at {} --keep-release? {}", timestamp(at).ToJsonString(), not restore.release, name
+            )
+            problem = f"is stopped, because its restore failed halfway: {restore.error}"
+            yield finding(
+                "stack", name, "restore-unfinished", problem, f"remove the cause; then: {repeat}", severity=CRITICAL
+            )
+
+
+def _restoring(snapshot: Snapshot, stack: Stack) -> Finding:
+    name, stopped = stack.spec.name, stopped_for(snapshot, stack)
+    if not stopped and stack.restore.stage == StackRestore.STAGE_FETCHING:
+        problem = "is being restored; its services run while the swarm fetches its backups"
+        return finding("stack", name, "restoring", problem, "", severity=NOTE)
+    severity = CRITICAL if stopped and has_defaults(snapshot.cluster, EXPECTED_TASKS) else NOTE
+    problem = f"is down for its restore, which waits until {awaited_by(snapshot, stack)}"
+    return finding("stack", name, "restoring", problem, "wait, because it starts again by itself", severity=severity)
+
+
+def backup_ages(snapshot: Snapshot, now: float) -> list[BackupAge]:
+    """The oldest first, and then the swarm's state. A stack with several schedules counts with its oldest set."""
+    times: dict[str, float] = {}
+    for owner, volumes in groups(snapshot) if has_sets(snapshot) else ():
+        times[owner.name] = min(times.get(owner.name, math.inf), last_complete(volumes, now))
+    found = sorted(times.items(), key=lambda pair: pair[1])
+    if snapshot.cluster is not None and snapshot.cluster.spec.backups.target:
+        found.append(("", backed_up_at(snapshot.cluster.backup, now)))
+    return [BackupAge(name=name, at=timestamp(at) if at else None) for name, at in found]

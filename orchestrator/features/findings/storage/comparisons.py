@@ -1,0 +1,137 @@
+"""What the comparisons of copies with their volumes have found: differing files and unreadable ones. Also overdue ones.
+
+A repair overwrites the copy's version of a file, although the damage may be on the primary node. So the copy's node keeps
+that version, and the difference stays a problem until the operator has removed it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from swarm.basics.clock import seconds_of
+from swarm.rules.copy_comparisons import differing_files, is_overdue, kept_volumes, shown_path, where_kept
+from swarm.rules.feature_levels import COMPARISONS, has_defaults
+from swarm.specs.scheduling.schedules import show_time
+from swarm.text.advice import swarmctl
+from swarm.v1.overview_pb2 import Finding
+from swarm.v1.types_pb2 import NODE_STATE_DOWN, CopyComparison, Node, UsedVolume, Volume
+
+from orchestrator.core.queries.advice import reference
+from orchestrator.core.scheduler.volumes.contents import ignored_nodes
+from orchestrator.core.scheduler.volumes.placement import Copy, copies_of, is_lost, report_of
+from orchestrator.core.store import Snapshot, kinds
+from orchestrator.core.store.faults import STRICT, Faults
+from orchestrator.core.store.tables import node_name
+from orchestrator.features.findings.finding import NOTE, STEP, WARNING, finding
+
+MENTIONED_FOR = 86400.0  # seconds for which a repaired difference is mentioned
+REPAIR_ADVICE = "a later round repairs the copy; check the disks of these nodes and of the primary node"
+
+
+class _Result(NamedTuple):
+    node: Node
+    comparison: CopyComparison
+    differs: bool  # the node still has the copy, and its repair is pending
+    kept: Sequence[str]
+
+
+def comparison_findings(snapshot: Snapshot, now: float, faults: Faults = STRICT) -> Iterator[Finding]:
+    """`now` is the wall-clock time."""
+    for volume in sorted(snapshot.table(kinds.VOLUME), key=lambda volume: volume.spec.name):
+        with faults.guard(STEP, kinds.VOLUME, volume.id):
+            if not volume.home.node_id:
+                continue
+            yield from _differences(snapshot, volume, now)
+            if not is_lost(snapshot, volume):
+                copies = [
+                    each for each in copies_of(snapshot, volume) if each.held.generation == volume.home.generation
+                ]
+                yield from _unreadable(snapshot, volume, copies)
+                yield from _overdue(snapshot, volume, copies, now)
+
+
+def has_only_differing_files(snapshot: Snapshot, used: UsedVolume) -> bool:
+    """Whether a comparison made this volume, and `comparison_findings` names it."""
+    volume = snapshot.table(kinds.VOLUME).by_name(used.name.rpartition(".")[0])
+    return used.differing_files and volume is not None and bool(volume.home.node_id)
+
+
+def _results(snapshot: Snapshot, volume: Volume) -> Iterator[_Result]:
+    """Those of all copies, and that of the copy which has become the volume."""
+    name, holders = volume.spec.name, {copy.node.id for copy in copies_of(snapshot, volume)}
+    ignored = ignored_nodes(snapshot, name)
+    nodes = {
+        each.id: each for each in (*snapshot.nodes.with_contents(name), *snapshot.nodes.with_differing_files(name))
+    }
+    for node in sorted(nodes.values(), key=node_name):
+        comparison = volume.home.comparison if node.id == volume.home.node_id else report_of(node, volume).comparison
+        if node.id not in ignored:
+            yield _Result(node, comparison, node.id in holders and comparison.differing > 0, kept_volumes(name, node))
+
+
+def _differences(snapshot: Snapshot, volume: Volume, now: float) -> Iterator[Finding]:
+    name, results = volume.spec.name, list(_results(snapshot, volume))
+    unsolved = [each for each in results if each.differs or each.kept]
+    shown = unsolved or [each for each in results if now - seconds_of(each.comparison.found_at) < MENTIONED_FOR]
+    if not shown:
+        return
+    is_repaired = not unsolved and not any(each.comparison.differing for each in shown)  # a failover ends a repair
+    problem = "; it also ".join(map(_described, shown)) + "; that is repaired" * is_repaired
+    if keeper := next((each for each in shown if each.kept), None):
+        advice = _to_check_kept(snapshot, name, keeper)
+    else:
+        advice = REPAIR_ADVICE if unsolved else ""
+    since = min((seconds_of(each.comparison.found_at) for each in unsolved), default=0.0)
+    yield finding("volume", name, "copy-differs", problem, advice, severity=WARNING if unsolved else NOTE, since=since)
+
+
+def _described(result: _Result) -> str:
+    comparison = result.comparison
+    files = f" in {differing_files(comparison)}" if comparison.differing or comparison.found else ""
+    verb = "differs" if result.differs else "differed"
+    return f"{verb} from its copy on {node_name(result.node)}{files}{where_kept(comparison, result.kept)}"
+
+
+def _to_check_kept(snapshot: Snapshot, name: str, result: _Result) -> str:
+    node, kept = reference(snapshot, result.node), result.kept[0]
+    return (
+        f"when {node} is back: "
+        * (result.node.status.state == NODE_STATE_DOWN)
+        + "the damage may be in the volume itself, so unpack these two archives and compare the files of the first: "
+        f"`{swarmctl('volume backup --node {} {} > kept.tar', node, kept)}`, "
+        f"`{swarmctl('volume backup {} > volume.tar', name)}`. "
+        f"If the volume's version is the damaged one, put the file back with `{swarmctl('cp FILE SERVICE:PATH')}`. "
+        f"Then: {swarmctl('volume rm --node {} {}', node, kept)}"
+    )
+
+
+def _unreadable(snapshot: Snapshot, volume: Volume, copies: Sequence[Copy]) -> Iterator[Finding]:
+    if copy := next((each for each in copies if each.held.comparison.unreadable), None):
+        name, primary = volume.spec.name, reference(snapshot, snapshot.nodes[volume.home.node_id])
+        read = swarmctl("volume backup --at latest --node {} {} > FILE", reference(snapshot, copy.node), name)
+        problem = f"has a file that {primary} cannot read: {shown_path(copy.held.comparison.unreadable)}"
+        advice = f"check the disk of {primary}. A copy still has the file: {read}"
+        yield finding("volume", name, "file-unreadable", problem, advice)
+
+
+def _overdue(snapshot: Snapshot, volume: Volume, copies: Sequence[Copy], now: float) -> Iterator[Finding]:
+    primary = snapshot.nodes[volume.home.node_id]
+    if volume.home.conflict or report_of(primary, volume).problem:
+        return  # other findings say why
+    late = [copy for copy in copies if copy.is_reachable and is_overdue(copy.held.comparison, now)]
+    if late:
+        yield finding(
+            "volume",
+            volume.spec.name,
+            "comparison-overdue",
+            "was not compared with " + ", or with ".join(map(_since_when, late)),
+            f"look for the cause in the log of swarmd on {reference(snapshot, primary)}; slow disks delay a comparison",
+            severity=WARNING if has_defaults(snapshot.cluster, COMPARISONS) else NOTE,
+        )
+
+
+def _since_when(copy: Copy) -> str:
+    finished, began = seconds_of(copy.held.comparison.finished_at), seconds_of(copy.held.comparison.began_at)
+    if finished:
+        return f"its copy on {node_name(copy.node)} since {show_time(finished, '')}"
+    return f"all of its copy on {node_name(copy.node)}, although that began at {show_time(began, '')}"

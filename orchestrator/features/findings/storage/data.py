@@ -1,0 +1,108 @@
+"""Data in anonymous volumes, and the way back for a database whose new version has failed on its files."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarm.basics.names import STACK_LABEL, some_of, superseded_volume
+from swarm.rules.feature_levels import DATA_UPGRADES, has_defaults
+from swarm.specs.scheduling.declarations import quorum_of
+from swarm.specs.scheduling.modes import is_job
+from swarm.specs.storage.writers import written_volumes
+from swarm.specs.templates import in_slot
+from swarm.text.advice import swarmctl
+from swarm.v1.overview_pb2 import Finding
+from swarm.v1.stacks_pb2 import Release
+from swarm.v1.types_pb2 import Node, Service
+
+from orchestrator.core.scheduler.volumes.contents import nodes_with
+from orchestrator.core.scheduler.volumes.members import group_of
+from orchestrator.core.services.databases import endangers_data
+from orchestrator.core.services.update_defaults import DATABASE_PORTS, serving_task
+from orchestrator.core.store import Snapshot
+from orchestrator.features.findings.finding import NOTE, WARNING, finding
+from orchestrator.stacks.states import has_served
+
+_UNLESS_MEMBER = "; it may be a member of a cluster, which an older volume can break. If that guess is wrong, you can"
+
+
+def anonymous_data_findings(snapshot: Snapshot) -> Iterator[Finding]:
+    """Only a note if the user has asked for the volume, unless a database writes to it."""
+    for service in snapshot.services:
+        task = None if is_job(service.spec) else serving_task(snapshot, service)
+        if task is None or not (targets := list(task.status.anonymous_data)):
+            continue
+        is_asked_for = {mount.target for mount in service.spec.task.container.mounts}.issuperset(targets)
+        is_meant = is_asked_for and DATABASE_PORTS.isdisjoint(task.status.open_ports)
+        yield finding(
+            "service",
+            service.spec.name,
+            "anonymous-data",
+            f"has data in an anonymous volume at {some_of(targets)}, and loses it at the next update or restart",
+            f"first save the data (a dump, or `{swarmctl('cp TASK:PATH DIRECTORY')}`), then mount a named volume there; "
+            "if it may be lost, mount a tmpfs",
+            severity=WARNING if has_defaults(snapshot.cluster, DATA_UPGRADES) and not is_meant else NOTE,
+        )
+
+
+def way_back(snapshot: Snapshot, service: Service) -> str:
+    """Completes the advice for a paused update. Empty unless an earlier version needs its earlier data."""
+    name, served = service.spec.name, service.served_revisions
+    if (release := snapshot.releases.last_of(service)) and (commands := return_to_snapshots(snapshot, release)):
+        return f", or return to the snapshots, which lack all later writes: {commands}"
+    revisions = (each for each in snapshot.revisions.of_service(service.id) if each.number in served)
+    number = max((each.number for each in revisions if endangers_data(snapshot, service, each.spec)), default=0)
+    if not number:
+        return ""
+    rollback = swarmctl("service rollback --to {} {}", number, name)
+    if quorum_of(service.spec):
+        return f", or return, if the program's manual lets the earlier version open the data of this one: {rollback}"
+    other = _UNLESS_MEMBER if group_of(snapshot, service.spec) else ", or"
+    if not (restores := _restore_commands(snapshot, service, number)):
+        return f"{other} restore a backup of its data, which lacks all later writes, and return: {rollback}"
+    commands = " && ".join((swarmctl("service stop {}", name), *restores, rollback, swarmctl("service start {}", name)))
+    return f"{other} return to the snapshot, which lacks all later writes: {commands}"
+
+
+def return_to_snapshots(snapshot: Snapshot, release: Release) -> str:
+    """The commands that undo a one-way release with its data. Empty if it has no snapshots, or no release to return to."""
+    stack, at = release.stack, release.snapshots.at.seconds
+    earlier = [each for each in snapshot.releases.of_stack(stack) if has_served(each) and each.number < release.number]
+    if not (release.snapshots.are_taken and earlier):
+        return ""
+    specs = [each.spec for each in snapshot.services if each.spec.labels.get(STACK_LABEL) == stack]
+    names = {spec.name for spec in specs if not is_job(spec)}
+    stored = {used.name for node in snapshot.nodes for used in node.description.used_volumes}
+    written = {volume for spec in specs for volume in written_volumes(spec)}
+    own = sorted(volume for volume in stored if volume in written or volume.startswith(f"{stack}_"))
+    restores = [
+        _restore(kept, volume) for volume in own if _is_beside(snapshot, kept := superseded_volume(volume, at), volume)
+    ]
+    rollback = swarmctl("stack rollback --yes --detach --to {} {}", earlier[-1].number, stack)
+    start = swarmctl("service start {}", sorted(names & {spec.name for spec in earlier[-1].contents.services}))
+    return " && ".join((swarmctl("service stop {}", sorted(names)), *restores, rollback, start)) if restores else ""
+
+
+def _is_beside(snapshot: Snapshot, kept: str, volume: str) -> bool:
+    """Whether a node has both the volume and its snapshot. No other node may offer files that would replace the volume."""
+    holders = {node.id for node in nodes_with(snapshot, volume)}
+    return any(node.id in holders for node in snapshot.nodes.with_volume(kept))
+
+
+def _restore(kept: str, volume: str) -> str:
+    return f"{swarmctl('volume backup {}', kept)} | {swarmctl('volume restore {}', volume)}"
+
+
+def _restore_commands(snapshot: Snapshot, service: Service, after: int) -> list[str]:
+    """For the snapshots that still exist, of the upgrades after this revision."""
+    commands = {}
+    for task in sorted(snapshot.tasks.of_service(service.id), key=lambda task: task.meta.created_index):
+        revision, node = snapshot.revisions.get(task.revision_id), snapshot.nodes.get(task.node_id) or Node()
+        if revision is None or revision.number <= after:
+            continue
+        for template in written_volumes(revision.spec):
+            volume = in_slot(template, service.spec.name, task.slot)
+            kept = superseded_volume(volume, task.upgrade.snapshot_at.seconds)
+            if any(used.name == kept for used in node.description.used_volumes):
+                commands[volume] = _restore(kept, volume)
+    return sorted(commands.values())

@@ -1,0 +1,100 @@
+"""Says whether the members of a declared quorum still have their majority. Without it, their cluster is down."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from swarm.basics.names import some_of
+from swarm.specs.scheduling.declarations import Quorum, quorum_of
+from swarm.text.advice import swarmctl
+from swarm.v1.overview_pb2 import Finding
+from swarm.v1.types_pb2 import NODE_STATE_DOWN, Service
+
+from orchestrator.core.queries.quorums import Member, all_quorums, has_majority, majority_of, members_of
+from orchestrator.core.scheduler.volumes.members import volumes_of
+from orchestrator.core.scheduler.volumes.remedies import volume_named
+from orchestrator.core.scheduler.volumes.waits import remedy_of
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import has_run, is_live
+from orchestrator.features.findings.finding import CRITICAL, WARNING, finding
+
+_OF_MISSING_TASKS = (
+    "waits-for-data",
+    "lacks-tasks",
+    "down",
+    "crashing",
+    "stalled",
+    "not-ready",
+    "exited",
+    "update-paused",
+)
+_OF_LOST_DATA = ("waits-for-data", "home-lost", "contents-conflict")
+
+
+def majority_findings(snapshot: Snapshot) -> Iterator[Finding]:
+    """One finding for each quorum that is down, under the name of its first service."""
+    for quorum in all_quorums(snapshot):
+        members = members_of(snapshot, quorum)
+        if not _is_down(members):
+            continue
+        needed, missing = majority_of(len(members)), [each for each in members if not each.is_healthy]
+        problem = (
+            f"is down, because its quorum {quorum.name} has no majority: {_healthy(members)}, and it needs {needed}. "
+            f"It lacks {some_of([each.name for each in missing])}"
+        )
+        advice = _to_regain(snapshot, quorum, missing)
+        yield finding("service", members[0].service.spec.name, "no-majority", problem, advice, severity=CRITICAL)
+
+
+def _is_down(members: Sequence[Member]) -> bool:
+    """False for a quorum that starts for the first time, or that is stopped as a whole."""
+    if len(members) == 1 or has_majority(members) or all(each.service.stopped for each in members):
+        return False
+    return sum(any(map(has_run, each.tasks)) or _waits_for_data(each) for each in members) >= majority_of(len(members))
+
+
+def _to_regain(snapshot: Snapshot, quorum: Quorum, missing: Sequence[Member]) -> str:
+    if not any(_waits_for_data(each) or _is_on_lost_node(snapshot, each) for each in missing):
+        return swarmctl("service ps {}", sorted({each.service.spec.name for each in missing}))
+    advice = "bring their nodes back, because an empty member cannot join without a majority. If their data is lost, "
+    volumes = [volume_named(snapshot, name) for name in volumes_of(snapshot, quorum)]
+    if quorum.is_in_stack and volumes and all(each.backup.HasField("contents_at") for each in volumes):
+        restore = swarmctl("stack restore {}", quorum.owner)
+        return f"{advice}return the whole stack to its last backups, and lose all later writes: {restore}"
+    return f"{advice}rebuild the cluster from a remaining member, as the program's manual says"
+
+
+def with_majority(snapshot: Snapshot, quorum: Quorum | None, found: Finding) -> Finding:
+    """Completes a finding about a missing member. While the others have a majority, it is no outage."""
+    members = members_of(snapshot, quorum) if quorum else []
+    if quorum is None or all(each.is_healthy for each in members):
+        return found
+    if has_majority(members):
+        found.problem += f"; its quorum {quorum.name} still has its majority: {_healthy(members)}"
+        found.severity = WARNING if found.severity == CRITICAL else found.severity
+    elif found.kind in _OF_LOST_DATA and _is_down(members):
+        found.advice = (
+            "bring its data back: start its host, and let it join again if it was removed. "
+            f"Start no member empty while its quorum {quorum.name} has no majority"
+        )
+    return found
+
+
+def of_member(snapshot: Snapshot, service: Service, found: Finding) -> Finding:
+    """Like `with_majority`, for any finding of a service."""
+    return with_majority(snapshot, quorum_of(service.spec), found) if found.kind in _OF_MISSING_TASKS else found
+
+
+def _waits_for_data(member: Member) -> bool:
+    return any(remedy_of(task) for task in filter(is_live, member.tasks))
+
+
+def _is_on_lost_node(snapshot: Snapshot, member: Member) -> bool:
+    """If several nodes fall silent together, their tasks have no successors yet that could wait for data."""
+    node = snapshot.nodes.get(member.node_id)
+    return node is not None and node.status.state == NODE_STATE_DOWN
+
+
+def _healthy(members: Sequence[Member]) -> str:
+    count = sum(each.is_healthy for each in members)
+    return f"{count} of {len(members)} members {'is' if count == 1 else 'are'} healthy"

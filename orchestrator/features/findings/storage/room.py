@@ -1,0 +1,55 @@
+"""Notes the disks that lack the room for the backup of a volume, or for its first copy. Unknown sizes cause no note."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from swarm.specs.storage.volumes import copy_holders
+from swarm.specs.syntax.wording import memory
+from swarm.text.advice import swarmctl
+from swarm.v1.overview_pb2 import Finding
+from swarm.v1.types_pb2 import NODE_STATE_READY, Node, Volume, VolumeRoom, VolumeSpec
+
+from orchestrator.core.queries.advice import reference
+from orchestrator.core.scheduler.volumes.contents import nodes_with
+from orchestrator.core.scheduler.volumes.placement import copies_of, users_of
+from orchestrator.core.scheduler.volumes.remedies import volume_named
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.tables import node_name
+from orchestrator.features.findings.finding import NOTE, finding
+
+
+def lack_of_room(snapshot: Snapshot, volume: Volume, spec: VolumeSpec) -> Finding | None:
+    """`spec` has the volume's present settings, or those that a deployment brings."""
+    primary = snapshot.nodes.get(volume.home.node_id)
+    holders = [primary] if primary else list(nodes_with(snapshot, spec.name))
+    if len(holders) != 1:
+        return None
+    (holder,), copied = holders, {copy.node.id for copy in copies_of(snapshot, volume)}
+    awaiting = filter(None, map(snapshot.nodes.get, sorted(set(copy_holders(volume)) - copied - {holder.id})))
+    needs = [(holder, "a backup")] if spec.backups.target else []
+    needs += [(node, "its copy") for node in awaiting if spec.copies.count or node.id == volume.home.next_node_id]
+    size = _reported(holder, spec.name).size_bytes
+    for node, purpose in needs:
+        there = _reported(node, spec.name)
+        if there.HasField("room_bytes") and size > there.room_bytes:
+            needed, room = memory(size), memory(there.room_bytes)
+            problem = f"needs {needed} on {node_name(node)} for {purpose}, but has room for {room}"
+            advice = f"enlarge the disk of {reference(snapshot, node)}, or free {memory(size - there.room_bytes)} on it"
+            if node is holder and (service := next(users_of(snapshot, volume), None)):
+                move = swarmctl("service move {} NODE", service.spec.name)
+                advice += f". Or choose a node with room for twice the volume: {move}"
+            return finding("volume", spec.name, "no-room", problem, advice, severity=NOTE)
+    return None
+
+
+def room_warnings(snapshot: Snapshot, specs: Iterable[VolumeSpec]) -> Iterator[str]:
+    """For a deployment of these volumes."""
+    for spec in specs:
+        if lack := lack_of_room(snapshot, volume_named(snapshot, spec.name), spec):
+            yield f'volume "{spec.name}" {lack.problem}; {lack.advice}'
+
+
+def _reported(node: Node, volume: str) -> VolumeRoom:
+    reports = node.description.volume_room if node.status.state == NODE_STATE_READY else ()
+    return next((each for each in reports if each.name == volume), VolumeRoom())

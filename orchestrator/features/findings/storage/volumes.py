@@ -1,0 +1,388 @@
+"""Volumes whose primary node is lost, whose contents conflict, or whose copies are missing, late or in use.
+
+Notes name the replaced contents that nodes keep."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Iterator
+
+from swarm.basics.clock import seconds_of
+from swarm.basics.names import is_superseded_volume, some_of, superseded_volume
+from swarm.rules.copy_comparisons import last_compared
+from swarm.rules.feature_levels import COMPARISONS, level_of_node
+from swarm.rules.volume_versions import Relation, compare
+from swarm.specs.scheduling.leases import TAKEOVER_DELAY
+from swarm.specs.scheduling.schedules import show_time
+from swarm.specs.storage.volumes import DEFAULT_COPY_INTERVAL, has_primary
+from swarm.specs.syntax.wording import duration, memory
+from swarm.text.advice import swarmctl
+from swarm.v1 import types_pb2 as types
+from swarm.v1.overview_pb2 import Finding
+
+from orchestrator.core.controllers.volumes.copies import awaited_until, can_receive
+from orchestrator.core.controllers.volumes.primaries import successor_copy
+from orchestrator.core.queries.advice import origin_of, reference, references
+from orchestrator.core.scheduler.volumes.contents import candidates, conflict_on, nodes_with, on_node
+from orchestrator.core.scheduler.volumes.members import quorum_using
+from orchestrator.core.scheduler.volumes.placement import (
+    Copy,
+    copies_of,
+    default_copy,
+    is_gone,
+    is_lost,
+    left_behind,
+    newest_copy,
+    origin_of_constraints,
+    report_of,
+    to_allow_users,
+    users_of,
+    where_lost,
+)
+from orchestrator.core.scheduler.volumes.remedies import (
+    remedy_commands,
+    runs_despite_backup,
+    to_set_copies,
+    undecided,
+    volume_named,
+)
+from orchestrator.core.scheduler.volumes.sets import ahead_of, failover_time
+from orchestrator.core.store import Snapshot, features, kinds
+from orchestrator.core.store.faults import STRICT, Faults
+from orchestrator.core.store.tables import node_name
+from orchestrator.features.findings.finding import CRITICAL, NOTE, STEP, WARNING, Kind, finding
+from orchestrator.features.findings.storage.comparisons import has_only_differing_files
+from orchestrator.features.findings.storage.data import return_to_snapshots
+from orchestrator.features.findings.storage.ignored import ignored_contents
+from orchestrator.features.findings.storage.majorities import with_majority
+from orchestrator.features.findings.storage.room import lack_of_room
+
+LATE = 600.0  # seconds, or five periods of the volume, after which a copy should have been made
+FIRST_COPY_GRACE_PERIOD = 30.0  # seconds before the first copy from a new primary is expected
+MENTIONED_FOR = 86400.0  # seconds for which the promotion of a copy is mentioned
+MAX_NAMED = 5  # volumes in one finding
+_CONFLICT: Kind = "contents-conflict"
+_NODES = f"{swarmctl('node ls')} shows which nodes are up"
+
+
+def volume_findings(snapshot: Snapshot, now: float, faults: Faults = STRICT) -> Iterator[Finding]:
+    """`now` is the wall-clock time."""
+    for volume in sorted(snapshot.table(kinds.VOLUME), key=lambda volume: volume.spec.name):
+        with faults.guard(STEP, kinds.VOLUME, volume.id):
+            yield from _of_volume(snapshot, volume, now)
+    yield from _set_aside(snapshot)
+    yield from ignored_contents(snapshot)
+
+
+def _of_volume(snapshot: Snapshot, volume: types.Volume, now: float) -> Iterator[Finding]:
+    if problem := _without_contents(snapshot, volume):
+        yield problem
+    if now - seconds_of(volume.rewind.at) < MENTIONED_FOR:
+        yield from _others_ahead(snapshot, volume)
+    if problem or not volume.home.node_id:
+        return
+    if volume.home.next_node_id:
+        yield _moving(snapshot, volume)
+    if volume.spec.copies.count and (found := _late(snapshot, volume, now) or _useless(snapshot, volume)):
+        yield found
+    if slow := slow_copies(snapshot, volume, volume.spec.copies):
+        yield slow
+    if lack := lack_of_room(snapshot, volume, volume.spec):
+        yield lack
+    is_restored = seconds_of(volume.rewind.at) > (since := seconds_of(volume.home.since))
+    if volume.home.HasField("contents_at") and now - since < MENTIONED_FOR and not is_restored:
+        yield _replaced(snapshot, volume)
+    yield from other_contents(snapshot, volume.spec.name, volume.home.node_id)
+
+
+def _without_contents(snapshot: Snapshot, volume: types.Volume) -> Finding | None:
+    """Says that tasks cannot use the volume, because its primary node is lost or its contents may not be the newest."""
+    name, primary = volume.spec.name, snapshot.nodes.get(volume.home.node_id)
+    if volume.home.node_id and is_lost(snapshot, volume):
+        return _lost(snapshot, volume)
+    if primary is not None:
+        problem = str(conflict_on(snapshot, name, primary) or "")
+    else:
+        problem = undecided(snapshot, volume) if has_primary(volume) else ""
+    if not problem:
+        return None
+    advice = f"choose its contents; the others are kept: {remedy_commands(snapshot, volume)}"
+    if runs_despite_backup(snapshot, volume):
+        problem += "; its tasks keep running, but no new one can start"
+        advice = f"if another swarm uses {volume.spec.backups.target}, turn its backups off. Then {advice}"
+    found = finding("volume", name, _CONFLICT, problem, advice, severity=CRITICAL)
+    return found if primary is not None else with_majority(snapshot, quorum_using(snapshot, volume), found)
+
+
+def has_conflict(snapshot: Snapshot, volume: types.Volume) -> bool:
+    """Whether `volume_findings` reports a conflict of the volume's contents."""
+    found = _without_contents(snapshot, volume)
+    return found is not None and found.kind == _CONFLICT
+
+
+def copy_that_takes_over(snapshot: Snapshot, volume: types.Volume) -> Copy | None:
+    """None unless the volume is lost, and will fail over by itself."""
+    primary = snapshot.nodes.get(volume.home.node_id)
+    fails_over = volume.spec.copies.HasField("failover") and (primary is None or report_of(primary, volume).leased)
+    return successor_copy(snapshot, volume) if fails_over and is_lost(snapshot, volume) else None
+
+
+def _lost(snapshot: Snapshot, volume: types.Volume) -> Finding:
+    primary, copy = snapshot.nodes.get(volume.home.node_id), copy_that_takes_over(snapshot, volume)
+    where, gone = where_lost(snapshot, volume), is_gone(snapshot, volume)
+    back = "let its host join again" if primary is None else f"bring the {'files' if gone else 'node'} back"
+    advice = f"{back}. Or continue elsewhere: {remedy_commands(snapshot, volume)}"
+    since = seconds_of(primary.status.since) if primary is not None and not gone else 0.0
+    if copy is not None:
+        where += f"; the copy on {node_name(copy.node)} will take over"
+        advice = f"wait for that, or {advice}"
+        if since:
+            where += f" at {show_time(since + max(TAKEOVER_DELAY, failover_time(snapshot, volume)), '', seconds=True)}"
+    if features.level_of(snapshot.cluster) >= COMPARISONS and (best := copy or default_copy(snapshot, volume)):
+        which = "that copy" if copy else f"its copy on {node_name(best.node)}"
+        where += f"; {which} dates from {_time(best)}, and {last_compared(best.held.comparison)}"
+    severity = CRITICAL if copy is None else WARNING
+    found = finding("volume", volume.spec.name, "home-lost", where, advice, severity=severity, since=since)
+    return with_majority(snapshot, quorum_using(snapshot, volume), found)
+
+
+def _moving(snapshot: Snapshot, volume: types.Volume) -> Finding:
+    source, target = map(snapshot.nodes.name_of, (volume.home.node_id, volume.home.next_node_id))
+    problem, node = _problem(snapshot, volume), snapshot.nodes.get(volume.home.node_id)
+    here = references(snapshot, [volume.home.node_id])
+    back, held = swarmctl("service move SERVICE {}", here), report_of(node, volume)
+    moves = f"moves from {source} to {target}"
+    if held.compared_bytes and held.size_bytes and not held.compared_with and not volume.home.HasField("leaving_since"):
+        moves += f"; {min(100, 100 * held.compared_bytes // held.size_bytes)}% of the copy there is compared"
+    if node is not None and node.spec.availability == types.AVAILABILITY_DRAIN:
+        back = swarmctl("node update --availability active {}", reference(snapshot, node))
+    return finding(
+        "volume",
+        volume.spec.name,
+        "moving",
+        f"cannot move from {source} to {target}: {problem}" if problem else moves,
+        f"to keep it on {here}: {back}" if problem else "",
+        severity=WARNING if problem else NOTE,
+    )
+
+
+def _late(snapshot: Snapshot, volume: types.Volume, now: float) -> Finding | None:
+    """Says that the volume has fewer recent copies than it should have."""
+    max_age = max(LATE, 5 * seconds_of(volume.spec.copies.every))
+    wanted, copies = volume.spec.copies.count, copies_of(snapshot, volume)
+    recent = [copy for copy in copies if now - seconds_of(copy.held.contents_at) < max_age]
+    age, problem = now - seconds_of(volume.home.since), _problem(snapshot, volume)
+    remedy = _after_failed_copy(snapshot, volume, now)
+    if len(recent if age >= max_age else copies) >= wanted or age < FIRST_COPY_GRACE_PERIOD:
+        if not problem or volume.home.next_node_id:
+            return None
+        return finding("volume", volume.spec.name, "copy-failed", f"was not copied: {problem}", remedy)
+    reason = f": {problem}" if problem else "" if len(volume.copies) >= wanted else ": no other node can hold one"
+    is_busy = not reason and all(can_receive(snapshot.nodes.get(copy.node_id)) for copy in volume.copies)
+    newest = f", the newest of {_time(copies[0])} on {node_name(copies[0].node)}" if copies else ""
+    return finding(
+        "volume",
+        volume.spec.name,
+        "copies-late",
+        f"has {len(recent)} of {wanted} recent copies{newest}{reason}",
+        remedy if problem else "a copy is under way; a large volume takes long" if is_busy else _NODES,
+        severity=WARNING if problem or age >= LATE else NOTE,
+    )
+
+
+def slow_copies(snapshot: Snapshot, volume: types.Volume, copies: types.VolumeCopies) -> Finding | None:
+    """Says that the primary node cannot make copies as often as `copies` asks."""
+    report, name = report_of(snapshot.nodes.get(volume.home.node_id), volume), volume.spec.name
+    possible, wanted = seconds_of(report.shortest_interval), seconds_of(copies.every) or DEFAULT_COPY_INTERVAL
+    if not copies.count or report.problem or possible <= wanted:
+        return None
+    problem = f"gets a copy only every {duration(possible)}, not every {duration(wanted)}, because its rounds are slow"
+    command = swarmctl("volume update --every {} {}", duration(60 * math.ceil(1.25 * possible / 60)), name)
+    command = origin_of(snapshot, volume.spec.labels).lasting(command)
+    advice = f"give its nodes faster disks, or accept older copies: {command}"
+    return finding("volume", name, "copies-slow", problem, advice, severity=WARNING)
+
+
+def interval_warnings(snapshot: Snapshot, specs: Iterable[types.VolumeSpec]) -> Iterator[str]:
+    """For a deployment: the intervals that these volumes have not met so far."""
+    for spec in specs:
+        if slow := slow_copies(snapshot, volume_named(snapshot, spec.name), spec.copies):
+            yield f'volume "{spec.name}" {slow.problem}; {slow.advice}'
+
+
+def _after_failed_copy(snapshot: Snapshot, volume: types.Volume, now: float) -> str:
+    for node in filter(None, (snapshot.nodes.get(copy.node_id) for copy in volume.copies)):
+        until = awaited_until(node)
+        is_awaited = node.status.state == types.NODE_STATE_DOWN and node.spec.availability != types.AVAILABILITY_DRAIN
+        if is_awaited and now < until:
+            return (
+                f"its copy waits for {node_name(node)} until {show_time(until, '')}. To give it to another node now: "
+                + swarmctl("node update --availability drain {}", reference(snapshot, node))
+            )
+    return "remove the cause; the node tries again by itself"
+
+
+def _useless(snapshot: Snapshot, volume: types.Volume) -> Finding | None:
+    """Says that the tasks could not run with any copy."""
+    copy = newest_copy(snapshot, volume)
+    if copy is not None and (other := left_behind(snapshot, volume, copy.node)):
+        problem = f"has a copy, but its tasks also need the volume {other}, which has none"
+        advice = to_set_copies(snapshot, volume_named(snapshot, other), 1)
+        return finding("volume", volume.spec.name, "copies-unusable", problem, advice, severity=NOTE)
+    if copy is None or not (allow := to_allow_users(snapshot, volume, copy.node)):
+        return None
+    problem = f"has its copy on {node_name(copy.node)}, where constraints forbid its tasks"
+    advice = f"to allow them: {origin_of_constraints(snapshot, volume, copy.node).lasting(allow)}"
+    return finding("volume", volume.spec.name, "copies-unusable", problem, advice, severity=NOTE)
+
+
+def _replaced(snapshot: Snapshot, volume: types.Volume) -> Finding:
+    name, at = volume.spec.name, seconds_of(volume.home.contents_at)
+    contents = f"with its contents of {show_time(at, '', seconds=True)}" if at else "with an empty or restored volume"
+    others = [
+        (seconds_of(used.used_at), node.id)
+        for node, used in _elsewhere(snapshot, name, volume.home.node_id)
+        if not used.by_hand
+    ]
+    advice, comparison = "", volume.home.comparison
+    compared = f"; that copy {last_compared(comparison)}" if at and volume.home.HasField("comparison") else ""
+    if others:
+        lost = snapshot.nodes[max(others)[1]]
+        there = reference(snapshot, lost)
+        command = _to_read(there, name)
+        advice = f"{there} still has its own contents. To read them{_when_back(lost)}: {command}"
+    return finding(
+        "volume",
+        name,
+        "copy-in-use",
+        f"continued {contents} on {snapshot.nodes.name_of(volume.home.node_id)}"
+        + ", and lacks the writes since then" * bool(at)
+        + compared,
+        advice,
+        since=seconds_of(volume.home.since),
+        severity=NOTE,
+    )
+
+
+def _others_ahead(snapshot: Snapshot, volume: types.Volume) -> Iterator[Finding]:
+    """Names the volumes of the stack that did not go back as far as this one."""
+    if ahead := ahead_of(snapshot, volume.spec.name, volume.rewind):
+        to = show_time(seconds_of(volume.rewind.to), "", seconds=True)
+        shown = some_of([f"{name} (up to {show_time(at, '', seconds=True)})" for name, at in ahead.items()], MAX_NAMED)
+        yield finding(
+            "volume",
+            volume.spec.name,
+            "others-ahead",
+            f"went back to {to}, but later writes remain in {shown}",
+            "check what the application stored between these times: a row may lack its file, or a file its row",
+            since=seconds_of(volume.rewind.at),
+            severity=NOTE,
+        )
+
+
+def _when_back(node: types.Node) -> str:
+    return " when it is back" if node.status.state == types.NODE_STATE_DOWN else ""
+
+
+def _to_read(node: str, volume: str) -> str:
+    return swarmctl("volume backup --node {} {} > FILE", node, volume)
+
+
+def other_contents(snapshot: Snapshot, name: str, node_id: str) -> Iterator[Finding]:
+    """Names the contents that other nodes have of a volume that is in use on this node.
+
+    Older ones are safe to remove, once their node has compared them with the volume. So are those that the member of a quorum
+    has given up, because it must never use them again."""
+    found = candidates(snapshot, name)
+    ours = on_node(found, node_id, own=True)
+    shown: list[str] = []
+    older: list[str] = []
+    unique: list[types.Node] = []
+    for node, used in sorted(_elsewhere(snapshot, name, node_id), key=lambda pair: node_name(pair[0])):
+        other = on_node(found, node.id, own=True)
+        relation = None if ours is None or other is None else compare(ours.contents, other.contents)
+        is_older = relation is Relation.OLDER
+        if not used.empty:
+            what = "older" if is_older else "may have writes of its own"
+            if is_older and other is not None and not other.contents.compared and _compares(snapshot, node):
+                is_older, what = False, "older, but not compared with the volume"
+            if relation is Relation.SUPERSEDED and quorum_using(snapshot, volume_named(snapshot, name)):
+                is_older, what = True, "given up when the member was replaced"
+            shown.append(f"{node_name(node)} ({what}, {_last_use(node, used)}{_size(used, ', {}')})")
+            if is_older:
+                older.append(reference(snapshot, node))
+            else:
+                unique.append(node)
+    if shown:
+        has_copies = any(on_node(found, node.id, own=False) for node, _ in _elsewhere(snapshot, name, node_id))
+        yield finding(
+            "volume",
+            name,
+            "other-contents",
+            f"is in use on {snapshot.nodes.name_of(node_id)}; other contents are on {', '.join(shown)}",
+            f"to read them{_when_back(unique[0])}: {_to_read(reference(snapshot, unique[0]), name)}"
+            if unique
+            else f"if you no longer need them{' (a copy there stays)' * has_copies}: "
+            + swarmctl("volume rm --node {} {}", older[0] if len(older) == 1 else "NODE", name),
+            severity=NOTE,
+        )
+
+
+def _compares(snapshot: Snapshot, node: types.Node) -> bool:
+    return min(features.level_of(snapshot.cluster), level_of_node(node.description)) >= COMPARISONS
+
+
+def _set_aside(snapshot: Snapshot) -> Iterator[Finding]:
+    """Names the volumes NAME.before-TIME, which no prune removes. It leaves out those that `volume rm` cannot remove now."""
+    kept: dict[str, list[tuple[types.UsedVolume, types.Node]]] = {}
+    for node in snapshot.nodes:
+        if node.status.state == types.NODE_STATE_READY:
+            for used in node.description.used_volumes:
+                if not is_superseded_volume(used.name) or has_only_differing_files(snapshot, used):
+                    continue
+                if not any(users_of(snapshot, types.Volume(spec=types.VolumeSpec(name=used.name)))):
+                    kept.setdefault(used.name.rpartition(".")[0], []).append((used, node))
+    one_way = sorted((each for each in snapshot.releases if each.one_way), key=lambda each: each.number)
+    for name, found in sorted(kept.items()):
+        found.sort(key=lambda pair: (pair[0].name, node_name(pair[1])))
+        shown = [f"{used.name} on {node_name(node)}{_size(used, ' ({})')}" for used, node in found]
+        total = sum(used.size_bytes for used, _ in found)
+        in_all = f"; {memory(total)} in all" if total and len(found) > 1 else ""
+        names = list(dict.fromkeys(used.name for used, _ in found[:MAX_NAMED]))
+        way_back = ""
+        what, advice = "earlier contents", "if you no longer need them: " + swarmctl("volume rm {}", names)
+        for release in one_way:
+            if superseded_volume(name, release.snapshots.at.seconds) in names:
+                what = f"contents from before the one-way release {release.number}"
+                if commands := return_to_snapshots(snapshot, release):
+                    way_back = f"; to return to them, without all later writes: {commands}"
+        problem = f"keeps {what}: {some_of(shown, MAX_NAMED)}{in_all}"
+        yield finding("volume", name, "contents-set-aside", problem, advice + way_back, severity=NOTE)
+
+
+def _size(used: types.UsedVolume, form: str) -> str:
+    return form.format(memory(used.size_bytes)) if used.size_bytes else ""
+
+
+def _last_use(node: types.Node, used: types.UsedVolume) -> str:
+    if node.status.state == types.NODE_STATE_DOWN:
+        return "down"  # it may have reported only when a task began, which can be months ago
+    return f"last used {show_time(seconds_of(used.used_at), '')}"
+
+
+def _elsewhere(snapshot: Snapshot, name: str, node_id: str) -> Iterator[tuple[types.Node, types.UsedVolume]]:
+    """The volumes of this name on other nodes."""
+    for node in nodes_with(snapshot, name):
+        if node.id != node_id:
+            yield from ((node, used) for used in node.description.used_volumes if used.name == name)
+
+
+def _problem(snapshot: Snapshot, volume: types.Volume) -> str:
+    """The problem that the primary node reports about its last copy."""
+    node = snapshot.nodes.get(volume.home.node_id)
+    held = node.description.volumes if node is not None else ()
+    return next((each.problem for each in held if each.name == volume.spec.name), "")
+
+
+def _time(copy: Copy) -> str:
+    return show_time(seconds_of(copy.held.contents_at), "")

@@ -1,0 +1,74 @@
+"""Which team a finding belongs to, and which findings the members of teams get. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from swarm.basics.names import DISK_FULL
+from swarm.identity.authorization import is_member
+from swarm.identity.peers import Peer, Role
+from swarm.text.advice import swarmctl
+from swarm.v1.overview_pb2 import Finding
+
+from orchestrator.core.queries.advice import reference
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import is_wanted
+from orchestrator.core.store.tables import node_name
+from orchestrator.core.teams.sight import Sight
+from orchestrator.features.findings.cluster.nodes import node_state
+from orchestrator.features.findings.finding import CRITICAL, NOTE, most_urgent_first
+
+_UNKNOWN = (("swarm", "not-checked"), ("swarm", "just-started"))
+_FREE_SPACE = "delete files that your services no longer need, or ask an administrator to free space on {node}"
+# The problems of a node that harm its tasks, with advice for members. The texts of others may name the things of other teams.
+_NODE_ADVICE = {
+    DISK_FULL: _FREE_SPACE,
+    "disk-filling": _FREE_SPACE,
+    "memory-short": f"`{swarmctl('stats')}` shows what your tasks use. If that is as usual, tell an administrator",
+    "clock-differs": "ask an administrator to synchronise the clock of {node}",
+    "unstable": "ask an administrator to repair or drain {node}",
+    "unfit": "ask an administrator to repair {node}",
+    "down": "ask an administrator to bring {node} back",
+}
+
+
+def member_of(team: str) -> Peer:
+    return Peer(team, Role.USER, "", teams=frozenset({team}))
+
+
+def with_teams(snapshot: Snapshot, findings: list[Finding]) -> list[Finding]:
+    """Sets `Finding.team`."""
+    sights = {name: Sight(snapshot, member_of(name)) for name in sorted(team.spec.name for team in snapshot.teams)}
+    for each in findings:
+        each.team = next((name for name, sight in sights.items() if sight.sees(each.type, each.name)), "")
+    return findings
+
+
+def seen_findings(snapshot: Snapshot, findings: Sequence[Finding], caller: Peer, now: float) -> list[Finding]:
+    """A member gets those of the own teams, and those of the nodes that hold their tasks.
+
+    A member also learns what the managers do not know, because that may hide problems of the team."""
+    if not is_member(caller):
+        return list(findings)
+    sight = Sight(snapshot, caller)
+    own = (each for each in findings if sight.sees(each.type, each.name) or (each.type, each.kind) in _UNKNOWN)
+    return most_urgent_first([*_of_nodes(snapshot, findings, sight.view(), now), *own])
+
+
+def _of_nodes(snapshot: Snapshot, findings: Sequence[Finding], seen: Snapshot, now: float) -> Iterator[Finding]:
+    tasks = (task for service_id in seen.services.ids() for task in snapshot.tasks.of_service(service_id))
+    holding = {task.node_id for task in tasks if is_wanted(task)}
+    nodes = {node_name(node): node for node in snapshot.nodes if node.id in holding}
+    for each in findings:
+        if each.type not in ("node", "manager") or each.name not in nodes:
+            continue
+        # Administrators get only the manager's finding if its whole node is down.
+        is_lost_manager = (each.type, each.kind) == ("manager", "unreachable")
+        found = node_state(snapshot, nodes[each.name], now) if is_lost_manager else each
+        if found is not None and found.type == "node" and found.kind in _NODE_ADVICE:
+            shown = Finding()
+            shown.CopyFrom(found)
+            shown.advice = _NODE_ADVICE[found.kind].format(node=reference(snapshot, nodes[each.name]))
+            if shown.severity != CRITICAL:  # the member's tasks still work, so `status` must not fail their scripts
+                shown.severity, shown.note = NOTE, True
+            yield shown

@@ -1,0 +1,64 @@
+"""Services whose processes the kernel has killed for memory, even if their tasks keep running."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarm.basics.clock import seconds_of
+from swarm.basics.names import some_of
+from swarm.rules.feature_levels import MEMORY_KILLS, has_defaults
+from swarm.specs.scheduling.schedules import show_time
+from swarm.specs.syntax.wording import memory
+from swarm.text.advice import swarmctl
+from swarm.v1.overview_pb2 import Finding
+from swarm.v1.types_pb2 import MemoryKills, Service, Task
+
+from orchestrator.core.queries.advice import origin_of
+from orchestrator.core.store import Snapshot
+from orchestrator.features.findings.finding import NOTE, WARNING, finding
+
+MENTIONED_FOR = 3600.0  # seconds after a task's last kill
+REPEATED = 3  # kills from which they are a problem
+
+
+def memory_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
+    """Only the current revision counts, so a higher limit ends the finding."""
+    for service in snapshot.services:
+        if service.removing or service.stopped or service.spec.task.HasField("one_off"):
+            continue
+        killed = [
+            (task, kills)
+            for task in snapshot.tasks.of_service(service.id)
+            if (kills := _kills(task)).count and task.revision_id == service.revision_id
+            if now - seconds_of(kills.last_at) < MENTIONED_FOR
+        ]
+        if not killed:
+            continue
+        count, last = sum(kills.count for _, kills in killed), max(seconds_of(kills.last_at) for _, kills in killed)
+        nodes = some_of(sorted({snapshot.nodes.name_of(task.node_id) for task, _ in killed}))
+        limit = service.spec.task.limits.memory_bytes
+        yield finding(
+            "service",
+            service.spec.name,
+            "out-of-memory",
+            f"ran out of memory on {nodes}: the kernel killed {count} of its processes, the last at "
+            f"{show_time(last, '')}. " + (f"Its limit is {memory(limit)}" if limit else "It has no limit"),
+            _advice(snapshot, service, limit),
+            severity=WARNING if count >= REPEATED and has_defaults(snapshot.cluster, MEMORY_KILLS) else NOTE,
+        )
+
+
+def _kills(task: Task) -> MemoryKills:
+    """Older agents report only the kill that made a task fail."""
+    status = task.status
+    is_uncounted = status.container.out_of_memory and not status.memory_kills.count
+    return MemoryKills(count=1, last_at=status.at) if is_uncounted else status.memory_kills
+
+
+def _advice(snapshot: Snapshot, service: Service, limit: int) -> str:
+    name, origin = service.spec.name, origin_of(snapshot, service.spec.labels)
+    if limit:
+        command = swarmctl("service update --limit-memory {}m {}", -(-2 * limit >> 20), name)
+        return f"if it has no leak: {origin.lasting(command)}"
+    command = swarmctl("service update --reserve-memory SIZE {}", name)
+    return f"its host had too little. Limit the services there, or reserve what it needs: {origin.lasting(command)}"

@@ -1,0 +1,106 @@
+"""Tells a service that is down or not ready from one that starts for the first time, or that has no task on purpose."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from swarm.basics.clock import seconds_of
+from swarm.basics.names import UNFINISHED_DEPLOY, task_name
+from swarm.rules.feature_levels import EXPECTED_TASKS, has_defaults
+from swarm.specs.scheduling.modes import is_job
+from swarm.text.advice import swarmctl
+from swarm.v1 import types_pb2 as types
+from swarm.v1.overview_pb2 import Finding
+
+from orchestrator.core.controllers.modes import mode_of
+from orchestrator.core.controllers.progress import Counts
+from orchestrator.core.controllers.stall_reason import stall_reason
+from orchestrator.core.queries.servers import is_public, is_server
+from orchestrator.core.queries.update_status import IN_PROGRESS
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import has_run, is_live, is_unready, is_wanted
+from orchestrator.features.findings.finding import CRITICAL, NOTE, WARNING, finding
+
+STALLED_AFTER = 600.0  # seconds
+RESTART = 20.0  # seconds in which a restarted task may become ready, beyond the start period of its health check
+FIRST_START = 60.0  # seconds in which a new service with a route or a published port may be unreachable
+
+
+def start_timeout(service: types.Service) -> float:
+    """Seconds that a new service may have no running task, and that a starting task may stay in one state."""
+    return STALLED_AFTER + seconds_of(service.spec.task.container.health.start_period)
+
+
+def why_down(
+    snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], counts: Counts, now: float
+) -> str:
+    """Why no task runs although the controllers want one. Empty if the service is not down. `now` is the wall-clock time."""
+    if counts.running or not counts.left or not counts.expected or is_job(service.spec):
+        return ""
+    has_clients, last = is_public(service), _last_run(tasks)
+    is_missed = is_server(service, tasks) if has_defaults(snapshot.cluster, EXPECTED_TASKS) else has_clients
+    if last is not None and last.status.state == types.TASK_STATE_COMPLETE and not is_missed:
+        return ""  # it is used like a job, with a restart delay
+    age = now - seconds_of(service.meta.created_at)
+    if last is None and age <= (FIRST_START if has_clients else start_timeout(service)):
+        return ""
+    if service.waiting:
+        return "it waits for another service"
+    state = "new tasks are starting" if any(map(is_live, tasks)) else "its tasks have stopped"
+    return stall_reason(snapshot, service, now) or state
+
+
+def abandoned_findings(
+    snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], counts: Counts
+) -> Iterator[Finding]:
+    """Tasks that nothing will start: they have exited with 0, or their global service fits no node."""
+    name, last = service.spec.name, _last_run(tasks)
+    if service.stopped or is_job(service.spec) or UNFINISHED_DEPLOY in service.spec.task.placement.constraints:
+        return
+    explain = swarmctl("service explain {}", name)
+    if not counts.abandoned:
+        if mode_of(service).follows_nodes and not counts.desired and last is None:
+            yield finding("service", name, "no-node", "has no task, because no node can run it", explain, severity=NOTE)
+        return
+    is_problem = has_defaults(snapshot.cluster, EXPECTED_TASKS) or (is_public(service) and not counts.left)
+    stop = f"If it is not needed: {swarmctl('service stop {}', name)}"
+    if not counts.desired:
+        node = None if last is None else snapshot.nodes.get(last.node_id)
+        is_lost = node is not None and node.status.state == types.NODE_STATE_DOWN
+        advice, severity = f"`{explain}` says why. {stop}", CRITICAL if is_problem or is_lost else NOTE
+        yield finding("service", name, "down", "is down: no node can run it", advice, severity=severity)
+        return
+    completed = (each for each in tasks if is_wanted(each) and each.status.state == types.TASK_STATE_COMPLETE)
+    task = max(completed, key=lambda each: seconds_of(each.status.recorded_at), default=None)
+    if task is None:
+        return  # it is a canary's
+    why = f"{task_name(name, task.slot, task.node_id)} has exited with 0, and its restart policy does not restart it"
+    advice, since = swarmctl("service restart {}", name), seconds_of(task.status.recorded_at)
+    if counts.left or counts.running:
+        problem = f"lacks tasks ({counts.running} of {counts.expected} running): {why}"
+        yield finding("service", name, "exited", problem, advice, severity=WARNING if is_problem else NOTE, since=since)
+    else:
+        advice, severity = f"start it with `{advice}`. {stop}", CRITICAL if is_problem else NOTE
+        yield finding("service", name, "down", f"is down: {why}", advice, severity=severity, since=since)
+
+
+def _last_run(tasks: Sequence[types.Task]) -> types.Task | None:
+    return max(filter(has_run, tasks), key=lambda task: task.meta.created_index, default=None)
+
+
+def unready_task(snapshot: Snapshot, service: types.Service, counts: Counts, now: float) -> types.Task | None:
+    """A task whose container runs but does not serve, although its slot has served. An update may take its time."""
+    if counts.healthy >= counts.left or is_job(service.spec):
+        return None
+    grace_period = RESTART + seconds_of(service.spec.task.container.health.start_period)
+    lost = set(snapshot.nodes.ids_in(types.NODE_STATE_DOWN))
+    found = []
+    for _, tasks in snapshot.tasks.slots(service.id):
+        task = next((each for each in tasks if is_live(each) and each.node_id not in lost), None)
+        if task is None or task.canary:
+            continue
+        is_restart = service.update_status.state not in IN_PROGRESS and not task.opens_slot and any(map(has_run, tasks))
+        is_late = now - seconds_of(task.status.recorded_at) > grace_period
+        if is_unready(task) or (task.status.state == types.TASK_STATE_STARTING and is_restart and is_late):
+            found.append(task)
+    return min(found, key=lambda task: (task.slot, task.node_id), default=None)

@@ -1,0 +1,65 @@
+"""Quorums that the loss of one host would stop."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+
+from swarm.basics.names import some_of
+from swarm.specs.scheduling.declarations import Quorum
+from swarm.text.advice import swarmctl
+from swarm.v1.overview_pb2 import Finding
+
+from orchestrator.core.controllers.separation import separations
+from orchestrator.core.controllers.volumes.copies import can_receive
+from orchestrator.core.queries.advice import origin_of
+from orchestrator.core.queries.clones import clone_owning
+from orchestrator.core.queries.quorums import Member, all_quorums, majority_of, members_of
+from orchestrator.core.scheduler.filters import demand_of
+from orchestrator.core.scheduler.members import destination_of
+from orchestrator.core.scheduler.volumes.placement import to_allow
+from orchestrator.core.scheduler.volumes.primaries import is_excluded_by_name
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.tables import node_name
+from orchestrator.features.findings.finding import NOTE, WARNING, finding
+
+
+def quorum_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
+    """Warns of each quorum that has a majority on one host. `now` is the wall-clock time."""
+    for quorum in all_quorums(snapshot):
+        yield from _gathered(snapshot, quorum, now)
+
+
+def _gathered(snapshot: Snapshot, quorum: Quorum, now: float) -> Iterator[Finding]:
+    members = members_of(snapshot, quorum)
+    places = [destination_of(snapshot, member) for member in members]
+    for node_id, count in Counter(filter(None, places)).most_common(1):
+        there = [member for member, place in zip(members, places, strict=True) if place == node_id]
+        name = there[0].service.spec.name
+        if count < max(2, majority_of(len(members))) or clone_owning(snapshot, name) or there[0].service.stopped:
+            return
+        advice = swarmctl("service rebalance {}", sorted({member.service.spec.name for member in there}))
+        if not all(member.is_healthy for member in members):
+            advice = f"when all members are healthy: {advice}"
+        elif not any(separations(snapshot, members, there, now)):
+            advice = f"{_to_make_room(snapshot, there, places)}; then: {advice}"
+        yield finding(
+            "service",
+            name,
+            "majority-on-one-host",
+            f"has {count} of the {len(members)} members of its quorum on {snapshot.nodes.name_of(node_id)} "
+            f"({some_of([member.name for member in there])}), so it stops if that host fails",
+            advice,
+            severity=WARNING if len(snapshot.nodes) > 1 else NOTE,
+        )
+
+
+def _to_make_room(snapshot: Snapshot, members: Sequence[Member], places: Sequence[str]) -> str:
+    """The advice for members that no other node can take. `places` are the nodes that have members."""
+    free = sorted((node for node in snapshot.nodes if node.id not in places and can_receive(node)), key=node_name)
+    for node in free:
+        for service in (member.service for member in members):
+            if is_excluded_by_name(node, demand_of(service.spec.task)):
+                allow = origin_of(snapshot, service.spec.labels).lasting(to_allow(service, node))
+                return f"a constraint keeps them off {node_name(node)}. To remove it: {allow}"
+    return "they need another active node that meets their constraints, and no shared volume"

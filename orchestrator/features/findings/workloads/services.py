@@ -1,0 +1,330 @@
+"""Services that are stopped or down, lack tasks, keep failing, or are stalled."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from swarm.basics.clock import seconds_of
+from swarm.basics.errors import InvalidArgument
+from swarm.basics.names import some_of, task_name
+from swarm.rules import task_causes
+from swarm.rules.feature_levels import level_of_node
+from swarm.specs.https.routes import route_name
+from swarm.specs.images.references import parse_image_reference
+from swarm.specs.scheduling.declarations import quorum_of
+from swarm.specs.scheduling.modes import is_job, most_replicas
+from swarm.text.advice import swarmctl
+from swarm.v1 import types_pb2 as types
+from swarm.v1.overview_pb2 import Finding
+
+from orchestrator.core.controllers.disruption import lasting_hold
+from orchestrator.core.controllers.modes.global_mode import kept_nodes
+from orchestrator.core.controllers.progress import Counts, TaskCounts
+from orchestrator.core.controllers.runs import is_skipped
+from orchestrator.core.controllers.stall_reason import is_of_earlier_run, stall_reason
+from orchestrator.core.queries.advice import origin_of, reference
+from orchestrator.core.queries.quorums import is_member
+from orchestrator.core.queries.update_status import IN_PROGRESS, cause_of, is_paused, reason_of, was_rolled_back
+from orchestrator.core.scheduler.volumes import placement
+from orchestrator.core.scheduler.volumes.members import MAY_REPLICATE, group_of
+from orchestrator.core.scheduler.volumes.primaries import local_volumes
+from orchestrator.core.scheduler.volumes.waits import remedy_of
+from orchestrator.core.services.crashes import crash_loop, has_steady_task, late_crashes, newest_failed
+from orchestrator.core.services.verdicts import crashing_release
+from orchestrator.core.store import Snapshot, kinds
+from orchestrator.core.store.faults import STRICT, Faults
+from orchestrator.core.store.states import has_run, is_live
+from orchestrator.features.findings.finding import CRITICAL, NOTE, STEP, WARNING, finding
+from orchestrator.features.findings.stacks.releases import crashing_finding, paused_advice
+from orchestrator.features.findings.storage.majorities import of_member
+from orchestrator.features.findings.storage.volumes import copy_that_takes_over, has_conflict, other_contents
+from orchestrator.features.findings.workloads.outages import abandoned_findings, start_timeout, unready_task, why_down
+
+ROLLED_BACK_FOR = 86400.0  # seconds for which a rollback is mentioned
+MOVED_FOR = 86400.0  # seconds for which data that stayed on another node is mentioned
+
+
+def service_findings(snapshot: Snapshot, now: float, faults: Faults = STRICT) -> Iterator[Finding]:
+    """`now` is the wall-clock time."""
+    counts = TaskCounts(snapshot)
+    for service in sorted(snapshot.services, key=lambda service: service.spec.name):
+        if not service.removing and not service.spec.task.HasField("one_off"):
+            with faults.guard(STEP, kinds.SERVICE, service.id):
+                yield from (of_member(snapshot, service, each) for each in _service(snapshot, counts, service, now))
+                if service.stopped:
+                    yield _stopped(service)
+                if closed := _in_maintenance(service.spec):
+                    yield _maintenance(snapshot, service.spec, closed)
+                if service.HasField("canary"):
+                    yield _canary(snapshot, counts, service, now)
+
+
+def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now: float) -> Iterator[Finding]:
+    name, found = service.spec.name, counts.of(service)
+    tasks = [task for task in snapshot.tasks.of_service(service.id) if not task.canary]
+    current = [task for task in tasks if not is_of_earlier_run(service, task)]
+    missing = _is_missing(found)
+    unplaced, severity = _unplaced(tasks), _severity(service, found)
+    waits_since = _oldest(unplaced)
+    loop = None if is_skipped(snapshot, service) else crash_loop(service, current, now)
+    release = crashing_release(snapshot, service)
+    if (loop or release) and not is_job(service.spec) and not service.stopped and not has_steady_task(tasks, now):
+        severity = CRITICAL  # also between two crashes
+    if is_paused(service):
+        yield finding(
+            "service",
+            name,
+            "update-paused",
+            f"has stopped changing: {service.update_status.message}",
+            paused_advice(snapshot, service, now),
+            severity=severity,
+            since=seconds_of(service.update_status.completed_at),
+        )
+    elif waiting := [(task, remedy) for task in filter(is_live, tasks) if (remedy := remedy_of(task))]:
+        first, remedy = waiting[0]
+        where, advice = remedy.problem, remedy.advice
+        volumes = list(placement.volumes_with_primary(snapshot, service.spec.task, name, first.slot))
+        if volumes and all(copy_that_takes_over(snapshot, each) for each in volumes):
+            advice = "wait, because a copy takes over by itself; the volume's finding says when"
+        if volume := next((each for each in volumes if has_conflict(snapshot, each)), None):
+            where, advice = f"see the conflict of volume {volume.spec.name}", ""  # its finding has the details
+        problem, since = f"waits for its data ({_running(found)}): {where}", waits_since or _oldest([first])
+        yield finding("service", name, "waits-for-data", problem, advice, severity=severity, since=since)
+    elif release:
+        yield crashing_finding(snapshot, service, release, now, running=_running(found), severity=severity)
+    elif loop:
+        problem, advice = f"keeps failing ({_running(found)}): {loop.reason}", _advice(snapshot, service, loop.task)
+        yield finding("service", name, "crashing", problem, advice, severity=severity)
+    elif (run := _last_ended(service)) is not None and run.failed:
+        reason = "it exceeded the job's timeout" if run.timed_out else counts.problem(service)
+        yield finding(
+            "service",
+            name,
+            "job-failed",
+            "failed in its last run" + (f": {reason}" if reason else ""),
+            swarmctl("service logs --all {}", name),
+            since=seconds_of(run.ended_at),
+        )
+    elif missing and (reason := counts.problem(service)):
+        yield finding(
+            "service",
+            name,
+            "lacks-tasks",
+            f"lacks tasks ({_running(found)}): {reason}",
+            swarmctl("service explain {}", name) if unplaced else _advice(snapshot, service, newest_failed(tasks)),
+            severity=severity,
+            since=waits_since,
+        )
+    else:
+        yield from _progress(snapshot, service, tasks, found, now)
+    yield from abandoned_findings(snapshot, service, tasks, found)
+    may_be_held = found.healthy < found.left or service.spec.mode.HasField("global")  # `left` omits drained nodes
+    if (may_be_held or is_member(snapshot, service)) and (hold := lasting_hold(snapshot, service, now)):
+        yield finding("service", name, "held", f"waits: {hold.reason}", hold.advice)
+    yield from _history(snapshot, service, tasks, now)
+
+
+def _progress(
+    snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], found: Counts, now: float
+) -> Iterator[Finding]:
+    """A service whose tasks have not failed, but do not all serve."""
+    name, missing, unplaced = service.spec.name, _is_missing(found), _unplaced(tasks)
+    reason = stall_reason(snapshot, service, now) if missing or _is_updating(service) else ""
+    lacks_node = bool(unplaced or (reason and kept_nodes(snapshot, service)))
+    advice = swarmctl("service explain {}", name) if lacks_node else swarmctl("service ps {}", name)
+    since = _oldest(unplaced)
+    if reason and (lacks_node or _is_stalled(service, tasks, now)):
+        verb = "cannot continue its update" if _is_updating(service) else "does not start"
+        problem = f"{verb} ({_running(found)}): {reason}"
+        yield finding("service", name, "stalled", problem, advice, severity=_severity(service, found), since=since)
+    elif why := why_down(snapshot, service, tasks, found, now):
+        yield finding("service", name, "down", f"is down: {why}", advice, severity=CRITICAL)
+    elif (unready := unready_task(snapshot, service, found, now)) is not None:
+        which = task_name(name, unready.slot, unready.node_id)
+        problem = f"has {found.healthy} of {found.desired} tasks ready: {which}: {unready.status.message or 'starting'}"
+        advice = swarmctl("service logs {}", name)
+        yield finding("service", name, "not-ready", problem, advice, severity=_severity(service, found))
+    elif reason:
+        yield finding("service", name, "starting", f"is starting ({_running(found)}): {reason}", advice, severity=NOTE)
+    elif missing and not is_job(service.spec):  # a job may wait for its time, or run a few tasks at a time
+        waits = "waits for another service" if service.waiting else f"is starting ({_running(found)})"
+        yield finding("service", name, "starting", waits, advice, severity=NOTE)
+
+
+def _is_missing(found: Counts) -> bool:
+    """Whether an expected task that the controllers want does not run. `abandoned_findings` has the others."""
+    return found.running < min(found.left, found.expected)
+
+
+def _unplaced(tasks: Sequence[types.Task]) -> list[types.Task]:
+    return [task for task in tasks if is_live(task) and task.status.state == types.TASK_STATE_PENDING]
+
+
+def _oldest(tasks: Sequence[types.Task]) -> float:
+    return min((seconds_of(task.meta.created_at) for task in tasks), default=0.0)
+
+
+def _severity(service: types.Service, found: Counts) -> str:
+    return CRITICAL if found.left and not found.healthy and not is_job(service.spec) else WARNING
+
+
+def _stopped(service: types.Service) -> Finding:
+    name = service.spec.name
+    if service.restore_stop.stack:  # the stack has a finding of its own
+        return finding("service", name, "stopped", "is stopped for the restore of its stack", "", severity=NOTE)
+    if service.HasField("restore_stop"):  # a start now would disturb the restore
+        return finding("service", name, "stopped", "is stopped for the restore of a volume", "wait until that ends")
+    return finding("service", name, "stopped", "is stopped", swarmctl("service start {}", name), severity=NOTE)
+
+
+def _in_maintenance(spec: types.ServiceSpec) -> list[str]:
+    return [route_name(each) for each in spec.routes if each.maintenance or (spec.maintenance and not each.redirect)]
+
+
+def _maintenance(snapshot: Snapshot, spec: types.ServiceSpec, routes: Sequence[str]) -> Finding:
+    advice = origin_of(snapshot, spec.labels).lasting("remove the option maintenance from the route")
+    if spec.maintenance:
+        advice = swarmctl("service update --no-maintenance {}", spec.name)
+    problem = f"is in maintenance at {some_of(routes)}"
+    return finding("service", spec.name, "maintenance", problem, advice, severity=NOTE)
+
+
+def _canary(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now: float) -> Finding:
+    """A canary waits for a decision, so it is always worth a note."""
+    name, canary = service.spec.name, service.canary
+    what, since = f"has a canary of revision {canary.revision}", seconds_of(canary.started_at)
+    running, end = len(counts.canary_tasks(service)), swarmctl("service rollback {}", name)
+    crashing = crash_loop(service, [task for task in snapshot.tasks.of_service(service.id) if task.canary], now)
+    if why := canary.failure or (crashing.reason if crashing else ""):
+        problem = f"{what} that {'is paused' if canary.failure else 'keeps failing'}: {why}"
+        return finding("service", name, "canary-failed", problem, f"end it: {end}", since=since)
+    reason = stall_reason(snapshot, service, now) if running < canary.tasks else ""
+    problem = f"{what} ({running} of {canary.tasks} running)" + (f": {reason}" if reason else "")
+    advice = f"{swarmctl('service promote {}', name)}, or {end}"
+    return finding("service", name, "canary", problem, advice, severity=NOTE, since=since)
+
+
+def _history(snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], now: float) -> Iterator[Finding]:
+    """What happened to the service recently, although its tasks run now."""
+    name, update = service.spec.name, service.update_status
+    if again := late_crashes(service, tasks, now):
+        yield finding(
+            "service",
+            name,
+            "restarting",
+            f"had to restart tasks {len(again)} times in the last hour: {again[-1].status.error}",
+            swarmctl("service logs --all {}", name),
+        )
+    since = seconds_of(update.completed_at)
+    if was_rolled_back(service) and now - since < ROLLED_BACK_FOR and cause_of(service) != types.UPDATE_CAUSE_STACK:
+        origin = origin_of(snapshot, service.spec.labels)
+        repeat = origin.deploy() if origin.stack else "repeat it"
+        stay = swarmctl("service update {}", name)
+        if origin.stack:
+            stay = f"take the change out of the stack's files, and run `{stay}`"
+        yield finding(
+            "service",
+            name,
+            "rolled-back",
+            f"runs its previous version, because the update failed: {reason_of(service)}",
+            f"correct the update and {repeat}. To stay with this version: {stay}",
+            since=since,
+        )
+    yield from _left_data(snapshot, service, tasks, now)
+
+
+def _left_data(
+    snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], now: float
+) -> Iterator[Finding]:
+    """A service of one task that runs on another node than before, without the content of its volumes."""
+    named = [name for name in local_volumes(snapshot, service.spec.task, with_fresh=False) if "{{" not in name]
+    if (
+        not named
+        or any(placement.volumes_with_primary(snapshot, service.spec.task))
+        or most_replicas(service.spec) != 1
+        or is_job(service.spec)
+    ):
+        return
+    ran = sorted((task for task in tasks if has_run(task)), key=lambda task: seconds_of(task.status.running_since))
+    if not ran:
+        return
+    current, before = ran[-1], [task for task in ran if task.node_id != ran[-1].node_id]
+    since = seconds_of(current.status.running_since)
+    if before and is_live(current) and now - since < MOVED_FOR and _may_have(snapshot, before[-1].node_id, named):
+        here, there = (snapshot.nodes.name_of(id_) for id_ in (current.node_id, before[-1].node_id))
+        volume, old = named[0], reference(snapshot, snapshot.nodes[before[-1].node_id])
+        new = reference(snapshot, snapshot.nodes.get(current.node_id) or types.Node(id=current.node_id))
+        discard = (
+            f"to discard them: {swarmctl('volume rm --node {} {}', old, volume)}, "
+            f"or if {old} is gone: {swarmctl('node rm {}', old)}"
+        )
+        advice = (
+            f"{f'{MAY_REPLICATE}To' if group_of(snapshot, service.spec) else 'to'} continue with those older contents "
+            f"(the current ones become {volume}.before-TIME): "
+            f"`{swarmctl('volume backup --node {} {}', old, volume)} | "
+            f"{swarmctl('volume restore --restart --node {} {}', new, volume)}`. Afterwards, or {discard}"
+        )
+        if quorum_of(service.spec):
+            advice = f"a member must not return to those older contents; {discard}"
+        problem = f"runs on {here}, but what it wrote to its volume {volume} before is on {there}"
+        yield finding("service", service.spec.name, "data-elsewhere", problem, advice, since=since)
+    elif is_live(current) and now - since < MOVED_FOR:
+        for volume in named:
+            yield from other_contents(snapshot, volume, current.node_id)
+
+
+def _may_have(snapshot: Snapshot, node_id: str, names: Sequence[str]) -> bool:
+    """Whether the node may still have one of these volumes. Older agents do not say."""
+    node = snapshot.nodes.get(node_id)
+    return node is not None and (
+        level_of_node(node.description) < placement.NEEDS.level
+        or any(used.name in names for used in node.description.used_volumes)
+    )
+
+
+def _running(counts: Counts) -> str:
+    ready = f", {counts.healthy} ready" if counts.healthy < counts.running else ""
+    return f"{counts.running} of {counts.desired} running{ready}"
+
+
+def _last_ended(service: types.Service) -> types.JobRun | None:
+    """The last run of a job that has finished. None if there is none, or if it was replaced by another one."""
+    return next((run for run in reversed(service.runs) if run.HasField("ended_at") and not run.replaced), None)
+
+
+def _is_updating(service: types.Service) -> bool:
+    return service.update_status.state in IN_PROGRESS
+
+
+def _is_stalled(service: types.Service, tasks: Sequence[types.Task], now: float) -> bool:
+    """Whether a task has been starting for very long."""
+    timeout = start_timeout(service)
+    return any(
+        is_live(task)
+        and task.status.state < types.TASK_STATE_RUNNING
+        and now - seconds_of(task.status.recorded_at) > timeout
+        for task in tasks
+    )
+
+
+def _advice(snapshot: Snapshot, service: types.Service, failed: types.Task | None) -> str:
+    """The command that helps. Tasks that never started have no logs."""
+    name = service.spec.name
+    if failed is None or failed.status.state != types.TASK_STATE_REJECTED:
+        return swarmctl("service logs --all {}", name)
+    update = swarmctl("service update --image IMAGE {}", name)
+    correct = origin_of(snapshot, service.spec.labels).correct("its name", update)
+    if task_causes.cause_of(failed.status) == types.TASK_CAUSE_IMAGE_DENIED:
+        return f"{swarmctl('login {}', _registry(snapshot, service))}; if the image does not exist, {correct}"
+    if task_causes.cause_of(failed.status) == types.TASK_CAUSE_IMAGE_NOT_FOUND:
+        return f"push the image, or {correct}"
+    return swarmctl("service ps --no-trunc {}", name)
+
+
+def _registry(snapshot: Snapshot, service: types.Service) -> str:
+    """The registry of the service's image, as `swarmctl login` needs it."""
+    default = snapshot.cluster.spec.default_registry if snapshot.cluster is not None else ""
+    try:
+        return parse_image_reference(service.spec.task.container.image).domain or default or "docker.io"
+    except InvalidArgument:
+        return "REGISTRY"

@@ -1,0 +1,23 @@
+"""Services and plugins whose images violate a trust rule."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+
+from swarm.specs.images.trust import problem_of
+from swarm.v1.overview_pb2 import Finding
+
+from orchestrator.core.images import trust
+from orchestrator.core.store import Snapshot
+from orchestrator.features.findings.finding import finding
+
+
+def trust_findings(snapshot: Snapshot) -> Iterator[Finding]:
+    if not trust.has_rules(snapshot):
+        return
+    for kind, name, uses in sorted(trust.running(snapshot)):
+        for use, rule, known in islice(trust.violations(snapshot, uses), 1):
+            problem, advice = problem_of(known)
+            problem = f'violates the trust rule "{rule.name}": its image {use.image} {problem}'
+            yield finding(kind, name, "untrusted-image", problem, advice)

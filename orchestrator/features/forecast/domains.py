@@ -1,0 +1,53 @@
+"""What becomes of each domain. It needs a proxy that visitors find, and the services of its routes."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from swarm.rules.forecast_outcomes import NEEDS_PERSON, RETURNS, UNAFFECTED, UNKNOWN, inherit
+from swarm.text.advice import swarmctl
+from swarm.v1 import types_pb2 as types
+from swarm.v1.overview_pb2 import Effect
+
+from orchestrator.core.queries.floating import election_of, exclusion_of
+from orchestrator.core.queries.proxies import proxy_nodes
+from orchestrator.features.findings.routes.proxies import to_choose_proxies
+from orchestrator.features.forecast.playing import Play
+from orchestrator.features.forecast.volumes import MORE_MANAGERS
+from orchestrator.features.https.records import dns_names
+
+
+def domain_effects(play: Play, services: Sequence[types.Service], effects: Sequence[Effect]) -> list[Effect]:
+    of_services = {each.name: each for each in effects if each.type == "service"}
+    outcome, reason, advice = _way_in(play)
+    domains: dict[str, Effect] = {}
+    for service in services:
+        for route in service.spec.routes:
+            new = Effect(type="domain", name=route.domain, outcome=outcome, reason=reason, advice=advice)
+            effect = domains.setdefault(route.domain, new)
+            if not route.redirect:
+                inherit(effect, of_services[service.spec.name])
+    return list(domains.values())
+
+
+def _way_in(play: Play) -> tuple[str, str, str]:
+    """Whether visitors still reach a proxy: the outcome, the reason and the advice."""
+    lost = [node for node in proxy_nodes(play.before) if play.is_lost(node.id)]
+    left = [node for node in proxy_nodes(play.after) if node.status.state != types.NODE_STATE_DOWN]
+    floats = election_of(play.before) is not None
+    if not left or (floats and all(map(exclusion_of, left))):
+        return (
+            NEEDS_PERSON,
+            "no proxy node is left for it",
+            f"let more nodes be proxies: {to_choose_proxies(play.before)}",
+        )
+    if any(node.description.proxy_addresses for node in lost):
+        return RETURNS, "the floating address moves", ""
+    if lost and dns_names(play.before):
+        if play.has_quorum:
+            return RETURNS, "its DNS records change, which clients notice after their TTL", ""
+        return NEEDS_PERSON, "no manager changes its DNS records", MORE_MANAGERS
+    if lost and not floats:
+        reason = "its DNS records or your load balancer may lead to the lost proxy"
+        return UNKNOWN, reason, swarmctl("swarm update --proxy-address ADDRESS")
+    return UNAFFECTED, "", ""

@@ -1,0 +1,126 @@
+"""Says whether a node may stop or go now, and what the swarm lacks. `node reboot` and `node replace` wait on this.
+
+It counts ready tasks, so it also protects a database that replicates itself, whose forecast is "unknown".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from swarm.basics.names import some_of
+from swarm.specs.scheduling.modes import is_job
+from swarm.text.advice import swarmctl
+from swarm.v1 import types_pb2 as types
+from swarm.v1.overview_pb2 import Maintenance, Shortage
+
+from orchestrator.core.consensus import ConsensusStatus
+from orchestrator.core.controllers.disruption import Holder, holding_on
+from orchestrator.core.controllers.progress import TaskCounts
+from orchestrator.core.controllers.volumes.copies import can_receive
+from orchestrator.core.images import catalog
+from orchestrator.core.images.holders import missing_holders
+from orchestrator.core.queries.lookup import name_of_task
+from orchestrator.core.scheduler.priority import has_low_priority
+from orchestrator.core.scheduler.volumes.placement import copies_of, is_lost, report_of
+from orchestrator.core.scheduler.volumes.primaries import volumes_on
+from orchestrator.core.scheduler.volumes.waits import remedy_of
+from orchestrator.core.store import Snapshot, kinds
+from orchestrator.core.store.states import is_ended
+from orchestrator.core.store.tables import node_name
+from orchestrator.features.findings.cluster.managers import lost_managers, voters
+from orchestrator.features.forecast.report import loss_of
+
+
+def maintenance_of(snapshot: Snapshot, node: types.Node, consensus: ConsensusStatus, now: float) -> Maintenance:
+    """`now` is the wall-clock time."""
+    copies, images = list(_missing_copies(snapshot, node)), list(_missing_images(snapshot, node))
+    last_ones = [each.problem for each in (*copies, *images) if each.involves_node]
+    return Maintenance(
+        shortages=[*_missing_tasks(snapshot, node), *copies, *images],
+        holds=[*_holds(snapshot, node, consensus, now), *last_ones],
+        remains=[*_remains(snapshot, node), *last_ones],
+        is_up=node.status.state == types.NODE_STATE_READY and not node.description.shutting_down,
+        voters=sorted(set(voters(consensus)) - lost_managers(consensus)),
+    )
+
+
+def _missing_tasks(snapshot: Snapshot, node: types.Node) -> Iterator[Shortage]:
+    counts, here = TaskCounts(snapshot), {task.service_id for task in snapshot.tasks.on_node(node.id)}
+    for service in sorted(snapshot.services, key=lambda each: each.spec.name):
+        ready, required = counts.of(service).healthy, counts.required(service)
+        if (missing := required - ready) > 0 and not is_job(service.spec):
+            problem = f"service {service.spec.name} has {ready} of {required} tasks ready"
+            if any(map(remedy_of, snapshot.tasks.troubled(service.id))):
+                problem += f", and waits for its data; `{swarmctl('status')}` says how it can continue"
+            yield Shortage(id=service.id, missing=missing, problem=problem, involves_node=service.id in here)
+
+
+def _missing_copies(snapshot: Snapshot, node: types.Node) -> Iterator[Shortage]:
+    others = sum(map(can_receive, snapshot.nodes)) - 1
+    for volume in sorted(snapshot.table(kinds.VOLUME), key=lambda each: each.spec.name):
+        home, wanted = volume.home, min(volume.spec.copies.count, others)
+        current = sum(
+            can_receive(copy.node) and copy.held.generation == home.generation for copy in copies_of(snapshot, volume)
+        )
+        if not home.node_id or wanted < 1:
+            continue
+        if is_lost(snapshot, volume):
+            problem = "has lost its node"
+        elif failure := report_of(snapshot.nodes[home.node_id], volume).problem:
+            problem = f"was not copied: {failure}"
+        elif current < wanted:
+            problem = f"has {current} of {wanted} copies"
+        else:
+            continue
+        yield Shortage(
+            id=volume.id,
+            missing=max(1, wanted - current),
+            problem=f"volume {volume.spec.name} {problem}",
+            involves_node=node.id in (home.node_id, *(copy.node_id for copy in volume.copies)),
+        )
+
+
+def _missing_images(snapshot: Snapshot, node: types.Node) -> Iterator[Shortage]:
+    for image in sorted(catalog.table(snapshot), key=lambda each: each.id):
+        for variant in image.variants:
+            can_return = any(each.confirmed and each.node_id in snapshot.nodes for each in variant.holders)
+            if can_return and (missing := missing_holders(snapshot, image, variant)):
+                name = catalog.used_as(snapshot, image) or min((each.name for each in image.names), default=image.id)
+                yield Shortage(
+                    id=variant.image_id,
+                    missing=missing,
+                    problem=f"image {name} is on too few nodes",
+                    involves_node=any(each.node_id == node.id and each.confirmed for each in variant.holders),
+                )
+
+
+def _holds(snapshot: Snapshot, node: types.Node, consensus: ConsensusStatus, now: float) -> Iterator[str]:
+    if not loss_of([node], consensus, now).keeps_quorum:
+        for node_id in sorted(lost_managers(consensus)):
+            yield f"the quorum needs {node_name(node)} while {snapshot.nodes.name_of(node_id)} is unreachable"
+    for other in snapshot.nodes:
+        if other.description.shutting_down and other.status.state == types.NODE_STATE_READY:
+            yield f"{node_name(other)} is shutting down"
+    in_reboot = node.spec.availability != types.AVAILABILITY_DRAIN
+    for task in snapshot.tasks.on_node(node.id):
+        is_together = in_reboot and not has_low_priority(snapshot, task.service_name)
+        if holding := holding_on(snapshot, task, now, in_reboot=is_together):
+            yield _why_held(task, holding)
+
+
+def _why_held(task: types.Task, holding: Sequence[Holder]) -> str:
+    name, first = name_of_task(task), holding[0]
+    if not first.is_serving:
+        return f"{name} must not stop while {first.name} does not serve"
+    if name not in [each.name for each in holding]:
+        return f"{name} must not stop yet, because {first.name} has only just started"
+    command = swarmctl("service rebalance {}", task.service_name)
+    return f"their quorum cannot do without {some_of([each.name for each in holding])}; to separate them: {command}"
+
+
+def _remains(snapshot: Snapshot, node: types.Node) -> Iterator[str]:
+    for name in volumes_on(snapshot, node.id):
+        yield f"volume {name} is still on {node_name(node)}"
+    for task in snapshot.tasks.on_node(node.id):
+        if task.status.state >= types.TASK_STATE_ASSIGNED and not is_ended(task):
+            yield f"{name_of_task(task)} still runs on {node_name(node)}"

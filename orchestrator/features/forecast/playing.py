@@ -1,0 +1,185 @@
+"""Runs the control loop on a changed snapshot, under a virtual clock, until it has nothing left to do.
+
+The agents are ideal: they start and stop tasks, and compare and move volumes, at once. Only a missing image keeps a task
+from starting.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Collection, Iterator, Sequence
+
+from swarm.basics.clock import seconds_of, timestamp
+from swarm.basics.ids import id_source
+from swarm.rules.task_causes import is_out_of_service
+from swarm.specs.containers.task_parts import image_users
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.core.controllers import ControlCore
+from orchestrator.core.controllers.progress import TaskCounts
+from orchestrator.core.images import catalog
+from orchestrator.core.images.holders import ImageHolders
+from orchestrator.core.scheduler.volumes.contents import reported_by
+from orchestrator.core.scheduler.volumes.placement import report_of, volumes_with_primary
+from orchestrator.core.store import Change, SetTaskStatus, Snapshot, Update, copy_of, kinds
+from orchestrator.core.store.snapshot import Stamp, apply_changes
+from orchestrator.core.store.states import is_ended, is_serving, is_wanted
+
+HORIZON = 600.0  # seconds that are played after the longest failover time
+MAX_ROUNDS = 1000
+MIN_STEP = 0.05  # of the time played so far, so that a frequent job costs few rounds before a late failover
+
+
+def marked_down(node: types.Node, now: float) -> Change:
+    lost = copy_of(node)
+    if is_out_of_service(lost):  # its tasks still run, and hold back their successors
+        lost.status.ClearField("cause")
+    if lost.status.state != types.NODE_STATE_DOWN:
+        lost.status.state = types.NODE_STATE_DOWN
+        lost.status.since.CopyFrom(timestamp(now))
+    return Update(lost)
+
+
+def missing_image(snapshot: Snapshot, spec: types.TaskSpec) -> str:
+    """The name of one of the swarm's own images that no node can send. A node that runs an image has it too."""
+    for used in image_users(spec):
+        if not used.image_in_swarm or catalog.holders_of(snapshot, used.image_digest):
+            continue
+        running = (
+            task
+            for revision in snapshot.revisions.with_image(used.image_digest)
+            for task in snapshot.tasks.of_service(revision.service_id)
+            if task.revision_id == revision.id and is_serving(task)
+        )
+        if not any(_is_up(snapshot, task.node_id) for task in running):
+            return used.image
+    return ""
+
+
+def _is_up(snapshot: Snapshot, node_id: str) -> bool:
+    return node_id in snapshot.nodes and snapshot.nodes[node_id].status.state != types.NODE_STATE_DOWN
+
+
+class _SameHolders(ImageHolders):
+    """No agent fetches an image here, so new holders would change nothing. And each image's timer would cost a round."""
+
+    def step(self, snapshot: Snapshot, now: float) -> list[Change]:
+        return []
+
+
+class Play:
+    """What follows from changes of the nodes `node_ids`. `now` is the wall-clock time."""
+
+    def __init__(self, before: Snapshot, node_ids: Collection[str], now: float, *, has_quorum: bool) -> None:
+        self.before = self.after = before
+        self.node_ids, self.has_quorum = node_ids, has_quorum
+        self.outages: dict[str, float] = {}  # by service id: the seconds for which it had no ready task
+        self.is_complete = True
+        self._began = self.now = now
+        self._core = ControlCore(id_source(random.Random(f"forecast {before.index}")), image_holders=_SameHolders())
+        self._down_since: dict[str, float] = {}
+        # The tasks that agents must look at.
+        self._changed = {task.id for node_id in node_ids for task in before.tasks.on_node(node_id)}
+
+    def is_lost(self, node_id: str) -> bool:
+        """False for a drained node."""
+        return node_id in self.node_ids and not _is_up(self.after, node_id)
+
+    def run(self, changes: Sequence[Change]) -> None:
+        self._commit(changes)
+        if self.has_quorum:
+            self._settle()
+        else:
+            self._commit(list(self._expired_leases()))
+
+    def shut_down(self, marks: Sequence[Change]) -> None:
+        """The nodes' managers still vote while their tasks are replaced."""
+        self._commit(marks)
+        self._settle()
+        self.run([marked_down(self.after.nodes[node_id], self.now) for node_id in self.node_ids])
+
+    def _settle(self) -> None:
+        volumes = [each for each in self.before.table(kinds.VOLUME) if each.home.node_id in self.node_ids]
+        end = self.now + HORIZON + max((seconds_of(each.spec.copies.failover) for each in volumes), default=0.0)
+        for _ in range(MAX_ROUNDS):
+            decision = self._core.decide(self.after, self.now, self.now)
+            self._commit(decision.changes)
+            reports = [*self._task_reports(), *self._move_report()]
+            self._commit(reports)
+            if decision.changes or reports:
+                continue
+            if decision.wake_at is None or decision.wake_at > end:
+                return
+            self.now = max(decision.wake_at, self.now + MIN_STEP * (self.now - self._began))
+        self.is_complete = False
+
+    def _commit(self, changes: Sequence[Change]) -> None:
+        if not changes:
+            return
+        self.after, effects = apply_changes(self.after, changes, Stamp(self.after.index + 1, timestamp(self.now)))
+        self._core.touch(self.after, effects)
+        self._changed.update(each.id for each in effects if each.kind is kinds.TASK)
+        counts = TaskCounts(self.after)
+        for service_id in {task.service_id for task in map(self.after.tasks.get, self._changed) if task}:
+            service = self.after.services.get(service_id)
+            if service is not None and not counts.of(service).healthy:
+                self._down_since.setdefault(service_id, self.now)
+            elif service_id in self._down_since:
+                self.outages[service_id] = self.now - self._down_since.pop(service_id)
+
+    def _task_reports(self) -> Iterator[Change]:
+        changed, self._changed = sorted(self._changed), set()
+        for task in filter(None, map(self.after.tasks.get, changed)):
+            if is_ended(task) or task.status.state < types.TASK_STATE_ASSIGNED or not _is_up(self.after, task.node_id):
+                continue
+            if not is_wanted(task):
+                yield self._report(task, types.TASK_STATE_SHUTDOWN)
+            elif task.status.state < task.desired_state:
+                if not missing_image(self.after, self.after.revisions[task.revision_id].spec.task):
+                    yield self._report(task, task.desired_state)
+            elif task.run and task.status.state == types.TASK_STATE_RUNNING:
+                yield self._report(task, types.TASK_STATE_COMPLETE)
+
+    def _report(self, task: types.Task, state: types.TaskState.ValueType) -> Change:
+        status = types.TaskStatus(state=state, at=timestamp(self.now))
+        if state == types.TASK_STATE_RUNNING or task.status.HasField("running_since"):
+            status.running_since.CopyFrom(status.at)
+        return SetTaskStatus(task.id, status)
+
+    def _move_report(self) -> list[Change]:
+        """The target of one moving volume reports a complete copy. Its source has compared it, and reports no failure."""
+        for volume in self.after.table(kinds.VOLUME):
+            name, home = volume.spec.name, volume.home
+            if not _is_up(self.after, home.next_node_id) or not _is_up(self.after, home.node_id):
+                continue
+            held = types.HeldVolume(name=name, volume_id=volume.id, generation=home.generation)
+            held.contents_at.CopyFrom(timestamp(self.now))
+            if home.HasField("leaving_since"):
+                held.settled.CopyFrom(home.leaving_since)
+            target = copy_of(self.after.nodes[home.next_node_id])
+            sender = copy_of(self.after.nodes[home.node_id])
+            if report_of(target, volume) == held and report_of(sender, volume).compared_with == target.id:
+                continue
+            others = [each for each in target.description.volumes if each.name != name]
+            target.description.ClearField("volumes")
+            target.description.volumes.extend([*others, held])
+            for source in reported_by(self.after.nodes[home.node_id], name):
+                if source.is_own:
+                    target.description.contents.append(source.contents)
+                    copied = target.description.contents[-1]
+                    copied.volume_id, copied.generation = volume.id, home.generation
+                    copied.contents_at.CopyFrom(held.contents_at)
+            if not report_of(sender, volume).name:  # the volume had no primary node before this move
+                sender.description.volumes.add(name=name, volume_id=volume.id, generation=home.generation)
+            sent = report_of(sender, volume)
+            sent.problem, sent.compared_with = "", target.id
+            return [Update(target), Update(sender)]
+        return []
+
+    def _expired_leases(self) -> Iterator[Change]:
+        """Without a leader, agents stop singletons, and the tasks whose volumes could fail over."""
+        for service in self.after.services:
+            for task in filter(is_serving, self.after.tasks.of_service(service.id)):
+                volumes = volumes_with_primary(self.after, service.spec.task, service.spec.name, task.slot)
+                if task.lease or any(each.spec.copies.HasField("failover") for each in volumes):
+                    yield self._report(task, types.TASK_STATE_FAILED)

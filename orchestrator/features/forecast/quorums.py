@@ -1,0 +1,69 @@
+"""What becomes of services that replicate their own data. A declared quorum works while a majority of its members does."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from math import ceil
+
+from swarm.basics.names import QUORUM_LABEL, some_of
+from swarm.rules.forecast_outcomes import LOSES_DATA, NEEDS_PERSON, RETURNS, UNKNOWN
+from swarm.specs.scheduling.declarations import Quorum
+from swarm.text.advice import swarmctl
+from swarm.v1.overview_pb2 import Effect
+from swarm.v1.types_pb2 import ServiceSpec
+
+from orchestrator.core.queries.quorums import Member, majority_of, members_of
+from orchestrator.features.forecast.playing import Play
+from orchestrator.features.forecast.volumes import MORE_MANAGERS
+
+_DECLARE = f"if they replicate each other, give them the label {QUORUM_LABEL}=NAME, and no failover"
+
+
+def judge_member(play: Play, quorum: Quorum, effect: Effect, volumes: list[Effect]) -> None:
+    """Sets the outcome of a member's service. It empties `volumes`, the lost ones, if a majority still has their data."""
+    before, after = members_of(play.before, quorum), members_of(play.after, quorum)
+    needed, healthy = majority_of(len(before)), {each.name for each in after if each.is_healthy}
+    kept = [each for each in before if each.is_healthy and each.name in healthy and not play.is_lost(each.node_id)]
+    left = f"{len(kept)} of {len(before)} members"
+    if sum(each.is_healthy for each in before) < needed:
+        effect.outcome, effect.reason = UNKNOWN, f"its quorum {quorum.name} has no majority now"
+    elif len(kept) >= needed:
+        volumes.clear()
+        if len(healthy) < len(before):
+            effect.reason = f"its quorum {quorum.name} keeps a majority, {left}, and so all its data"
+        if effect.reason and not play.has_quorum:
+            effect.outcome, effect.advice = UNKNOWN, MORE_MANAGERS
+            effect.reason += "; but no manager takes the lost ones out of the load balancers"
+    elif len(healthy) >= needed:
+        effect.outcome = LOSES_DATA if volumes else RETURNS
+        effect.reason = f"its quorum {quorum.name} keeps only {left}, until the others start on other nodes"
+        effect.seconds = ceil(round(max(play.outages.get(each.service.id, 0.0) for each in before), 3))
+    else:
+        effect.outcome, effect.advice = NEEDS_PERSON, _to_survive(play, before)
+        effect.reason = f"its quorum {quorum.name} keeps only {left}, which is no majority"
+
+
+def _to_survive(play: Play, members: Sequence[Member]) -> str:
+    if len(members) < 3 or len(play.node_ids) > 1:
+        return f"run {2 * len(play.node_ids) + 1} members, each on its own host"
+    if not all(each.is_healthy for each in members):
+        return f"repair the members that are not healthy now; {swarmctl('status')} names them"
+    names = sorted({each.service.spec.name for each in members})
+    return "give each member its own host: " + swarmctl("service rebalance {}", names)
+
+
+def doubt_volumes(
+    peers: Sequence[ServiceSpec], volumes: Sequence[Effect], *, others_stay: bool, is_declared: bool
+) -> None:
+    """Corrects the effects of a member's lost volumes. They must not advise a failover, which could break the cluster."""
+    for volume in volumes:
+        volume.advice = "" if is_declared else f"{_guess(peers)}; {_DECLARE}"
+        if others_stay and volume.outcome == NEEDS_PERSON:
+            volume.outcome, volume.reason = UNKNOWN, "other tasks may have the same data"
+            volume.ClearField("data_since")
+
+
+def _guess(peers: Sequence[ServiceSpec]) -> str:
+    if len(peers) == 1:
+        return f"the replicas of {peers[0].name} look like a cluster, but that is a guess"
+    return f"{some_of([each.name for each in peers])} look like a cluster, but that is a guess"

@@ -1,0 +1,154 @@
+"""What becomes of each service: by its own tasks, by its volumes, and by the services that it needs."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from math import ceil
+
+from swarm.basics.names import STACK_LABEL
+from swarm.rules.forecast_outcomes import LOSES_DATA, NEEDS_PERSON, RETURNS, UNAFFECTED, UNKNOWN, inherit, rank
+from swarm.specs.scheduling.declarations import quorum_of
+from swarm.specs.scheduling.modes import is_job
+from swarm.text.advice import swarmctl
+from swarm.v1 import types_pb2 as types
+from swarm.v1.overview_pb2 import Effect
+
+from orchestrator.core.controllers.disruption import lasting_hold
+from orchestrator.core.controllers.progress import TaskCounts
+from orchestrator.core.controllers.volumes.copies import can_run
+from orchestrator.core.scheduler.filters import whole_demand
+from orchestrator.core.scheduler.volumes.members import group_of
+from orchestrator.core.services.update_defaults import clients_of, open_ports
+from orchestrator.core.store import Snapshot
+from orchestrator.features.forecast.playing import Play, missing_image
+from orchestrator.features.forecast.quorums import doubt_volumes, judge_member
+from orchestrator.features.forecast.volumes import MORE_MANAGERS, lost_volumes
+
+
+def service_effects(play: Play, services: Sequence[types.Service]) -> list[Effect]:
+    """Those of the services, and of their lost volumes."""
+    before, after = TaskCounts(play.before), TaskCounts(play.after)
+    effects: dict[str, Effect] = {}
+    volumes: dict[str, Effect] = {}
+    for service in services:
+        effect = effects[service.spec.name] = Effect(type="service", name=service.spec.name, outcome=UNAFFECTED)
+        effect.ready_before, effect.ready_after = before.of(service).healthy, after.of(service).healthy
+        lost = lost_volumes(play, service)
+        is_idle = service.stopped or not (service.spec.schedule.cron or before.required(service))
+        quorum = quorum_of(service.spec)
+        peers = group_of(play.before, service.spec) if lost or quorum else []
+        if peers:
+            stay = (each for peer in peers for each in play.after.services.named(peer.name) if after.of(each).healthy)
+            doubt_volumes(peers, lost, others_stay=any(stay), is_declared=bool(quorum))
+        if quorum and service.spec in peers and not is_idle and play.is_complete:
+            judge_member(play, quorum, effect, lost)
+        elif not is_idle:
+            _judge(play, service, effect, lost, after.problem(service))
+        for volume in lost:
+            volumes.setdefault(volume.name, volume)
+    _follow_dependencies(play.before, services, effects)
+    return [*effects.values(), *volumes.values()]
+
+
+def _judge(play: Play, service: types.Service, effect: Effect, volumes: Sequence[Effect], problem: str) -> None:
+    if not play.is_complete:
+        effect.outcome, effect.reason = UNKNOWN, "the forecast needed too many steps"
+        return
+    if is_job(service.spec):
+        demand = whole_demand(play.after, service.id, service.spec.task)
+        runs = play.has_quorum and any(can_run(node, [demand]) for node in play.after.nodes)
+        runs = runs and not missing_image(play.after, service.spec.task)
+    elif not effect.ready_before and not volumes:
+        effect.outcome, effect.reason = UNKNOWN, "it has no ready task now"
+        return
+    elif effect.ready_after and service.id not in play.outages:
+        _judge_survivor(play, service, effect, volumes)
+        return
+    elif runs := bool(effect.ready_after):
+        _judge_replaced(play, service, effect)
+    for volume in volumes:
+        if runs or volume.outcome != LOSES_DATA:
+            inherit(effect, volume)
+    if not runs and all(each.outcome == LOSES_DATA for each in volumes):  # so no volume is the cause
+        effect.outcome = NEEDS_PERSON
+        effect.reason, effect.advice = _obstacle(play, service, problem)
+
+
+def _judge_survivor(play: Play, service: types.Service, effect: Effect, volumes: Sequence[Effect]) -> None:
+    """Some task of the service was ready all the time."""
+    if effect.ready_after < effect.ready_before:
+        effect.reason = f"it keeps {effect.ready_after} of {effect.ready_before} tasks"
+    if volumes:
+        effect.outcome, effect.reason = UNKNOWN, "other tasks stay; its own replication decides whether they suffice"
+        for volume in volumes:
+            if volume.outcome == NEEDS_PERSON:  # a copy could harm a database that replicates itself
+                volume.outcome, volume.advice = UNKNOWN, ""
+                volume.reason = f"the other tasks of {effect.name} may have the same data"
+    elif effect.reason and not play.has_quorum:
+        effect.outcome, effect.advice = UNKNOWN, MORE_MANAGERS
+        effect.reason += ", but no manager takes the lost ones out of the load balancers"
+    elif hold := lasting_hold(play.after, service, play.now):
+        effect.reason, effect.advice = hold
+
+
+def _judge_replaced(play: Play, service: types.Service, effect: Effect) -> None:
+    effect.outcome, effect.reason = RETURNS, "its tasks start on another node"
+    effect.seconds = ceil(round(play.outages[service.id], 3))
+    for mount in service.spec.task.container.mounts:
+        if mount.type == types.MOUNT_TYPE_BIND:
+            effect.outcome, effect.reason = UNKNOWN, f"its new host may have other files in {mount.source}"
+
+
+def _obstacle(play: Play, service: types.Service, problem: str) -> tuple[str, str]:
+    """Why the service gets no ready task, and what would prevent that."""
+    if not play.has_quorum:
+        return "the managers have no quorum", MORE_MANAGERS
+    if image := missing_image(play.after, service.spec.task):
+        return f"no other node has its image {image}", f"{swarmctl('status')} says why the image has no second holder"
+    return problem or "no other node can run it", swarmctl("service explain {}", service.spec.name)
+
+
+def _follow_dependencies(snapshot: Snapshot, services: Sequence[types.Service], effects: Mapping[str, Effect]) -> None:
+    """It ends, because effects only get worse."""
+    affected = [each for each in services if effects[each.spec.name].outcome != UNAFFECTED]
+    while affected:
+        needed = affected.pop()
+        if is_job(needed.spec):
+            continue  # running tasks no longer need it
+        known = _clients(snapshot, services, needed)
+        follow = inherit if known else _doubt
+        for client in known or _possible_clients(snapshot, services, needed):
+            effect = effects.get(client.spec.name)
+            is_active = effect is not None and (effect.ready_before or client.spec.schedule.cron)
+            if effect is not None and is_active and follow(effect, effects[needed.spec.name]):
+                affected.append(client)
+
+
+def _clients(snapshot: Snapshot, services: Sequence[types.Service], needed: types.Service) -> list[types.Service]:
+    """Those that name its address or depend on it, also through a job such as a migration."""
+
+    def dependents(names: set[str]) -> list[types.Service]:
+        return [each for each in services if any(on.service in names for on in each.spec.depends_on)]
+
+    direct = [*dependents({needed.spec.name}), *clients_of(snapshot, needed)]
+    return [*direct, *dependents({each.spec.name for each in direct if is_job(each.spec)})]
+
+
+def _possible_clients(
+    snapshot: Snapshot, services: Sequence[types.Service], needed: types.Service
+) -> list[types.Service]:
+    """A service that listens only inside the swarm has some client there, whose image may hold its address."""
+    if needed.spec.routes or needed.spec.ports or not open_ports(snapshot, needed):
+        return []
+    stack, networks = needed.spec.labels.get(STACK_LABEL), {each.network for each in needed.spec.task.networks}
+    neighbours = [each for each in services if each.spec.labels.get(STACK_LABEL) == stack]
+    return [each for each in neighbours if any(one.network in networks for one in each.spec.task.networks)]
+
+
+def _doubt(effect: Effect, cause: Effect) -> bool:
+    """Like `inherit`, for a service that may not need the cause."""
+    if effect.outcome not in (UNAFFECTED, RETURNS) or rank(effect) <= rank(cause):
+        return False
+    effect.outcome, effect.reason = UNKNOWN, f"it may need the service {cause.name}"
+    effect.advice = f"name {cause.name} in `depends_on` of its clients"
+    return True

@@ -1,0 +1,160 @@
+"""Checks that the addresses of a domain lead to a proxy of this swarm, by the request that the authority will make.
+
+It follows the rules of Let's Encrypt: private addresses do not count, and redirects may lead to any name on port 80 or 443.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import http.client
+import secrets
+import ssl
+from typing import NamedTuple
+from urllib.parse import urljoin, urlsplit
+
+from dns.exception import DNSException
+from swarm.specs.https.proxies import CHALLENGE_PATH
+from swarm.text.advice import swarmctl
+from swarm.v1.acme_pb2 import AcmeJob
+
+from orchestrator.features.https.client import lookups
+from orchestrator.features.https.client.problems import Problem, reason
+from orchestrator.features.https.issuers import host_of, is_private
+from orchestrator.features.https.orders import DEAD_ADDRESS, DNS_RECORD
+
+TIMEOUT = 5.0  # seconds
+MAX_ADDRESSES = 8  # of each type
+MAX_REDIRECTS = 10
+ANYWAY = "if only the leader cannot reach it, as behind some NAT routers: " + swarmctl("swarm update --no-acme-check")
+_BY_DNS = "name a DNS provider with " + swarmctl("swarm update --acme-dns-secret SECRET")
+_TYPES = ("A", "AAAA")
+_NO_IPV6 = (errno.ENETUNREACH, errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
+_REDIRECTS = (301, 302, 303, 307, 308)
+_INVALID_ORIGIN_CERTIFICATE = 526  # Cloudflare's status
+
+
+class _Response(NamedTuple):
+    status: int
+    location: str
+    body: bytes  # its start
+
+
+def check_domain(job: AcmeJob, domain: str) -> str:
+    """Returns the address of an AAAA record if this host lacks IPv6 to check it. Raises Problem.
+
+    The resolver comes first, because a private authority may share its view of DNS."""
+    cached = _addresses(job, domain)
+    try:
+        return _check_addresses(job, domain, cached)
+    except Problem:
+        with contextlib.suppress(DNSException):
+            name = lookups.canonical(job, domain)
+            fresh = [address for type_ in _TYPES for address in lookups.fresh(job, name, type_)[:MAX_ADDRESSES]]
+            if fresh and fresh != cached:
+                return _check_addresses(job, domain, fresh)
+        raise
+
+
+def _addresses(job: AcmeJob, name: str) -> list[str]:
+    try:
+        return [address for type_ in _TYPES for address in lookups.cached(job, name, type_)[:MAX_ADDRESSES]]
+    except DNSException as error:  # its text has timings, so each check would store a new one
+        advice = (
+            f"check the domain's name servers; {swarmctl('swarm update --acme-resolver IP')} chooses another resolver"
+        )
+        raise Problem(DNS_RECORD, f"the lookup of {name} failed", advice) from error
+
+
+def _usable(job: AcmeJob, addresses: list[str]) -> list[str]:
+    """Another authority may be in a private network, even if its name is public."""
+    is_public = host_of(job.spec.directory).endswith(".letsencrypt.org")
+    return [address for address in addresses if not (is_public and is_private(address))]
+
+
+def _record(address: str) -> str:
+    return f"its {'AAAA' if ':' in address else 'A'} record leads to {address}"
+
+
+def _check_addresses(job: AcmeJob, domain: str, addresses: list[str]) -> str:
+    if not addresses:
+        advice = f"add an A record for {domain} with the public address of each proxy node"
+        raise Problem(DNS_RECORD, "DNS has no A or AAAA record for it", advice)
+    if not (usable := _usable(job, addresses)):
+        problem = f"{_record(addresses[0])}, a private address that Let's Encrypt does not use"
+        advice = f"use a public address, or {_BY_DNS}; if the internet sees other records, set --acme-resolver IP"
+        raise Problem(DNS_RECORD, problem, advice)
+    reached, unchecked, closed = False, "", ""
+    for address in usable:
+        try:
+            _check_address(job, domain, address)
+            reached = True
+        except OSError as error:
+            if ":" in address and error.errno in _NO_IPV6:
+                unchecked = unchecked or address
+            else:
+                closed = closed or f"{_record(address)}, where port 80 does not answer ({reason(error).lower()})"
+    if closed and reached:
+        raise Problem(DEAD_ADDRESS, closed, f"correct or remove that record, or open the port there; {ANYWAY}")
+    if closed:
+        raise Problem("port-closed", closed, f"check the record, and open port 80 in all firewalls; {ANYWAY}")
+    return unchecked
+
+
+def _check_address(job: AcmeJob, domain: str, address: str) -> None:
+    """Raises OSError if its port 80 does not answer, and Problem for a wrong answer."""
+    token = secrets.token_urlsafe(32)
+    url = f"http://{domain}{CHALLENGE_PATH}/{token}"
+    advice = f"point the record to a proxy node, or let that server forward {CHALLENGE_PATH}/; {ANYWAY}"
+    response = _get(job, url, address)
+    try:
+        response = _follow(job, url, address, response)
+    except (OSError, ValueError) as error:
+        why = reason(error).replace(token, "TOKEN")  # or each check would store a new text
+        raise Problem(DNS_RECORD, f"{_record(address)}, whose redirect fails ({why})", advice) from error
+    if response.status == _INVALID_ORIGIN_CERTIFICATE:
+        problem = "Cloudflare sends the challenge with TLS, and refuses the proxy's current certificate (error 526)"
+        raise Problem(DNS_RECORD, problem, f'turn off "Always Use HTTPS", as the proxy redirects itself; or {_BY_DNS}')
+    if response.body.strip() != f"{token}.{job.thumbprint}".encode():
+        status = f"HTTP {response.status}" if response.status else "not HTTP"
+        raise Problem(DNS_RECORD, f"{_record(address)}, where a server outside this swarm answers ({status})", advice)
+
+
+def _follow(job: AcmeJob, url: str, address: str, response: _Response) -> _Response:
+    """The response after all redirects. Raises OSError, and ValueError for a redirect that the authority would refuse."""
+    followed, ports = 0, _ports(job)
+    while response.status in _REDIRECTS:
+        if (followed := followed + 1) > MAX_REDIRECTS:
+            raise ValueError(f"more than {MAX_REDIRECTS} redirects follow")
+        previous, url = urlsplit(url).hostname, urljoin(url, response.location)
+        target = urlsplit(url)
+        if target.scheme not in ports or target.port not in (None, *ports.values()) or not target.hostname:
+            raise ValueError(f"the authority does not follow it to {target.scheme}://{target.netloc}")
+        if target.hostname != previous:
+            if not (addresses := _usable(job, _addresses(job, target.hostname))):
+                raise ValueError(f"{target.hostname} has no address that the authority uses")
+            address = addresses[0]
+        response = _get(job, url, address)
+    return response
+
+
+def _ports(job: AcmeJob) -> dict[str, int]:
+    return {"http": job.http_port or 80, "https": job.https_port or 443}
+
+
+def _get(job: AcmeJob, url: str, address: str) -> _Response:
+    """The status is 0 if the server does not speak HTTP. Raises OSError."""
+    target = urlsplit(url)
+    port, path = target.port or _ports(job)[target.scheme], target._replace(scheme="", netloc="", fragment="").geturl()
+    with contextlib.closing(http.client.HTTPConnection(address, port, TIMEOUT)) as connection:
+        connection.connect()
+        if target.scheme == "https":
+            unverified = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # the site may have no certificate yet
+            unverified.check_hostname, unverified.verify_mode = False, ssl.CERT_NONE
+            connection.sock = unverified.wrap_socket(connection.sock, server_hostname=target.hostname)
+        try:
+            connection.request("GET", path, headers={"Host": target.netloc, "User-Agent": "swarmctl"})
+            with connection.getresponse() as response:
+                return _Response(response.status, response.getheader("Location", ""), response.read(1024))
+        except http.client.HTTPException:
+            return _Response(0, "", b"")

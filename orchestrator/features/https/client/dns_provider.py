@@ -1,0 +1,246 @@
+"""Publishes the TXT record that proves the control of a domain (DNS-01), and the addresses of proxies, through lexicon."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import re
+import time
+from collections.abc import Iterator, Mapping
+from ipaddress import ip_address
+from typing import Any
+
+from dns.exception import DNSException
+from lexicon.client import Client
+from lexicon.config import ConfigResolver
+from lexicon.exceptions import ProviderNotAvailableError
+from lexicon.interfaces import Provider
+from swarm.basics.errors import InvalidArgument
+from swarm.specs.networking.domains import WILDCARD
+from swarm.specs.syntax.env_files import decoded, secret_entries
+from swarm.specs.syntax.quantities import truth
+from swarm.text.advice import swarmctl
+from swarm.v1.acme_pb2 import AcmeJob
+
+from orchestrator.features.https.client import lookups
+from orchestrator.features.https.client.problems import Problem
+
+KIND = "dns-provider"
+PROPAGATION_TIMEOUT = 1800.0  # seconds; then the authority is asked anyway. NameSilo needs over 15 minutes
+ADDRESS_TTL = 60  # seconds, for the first record of a name, unless the secret names one
+_APEX_IS_AT = ("digitalocean", "hetzner")  # they call a bare domain "@", and lexicon does not translate that
+_LABEL = "_acme-challenge"
+_EXPLANATION = re.compile(r'"(?:message|error|detail)"\s*:\s*"((?:[^"\\]|\\.)+)"')  # in the JSON of a refusal
+
+Record = Mapping[str, Any]  # as lexicon lists it
+
+
+def check_settings(job: AcmeJob, domain: str) -> None:
+    """Does not call the provider. Raises Problem."""
+    _client(job, _record_name(job, domain))
+
+
+def check_zone(job: AcmeJob, domain: str) -> None:
+    """Logs in to the provider, and reads the zone that would get the record. Raises Problem."""
+    name = _record_name(job, domain)
+    client = _client(job, name)
+    with _calling(job, "gives no access to the zone"), client as records:
+        records.list_records("TXT", name)
+
+
+def _record_name(job: AcmeJob, domain: str) -> str:
+    """A CNAME moves the record, unless it comes from a wildcard record and so applies to every other label too."""
+    parent = domain.removeprefix(WILDCARD)
+    name = f"{_LABEL}.{parent}"
+    with contextlib.suppress(DNSException):  # the authority may still see the record
+        if lookups.fresh(job, name, "CNAME") not in ([], lookups.fresh(job, f"_swarm-unused.{parent}", "CNAME")):
+            return lookups.canonical(job, name)
+    return name
+
+
+def _client(job: AcmeJob, name: str, default_ttl: int | None = None, like: Record | None = None) -> Client:
+    """For the zone of this record. New records get the TTL of `like`, if it has one. Raises Problem."""
+    settings = _settings(job)
+    provider, delegated = settings.pop("provider"), settings.pop("delegated", "").lower().strip(".")
+    is_below = f".{name}".endswith((f".{delegated}", f".{delegated}.{lookups.registered_domain(name)}"))
+    config = {"provider_name": provider, "domain": name, "delegated": delegated if is_below else ""}
+    try:
+        client = Client(ConfigResolver().with_dict(config))  # type: ignore[no-untyped-call]
+    except ProviderNotAvailableError as error:
+        problem = (
+            f"the provider in the secret {job.spec.dns_secret} is not known, or needs a library that is not included"
+        )
+        raise Problem(KIND, problem, _correct(job)) from error
+    options = _options(job, client, settings)
+    ttl = options.pop("ttl") or default_ttl
+    if like is not None:
+        # At Hetzner, a record without a TTL has the zone's. Only "0" keeps lexicon from sending another.
+        ttl = like.get("ttl") or ("0" if provider == "hetzner" else ttl)
+    client.config.with_dict({"ttl": ttl, provider: options})
+    if provider == "namecheap":
+        _refuse_zone_with_mail(job, str(client.config.resolve("lexicon:domain")))
+    return client
+
+
+def _options(job: AcmeJob, client: Client, settings: dict[str, str]) -> dict[str, object]:
+    """Providers expect the types and defaults that lexicon's command gives to their flags."""
+    parser = argparse.ArgumentParser(add_help=False)
+    parser.add_argument("--ttl", type=int)
+    client.provider_class.configure_parser(parser)
+    options: dict[str, object] = dict(settings)
+    for flag in parser._actions:
+        try:
+            if not (text := settings.get(flag.dest)):
+                options[flag.dest] = flag.default
+            elif isinstance(flag.default, bool):
+                options[flag.dest] = truth(text, flag.dest)
+            elif callable(flag.type):
+                options[flag.dest] = flag.type(text)
+        except (InvalidArgument, ValueError):
+            wanted = "true or false" if isinstance(flag.default, bool) else "a number"
+            problem = f"{flag.dest} in the secret {job.spec.dns_secret} must be {wanted}"
+            raise Problem(KIND, problem, _correct(job)) from None
+    return options
+
+
+def _refuse_zone_with_mail(job: AcmeJob, zone: str) -> None:
+    """At Namecheap, lexicon replaces all records of the zone, and leaves out its mail setting."""
+    with contextlib.suppress(DNSException):
+        if not lookups.fresh(job, zone, "MX"):
+            return
+    advice = f"point {_LABEL} with a CNAME to a zone without mail, or to one at another provider"
+    raise Problem(KIND, f"a change at Namecheap could delete the MX records of {zone}", advice)
+
+
+def _settings(job: AcmeJob) -> dict[str, str]:
+    """Reads the secret's lines KEY=VALUE. Keys may be written as lexicon's flags."""
+    if not job.dns_settings:
+        secret = job.spec.dns_secret
+        raise Problem(
+            KIND,
+            f"the secret {secret} does not exist"
+            if secret
+            else "a wildcard needs a DNS provider, and the swarm has none",
+            "store lines such as provider=cloudflare and auth_token=TOKEN in a secret, and run: "
+            + swarmctl("swarm update --acme-dns-secret SECRET"),
+        )
+    problem = f"the secret {job.spec.dns_secret} must have lines KEY=VALUE, and one of them must be provider=NAME"
+    try:
+        found = secret_entries(decoded(job.dns_settings, errors="replace"))
+        settings = {key.lower().lstrip("-").replace("-", "_"): value.text for _, key, value in found}
+    except InvalidArgument as error:
+        raise Problem(KIND, f"{problem}: {error}", _correct(job)) from None
+    if not settings.get("provider"):
+        raise Problem(KIND, problem, _correct(job))
+    return settings
+
+
+def _correct(job: AcmeJob) -> str:
+    return f"check the provider's settings; {swarmctl('secret update {} FILE', job.spec.dns_secret)} changes them"
+
+
+@contextlib.contextmanager
+def published(job: AcmeJob, domain: str, value: str) -> Iterator[None]:
+    """The record exists during the block. Raises Problem."""
+    name = _record_name(job, domain)
+    client = _client(job, name)
+    with _calling(job, "did not create the TXT record"), client as records:
+        if records.create_record("TXT", name, value) is False:  # some providers return None for a success
+            raise RuntimeError("it gave no reason")
+    try:
+        _wait_for(job, name, value)
+        yield
+    finally:
+        with contextlib.suppress(Exception), client as records:  # a record that stays does no harm
+            records.delete_record(rtype="TXT", name=name, content=value)
+
+
+def update_addresses(job: AcmeJob, name: str) -> None:
+    """Adds the healthy addresses to the name, and then removes the unwanted ones. Raises the first Problem at the end."""
+    problems: list[Problem] = []
+    for type_, version in (("A", 4), ("AAAA", 6)):
+        if healthy := [address for address in job.records.healthy if ip_address(address).version == version]:
+            problems += _update_type(job, name, type_, healthy)
+    if problems:
+        raise problems[0]
+
+
+def _update_type(job: AcmeJob, name: str, type_: str, healthy: list[str]) -> Iterator[Problem]:
+    """Removes a record only while the provider lists a healthy one. So one always stays, and passes its attributes on.
+
+    It names each record by its content, because lexicon's other ways to change records can hit their neighbours."""
+    try:
+        current = _listed(job, name, type_)
+        missing = [address for address in healthy if address not in current]
+        for address in missing:
+            try:
+                with _addresses_of(job, name, like=next(iter(current.values()), None)) as (provider, label):
+                    _create(provider, type_, label, address)
+            except Problem as problem:  # the record of a dead host must go anyway
+                yield problem
+        if missing:
+            current = _listed(job, name, type_)
+        if current.keys() & healthy:
+            for address in sorted(current.keys() & job.records.unwanted):
+                with _addresses_of(job, name) as (provider, label):
+                    if provider.delete_record(None, type_, label, current[address]["content"]) is False:
+                        raise RuntimeError(f"it did not delete {address}")
+        if absent := [address for address in healthy if address not in current]:
+            yield Problem(KIND, f"the DNS provider does not list {absent[0]} after it was added", _correct(job))
+    except Problem as problem:
+        yield problem
+
+
+@contextlib.contextmanager
+def _addresses_of(job: AcmeJob, name: str, like: Record | None = None) -> Iterator[tuple[Provider, str]]:
+    """Logs in. Yields the provider, and its spelling of the name. Raises Problem."""
+    client = _client(job, name, ADDRESS_TTL, like)
+    with _calling(job, "did not update them"), client as records:
+        is_at = client.provider_name in _APEX_IS_AT and name == records.provider.domain
+        yield records.provider, "@" if is_at else name
+
+
+def _listed(job: AcmeJob, name: str, type_: str) -> dict[str, Record]:
+    """By address."""
+    with _addresses_of(job, name) as (provider, label):
+        found = provider.list_records(type_, label)
+        return {str(ip_address(each["content"])): each for each in found if each["type"] == type_}
+
+
+def _create(provider: Provider, type_: str, name: str, address: str) -> None:
+    """Lexicon neither reads nor writes whether a record is behind Cloudflare's proxy."""
+    if provider.provider_name == "cloudflare":
+        url = f"/zones/{provider.domain_id}/dns_records"
+        if any(each.get("proxied") for each in provider._get(url, {"name": name})["result"]):
+            provider._post(url, {"type": type_, "name": name, "content": address, "proxied": True, "ttl": 1})  # "auto"
+            return
+    provider.create_record(type_, name, address)
+
+
+@contextlib.contextmanager
+def _calling(job: AcmeJob, failure: str) -> Iterator[None]:
+    """Turns all errors of the block into a Problem. It quotes only the messages of a response, which may hold tokens."""
+    try:
+        yield
+    except Exception as error:  # each provider raises its own
+        body = getattr(getattr(error, "response", None), "text", "")
+        texts = (str(error) or type(error).__name__, *_EXPLANATION.findall(body))
+        shown = ": ".join(_without_credentials(job, text.replace("\\/", "/")) for text in texts)
+        raise Problem(KIND, f"the DNS provider {failure}: {shown}", _correct(job)) from error
+
+
+def _without_credentials(job: AcmeJob, text: str) -> str:
+    """Viewers see the text. Some providers have their token in the URL, where it may be encoded."""
+    text = re.sub(r"(url: |\w+://)\S+", "URL", text)
+    for value in sorted(filter(None, _settings(job).values()), key=len, reverse=True):
+        text = text.replace(value, "***")
+    return text
+
+
+def _wait_for(job: AcmeJob, name: str, value: str) -> None:
+    deadline = time.monotonic() + PROPAGATION_TIMEOUT
+    while time.monotonic() < deadline:
+        with contextlib.suppress(DNSException):
+            if all(f'"{value}"' in answer for answer in lookups.fresh_answers(job, name, "TXT")):
+                return
+        time.sleep(2)

@@ -1,0 +1,92 @@
+"""Checks or orders the domains of a job, and chooses the challenge for each.
+
+A wildcard needs DNS-01. Other names use HTTP-01, and DNS-01 if that fails and the swarm has a DNS provider.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from typing import TypeVar
+
+from swarm.specs.networking.domains import WILDCARD
+from swarm.v1.acme_pb2 import AcmeJob, AcmeResult, Issued
+
+from orchestrator.features.https.client import authority, checks, dns_provider, lookups
+from orchestrator.features.https.client.problems import Problem
+from orchestrator.features.https.orders import DEAD_ADDRESS
+
+THREADS = 32
+T = TypeVar("T")
+
+
+def results_of(job: AcmeJob) -> dict[str, AcmeResult]:
+    """By domain."""
+    if job.HasField("records"):
+        return {name: _update_addresses(job, name) for name in job.records.names}
+    if job.order:
+        return {domain: _order(job, domain) for domain in job.chains}
+    with ThreadPoolExecutor(THREADS) as pool:
+        results = dict(zip(job.chains, pool.map(partial(_check, job), job.chains), strict=True))
+    passed = [domain for domain, result in results.items() if not result.HasField("problem")]
+    for domain, at in authority.suggested_renewals(job, passed).items():
+        results[domain].renew = at
+    return results
+
+
+def _update_addresses(job: AcmeJob, name: str) -> AcmeResult:
+    try:
+        dns_provider.update_addresses(job, name)
+    except Problem as problem:
+        return problem.result
+    return AcmeResult()
+
+
+def _check(job: AcmeJob, domain: str) -> AcmeResult:
+    result = AcmeResult(registered_domain=lookups.registered_domain(domain))
+    try:
+        if domain.startswith(WILDCARD):
+            dns_provider.check_settings(job, domain)
+        elif not job.spec.skip_check:
+            result.unchecked_address = _check_name(job, domain)
+    except Problem as problem:
+        result.problem.CopyFrom(problem.result.problem)
+    return result
+
+
+def _check_name(job: AcmeJob, domain: str) -> str:
+    try:
+        return checks.check_domain(job, domain)
+    except Problem as problem:
+        if problem.kind == DEAD_ADDRESS:
+            raise
+        _by_dns_after(job, problem, partial(dns_provider.check_zone, job, domain))
+        return ""
+
+
+def _order(job: AcmeJob, domain: str) -> AcmeResult:
+    try:
+        return AcmeResult(issued=_issued(job, domain))
+    except Problem as problem:
+        return problem.result
+
+
+def _issued(job: AcmeJob, domain: str) -> Issued:
+    """The authority decides whether HTTP-01 works. Our check can be wrong in both directions."""
+    try:
+        return authority.order(job, domain, by_dns=domain.startswith(WILDCARD))
+    except authority.HttpChallengeFailed as problem:
+        return _by_dns_after(job, problem, partial(authority.order, job, domain, by_dns=True))
+
+
+def _by_dns_after(job: AcmeJob, first: Problem, attempt: Callable[[], T]) -> T:
+    """`first` is the problem of HTTP-01. It remains the main one if the provider refuses, which may not have this zone."""
+    if not job.dns_settings:
+        raise first
+    try:
+        return attempt()
+    except Problem as second:
+        if second.kind != dns_provider.KIND:
+            raise
+        raise Problem(first.kind, f"{first}; and {second}", first.result.problem.advice) from second

@@ -1,0 +1,85 @@
+"""Creates the swarm's keys for sites, and signs certificates with the internal CA.
+
+The internal CA is not the cluster's. So a browser that trusts it trusts no node, and a site's key opens no cluster port.
+
+It also survives a rotation of the cluster's CA, so users import it only once.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import json
+from collections.abc import Iterable
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+from swarm.v1.acme_pb2 import Issued
+from swarm.v1.types_pb2 import SiteKeys
+
+from orchestrator.core.identity.authority import CA_VALIDITY, DAY, begin_certificate, key_pem
+from orchestrator.core.identity.membership import require_cluster
+from orchestrator.core.store import Change, Snapshot, Update, copy_of, features
+
+VALIDITY = 90 * DAY
+# Browsers read only the alternative name, and a domain may be too long for a common name.
+_SITE = x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, "swarm site")])
+
+
+def missing_keys(snapshot: Snapshot, now: float) -> list[Change]:
+    """Creates the internal CA and the ACME account's key, unless they exist. Raises FailedPrecondition during an upgrade."""
+    cluster = require_cluster(snapshot)
+    if cluster.site_keys.ca_pem:
+        return []
+    features.check_writable(features.ROUTES, features.level_of(cluster), "the internal CA")
+    key, account = _new_key(), _new_key()
+    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"Internal CA of swarm {cluster.id}")])
+    certificate = (
+        begin_certificate(name, name, key.public_key(), now, now + CA_VALIDITY, is_ca=True, path_length=0)
+    ).sign(key, hashes.SHA256())
+    changed = copy_of(cluster)
+    changed.site_keys.ca_pem = certificate.public_bytes(serialization.Encoding.PEM)
+    changed.site_keys.ca_key_pem = key_pem(key)
+    changed.site_keys.acme_key_pem = key_pem(account)
+    changed.site_keys.acme_thumbprint = _thumbprint(account.public_key())
+    return [Update(changed)]
+
+
+def issue(keys: SiteKeys, domains: Iterable[str], now: float) -> dict[str, Issued]:
+    """A new key and its certificate for each domain."""
+    ca = x509.load_pem_x509_certificate(keys.ca_pem)
+    ca_key = serialization.load_pem_private_key(keys.ca_key_pem, None)
+    assert isinstance(ca_key, ec.EllipticCurvePrivateKey)
+    issued = {}
+    for domain in domains:
+        key = _new_key()
+        certificate = (
+            begin_certificate(_SITE, ca.subject, key.public_key(), now, now + VALIDITY, is_ca=False)
+            .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
+            .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(ca_key.public_key()), critical=False)
+            .add_extension(x509.SubjectAlternativeName([x509.DNSName(domain)]), critical=False)
+            .sign(ca_key, hashes.SHA256())
+        )
+        issued[domain] = Issued(
+            chain_pem=certificate.public_bytes(serialization.Encoding.PEM),
+            private_key_pem=key_pem(key),
+            expires=certificate.not_valid_after_utc.timestamp(),
+        )
+    return issued
+
+
+def _new_key() -> ec.EllipticCurvePrivateKey:
+    return ec.generate_private_key(ec.SECP256R1())
+
+
+def _thumbprint(key: ec.EllipticCurvePublicKey) -> str:
+    """As RFC 7638 defines it."""
+    point = key.public_numbers()
+    members = {"crv": "P-256", "kty": "EC", "x": _base64(point.x.to_bytes(32)), "y": _base64(point.y.to_bytes(32))}
+    return _base64(hashlib.sha256(json.dumps(members, separators=(",", ":")).encode()).digest())
+
+
+def _base64(data: bytes) -> str:
+    return base64.urlsafe_b64encode(data).decode().rstrip("=")

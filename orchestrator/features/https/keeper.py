@@ -1,0 +1,176 @@
+"""The leader's task that keeps the certificates of routes: it runs the decisions of `upkeep` and `orders`."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from dataclasses import KW_ONLY, dataclass
+from functools import partial
+from typing import TypeVar
+
+from swarm.basics.clock import Clock
+from swarm.basics.errors import Conflict, SwarmError
+from swarm.basics.ids import IdSource
+from swarm.concurrency.cancellation import raise_if_cancelled
+from swarm.host.process import run
+from swarm.host.python import python
+from swarm.v1.acme_pb2 import AcmeJob, AcmeResult, AcmeResults
+from swarm.v1.site_certificates_pb2 import SiteCertificate, SiteProblem
+
+from orchestrator.core.identity.membership import require_cluster
+from orchestrator.core.queries.routes import all_routed
+from orchestrator.core.store import Change, Snapshot, Store, Transactions, Update, copy_of, kinds
+from orchestrator.features.https import internal_ca, orders
+from orchestrator.features.https.issuers import directory_of
+from orchestrator.features.https.upkeep import acme_spec, dns_secret, upkeep
+
+log = logging.getLogger(__name__)
+T = TypeVar("T")
+
+PAUSE = 0.1  # seconds between two passes, however often services change
+PERIOD = 30.0  # seconds between two passes if nothing changes
+BUSY_PERIOD = 1.0  # the same while a job runs or a check fails
+WRITE_DELAY = 5.0  # seconds after a write that failed
+MAX_ORDERS = 2  # at a time; each is a process of about 60 MiB
+MAX_CHECKS = 64  # domains in one process
+CHECK_TIMEOUT = 600.0  # seconds
+ORDER_TIMEOUT = 2700.0  # seconds; a DNS provider may take 30 minutes
+
+Client = Callable[[AcmeJob], Awaitable[Mapping[str, AcmeResult]]]  # the results are by domain; raises SwarmError
+
+
+async def run_client(job: AcmeJob) -> Mapping[str, AcmeResult]:
+    """Runs a job in a child process. Its libraries block, and would take memory for as long as the manager runs."""
+    command = python("-m", "orchestrator.features.https.client")
+    timeout = ORDER_TIMEOUT if job.order else CHECK_TIMEOUT
+    return AcmeResults.FromString((await run(command, stdin=job.SerializeToString(), timeout=timeout)).stdout).domains
+
+
+def new_job(snapshot: Snapshot, directory: str, *, order: bool) -> AcmeJob:
+    """With the swarm's settings and account, and without domains."""
+    keys, secret = require_cluster(snapshot).site_keys, dns_secret(snapshot)
+    job = AcmeJob(spec=acme_spec(snapshot), order=order, account_key_pem=keys.acme_key_pem)
+    job.spec.directory, job.thumbprint = directory, keys.acme_thumbprint
+    job.dns_settings = secret.spec.data if secret else b""
+    return job
+
+
+@dataclass(eq=False)
+class CertificateKeeper:
+    store: Store
+    transactions: Transactions
+    _: KW_ONLY
+    clock: Clock
+    ids: IdSource
+    in_lab: bool
+    client: Client = run_client
+
+    async def run(self) -> None:
+        """Runs until cancelled."""
+        checked: dict[str, float] = {}
+        checking: asyncio.Task[None] | None = None
+        ordering: dict[str, asyncio.Task[None]] = {}
+        with self.store.changes(kinds.CLUSTER, kinds.SERVICE, kinds.SECRET, kinds.SITE_CERTIFICATE) as watch:
+            async with asyncio.TaskGroup() as group:
+                while True:
+                    await self._stored(self._keep_up)
+                    ordering = {domain: task for domain, task in ordering.items() if not task.done()}
+                    due = orders.due(self.store.snapshot(), checked, ordering, self.clock.wall())
+                    if due.checks and (checking is None or checking.done()):
+                        checking = group.create_task(self._check(due.checks[:MAX_CHECKS], checked))
+                    for domain in due.orders:
+                        if len(ordering) < MAX_ORDERS and (
+                            job := await self._stored(partial(self._begin_order, domain))
+                        ):
+                            ordering[domain] = group.create_task(self._order(job))
+                    is_busy = bool(ordering or due.checks) or self._has_failed_checks()
+                    await watch.next_within(BUSY_PERIOD if is_busy else PERIOD)
+                    await asyncio.sleep(PAUSE)
+
+    def _has_failed_checks(self) -> bool:
+        return any(
+            each.in_use and each.HasField("check") for each in self.store.snapshot().table(kinds.SITE_CERTIFICATE)
+        )
+
+    def _directory(self, snapshot: Snapshot) -> str:
+        return directory_of(acme_spec(snapshot), in_lab=self.in_lab)
+
+    @staticmethod
+    async def _stored(write: Callable[[], Awaitable[T]]) -> T:
+        """Repeats `write` until it succeeds. An error would restart all the leader's work, and could lose a certificate."""
+        while True:
+            try:
+                return await write()
+            except Conflict:
+                await asyncio.sleep(PAUSE)
+            except SwarmError as error:
+                raise_if_cancelled()
+                log.warning("certificates were not stored: %s", error)
+                await asyncio.sleep(WRITE_DELAY)
+
+    async def _keep_up(self) -> None:
+        """A swarm that never had a route gets no keys, so nothing is written below their feature level."""
+        snapshot = self.store.snapshot()
+        if all_routed(snapshot) or snapshot.table(kinds.SITE_CERTIFICATE):
+            await self.transactions.update(lambda newest: internal_ca.missing_keys(newest, self.clock.wall()))
+            await self.transactions.commit_in_parts(await asyncio.to_thread(self._upkeep, self.store.snapshot()))
+
+    def _upkeep(self, snapshot: Snapshot) -> list[Change]:
+        now = self.clock.wall()
+        sign = partial(internal_ca.issue, require_cluster(snapshot).site_keys, now=now)
+        return upkeep(snapshot, self._directory(snapshot), now, sign=sign, ids=self.ids)
+
+    def _job(self, domains: Iterable[str], *, order: bool) -> AcmeJob:
+        """Leaves out the domains that no longer want the swarm's authority, so a job never calls another one."""
+        snapshot = self.store.snapshot()
+        job = new_job(snapshot, self._directory(snapshot), order=order)
+        for each in map(snapshot.table(kinds.SITE_CERTIFICATE).by_name, domains):
+            if each is not None and each.wanted_issuer == job.spec.directory:
+                may_ask = each.issuer == job.spec.directory and not each.HasField("failure")
+                job.chains[each.spec.name] = each.chain_pem if may_ask else b""
+        return job
+
+    async def _check(self, domains: list[str], checked: dict[str, float]) -> None:
+        began, job = self.clock.wall(), self._job(domains, order=False)
+        await self._record(job, orders.after_check)
+        checked.update(dict.fromkeys(job.chains, began))
+
+    async def _begin_order(self, domain: str) -> AcmeJob | None:
+        snapshot, job = self.store.snapshot(), self._job([domain], order=True)
+        if not job.chains:
+            return None
+        changed = copy_of(snapshot.table(kinds.SITE_CERTIFICATE).named(domain)[0])
+        is_allowed = orders.begin_order(snapshot, changed, self.clock.wall())
+        await self.transactions.commit([Update(changed)])
+        return job if is_allowed else None
+
+    async def _order(self, job: AcmeJob) -> None:
+        for domain, result in (await self._record(job, orders.after_order)).items():
+            if result.HasField("issued"):
+                log.info("got a certificate for %s", domain)
+            else:
+                log.warning("the order of a certificate for %s failed: %s", domain, result.problem.problem)
+
+    async def _record(
+        self, job: AcmeJob, apply: Callable[[SiteCertificate, AcmeResult, float], None]
+    ) -> Mapping[str, AcmeResult]:
+        """Runs the job, and stores its results unless the authority has changed meanwhile."""
+        try:
+            results = await self.client(job) if job.chains else {}
+        except SwarmError as error:
+            problem = SiteProblem(kind=orders.ORDER_FAILED, problem=str(error).rpartition("\n")[2])
+            results = dict.fromkeys(job.chains, AcmeResult(problem=problem))
+
+        def decide(snapshot: Snapshot) -> list[Change]:
+            changes: list[Change] = []
+            for domain, result in results.items():
+                stored = snapshot.table(kinds.SITE_CERTIFICATE).by_name(domain)
+                if stored is not None and stored.wanted_issuer == job.spec.directory:
+                    changed = copy_of(stored)
+                    apply(changed, result, self.clock.wall())
+                    changes += [Update(changed)] if changed != stored else []
+            return changes
+
+        await self._stored(partial(self.transactions.update, decide))
+        return results

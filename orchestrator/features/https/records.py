@@ -1,0 +1,132 @@
+"""The leader's task that keeps only healthy proxies in the DNS records of the names of `--proxy-dns`.
+
+It asks each proxy as a client would. A node's state would say less: its proxy also serves while its `swarmd` is down.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from dataclasses import KW_ONLY, dataclass
+from ipaddress import ip_address
+
+from swarm.basics.clock import Clock
+from swarm.basics.errors import SwarmError
+from swarm.network.addresses import join_address
+from swarm.specs.https.proxies import HEALTH_CHECKER, HEALTH_PATH, PROXY_PORTS, is_proxy_node, public_addresses
+from swarm.v1.acme_pb2 import AcmeJob, ProxyRecords
+from swarm.v1.site_certificates_pb2 import SiteProblem
+
+from orchestrator.core.identity.membership import require_cluster
+from orchestrator.core.queries.standby import is_on_standby
+from orchestrator.core.store import Snapshot, Store
+from orchestrator.features.https.keeper import Client, run_client
+from orchestrator.features.https.upkeep import acme_spec, dns_secret
+
+log = logging.getLogger(__name__)
+
+INTERVAL = 5.0  # seconds between two rounds of checks
+TIMEOUT = 3.0  # seconds for a check
+AGREEING = 3  # equal results in a row that decide
+REFRESH_PERIOD, RETRY_PERIOD = 600.0, 60.0  # seconds between two updates with the same addresses
+
+Results = Mapping[str, Sequence[bool]]  # of the last checks, by address
+
+
+def dns_names(snapshot: Snapshot) -> Sequence[str]:
+    """None on standby, because the records may lead to the original swarm."""
+    cluster = snapshot.cluster
+    return () if cluster is None or is_on_standby(cluster) else cluster.spec.proxy.dns_names
+
+
+def records_of(names: Sequence[str], results: Results, known: Collection[str]) -> ProxyRecords:
+    """`results` has all proxies, and `known` all addresses of nodes. The record of an undecided proxy stays as it is."""
+    healthy = [address for address, last in results.items() if last.count(True) >= AGREEING]
+    failed = [address for address, last in results.items() if last.count(False) >= AGREEING]
+    others = [address for address in known if address not in results]
+    return ProxyRecords(names=names, healthy=sorted(healthy), unwanted=sorted([*failed, *others]))
+
+
+async def is_healthy(address: str, port: int = PROXY_PORTS[0]) -> bool:
+    from swarm.http import client
+
+    url = f"http://{join_address(address, port)}{HEALTH_PATH}"
+    try:
+        async with asyncio.timeout(TIMEOUT):
+            response = await client.fetch("GET", url, {"User-Agent": HEALTH_CHECKER}, max_body=1024)
+    except (client.HttpError, OSError):
+        return False
+    return response.status == 200 and response.body.strip() == b"ok"
+
+
+@dataclass(eq=False)
+class RecordKeeper:
+    """It writes to `problems` why the last update of a name failed."""
+
+    store: Store
+    clock: Clock
+    problems: dict[str, SiteProblem]
+    _: KW_ONLY
+    client: Client = run_client
+    check: Callable[[str], Awaitable[bool]] = is_healthy
+    pause: Callable[[float], Awaitable[None]] = asyncio.sleep
+
+    async def run(self) -> None:
+        """Runs until cancelled."""
+        results: Results = {}
+        known: set[str] = set()  # also of removed nodes, until their records are gone
+        sent, due_at = AcmeJob(), 0.0
+        self.problems.clear()
+        while True:
+            await self.pause(INTERVAL)
+            results = await self._checked(results)
+            snapshot = self.store.snapshot()
+            if not (names := dns_names(snapshot)):
+                continue
+            current = {address for node in snapshot.nodes for address in public_addresses(node)}
+            known |= current
+            job = _job(snapshot, records_of(names, results, known))
+            if not job.records.healthy or (_adds_nothing(job, sent) and self.clock.monotonic() < due_at):
+                continue
+            await self._update(job)
+            sent, due_at = job, self.clock.monotonic() + (RETRY_PERIOD if self.problems else REFRESH_PERIOD)
+            if not self.problems:
+                # Without a healthy address of their family, records stay.
+                families = {ip_address(address).version for address in job.records.healthy}
+                known = current | {address for address in known if ip_address(address).version not in families}
+
+    async def _checked(self, before: Results) -> Results:
+        snapshot = self.store.snapshot()
+        if not dns_names(snapshot):
+            return {}
+        cluster = require_cluster(snapshot)
+        addresses = sorted(
+            {each for node in snapshot.nodes if is_proxy_node(cluster, node) for each in public_addresses(node)}
+        )
+        found = await asyncio.gather(*map(self.check, addresses))
+        return {each: (*before.get(each, ()), now)[-AGREEING:] for each, now in zip(addresses, found, strict=True)}
+
+    async def _update(self, job: AcmeJob) -> None:
+        try:
+            found = {
+                name: result.problem for name, result in (await self.client(job)).items() if result.HasField("problem")
+            }
+        except SwarmError as error:
+            found = dict.fromkeys(job.records.names, SiteProblem(problem=str(error).rpartition("\n")[2]))
+        for name, problem in found.items():
+            log.warning("the DNS records of %s were not updated: %s", name, problem.problem)
+        self.problems.clear()
+        self.problems.update(found)
+
+
+def _job(snapshot: Snapshot, records: ProxyRecords) -> AcmeJob:
+    secret = dns_secret(snapshot)
+    return AcmeJob(spec=acme_spec(snapshot), dns_settings=secret.spec.data if secret else b"", records=records)
+
+
+def _adds_nothing(job: AcmeJob, sent: AcmeJob) -> bool:
+    """Whether `sent` asked for all that `job` asks for. So a single lost check causes no call to the provider."""
+    new, old = job.records, sent.records
+    is_same_target = (job.dns_settings, new.names) == (sent.dns_settings, old.names)
+    return is_same_target and set(new.healthy) <= set(old.healthy) and set(new.unwanted) <= set(old.unwanted)

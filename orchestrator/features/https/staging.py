@@ -1,0 +1,29 @@
+"""Orders a certificate only to see whether that works, for `doctor --full`. Nothing is stored."""
+
+from __future__ import annotations
+
+from swarm.basics.errors import FailedPrecondition
+from swarm.specs.https.proxies import STAGING_DIRECTORY
+from swarm.v1.site_certificates_pb2 import SiteProblem
+
+from orchestrator.core.queries.standby import ON_STANDBY, is_on_standby
+from orchestrator.core.store import Snapshot
+from orchestrator.features.https.issuers import INTERNAL, LETS_ENCRYPT, issuer_of
+from orchestrator.features.https.keeper import Client, new_job, run_client
+
+
+async def try_order(snapshot: Snapshot, domain: str, directory: str, client: Client = run_client) -> SiteProblem:
+    """Empty if the authority signed. Of Let's Encrypt it asks the staging service, which has limits of its own.
+
+    Raises SwarmError."""
+    if is_on_standby(snapshot.cluster):
+        raise FailedPrecondition(ON_STANDBY)
+    if issuer_of(domain, directory) == INTERNAL:
+        raise FailedPrecondition(f"no ACME authority signs {domain}; name a public domain, and check --acme-directory")
+    for order in (False, True):  # our own check explains more than the authority does
+        job = new_job(snapshot, STAGING_DIRECTORY if directory == LETS_ENCRYPT else directory, order=order)
+        job.chains[domain] = b""
+        result = (await client(job))[domain]
+        if result.HasField("problem"):
+            break
+    return result.problem

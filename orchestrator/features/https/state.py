@@ -1,0 +1,101 @@
+"""Describes the certificate of a route, for `route ls`, findings and metrics. Pure."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+
+from swarm.basics.clock import rfc3339, seconds_of
+from swarm.basics.errors import InvalidArgument
+from swarm.identity.keys import expiry
+from swarm.specs.https.secrets import pem_of
+from swarm.text.advice import swarmctl
+from swarm.v1.routes_pb2 import Route, RouteSecret
+from swarm.v1.site_certificates_pb2 import SiteCertificate
+
+from orchestrator.core.identity.authority import DAY
+from orchestrator.core.store import Snapshot, kinds
+from orchestrator.features.https.issuers import INTERNAL, host_of
+from orchestrator.features.https.orders import DEAD_ADDRESS, DNS_RECORD, ORDER_FAILED, serving
+from orchestrator.features.https.upkeep import RATE_LIMIT, deciding_routes
+
+VALID, PENDING, FAILING, EXPIRING, EXPIRED = "valid", "pending", "failing", "expiring", "expired"
+EXPIRES_SOON = 14 * DAY
+
+
+@dataclass(frozen=True)
+class CertificateState:
+    issuer: str  # "internal", "secret NAME", or the host of the ACME authority
+    state: str
+    name: str = ""  # the domain, or the wildcard that covers it
+    expires_at: float = 0.0  # 0 until the issuer has signed one
+    kind: str = ""  # of the finding
+    problem: str = ""  # completes a sentence that begins with "certificate NAME"
+    advice: str = ""
+    since: float = 0.0
+
+
+def certificate_state(snapshot: Snapshot, route: Route, now: float) -> CertificateState:
+    """`route` is the one that chooses the certificate of its domain."""
+    if route.certificate.name:
+        return _of_secret(snapshot, route.domain, route.certificate, now)
+    certificate = serving(snapshot, route.domain)
+    return _of_issued(certificate, now) if certificate else CertificateState("", PENDING, route.domain)
+
+
+def certificate_states(snapshot: Snapshot, now: float) -> list[CertificateState]:
+    """One for each certificate that routes use, sorted by name."""
+    routes = deciding_routes(snapshot)
+    states = {state.name: state for state in (certificate_state(snapshot, route, now) for route in routes.values())}
+    return [states[name] for name in sorted(states)]
+
+
+def _of_secret(snapshot: Snapshot, domain: str, reference: RouteSecret, now: float) -> CertificateState:
+    issuer, secret = f"secret {reference.name}", snapshot.table(kinds.SECRET).get(reference.id)
+    try:
+        expires_at = expiry(pem_of(secret.spec.data if secret else b""))
+    except (InvalidArgument, ValueError):  # the API refuses such a secret, and proxies report it
+        return CertificateState(issuer, FAILING, domain)
+    if expires_at - now > EXPIRES_SOON:
+        return CertificateState(issuer, VALID, domain, expires_at)
+    state = EXPIRING if expires_at > now else EXPIRED
+    problem = f"from the secret {reference.name} {_expires(expires_at - now)}"
+    advice = swarmctl("secret update {} FILE", reference.name)
+    return CertificateState(issuer, state, domain, expires_at, "site-expiring", problem, advice)
+
+
+def _of_issued(certificate: SiteCertificate, now: float) -> CertificateState:
+    name, expires_at = certificate.spec.name, seconds_of(certificate.expires_at)
+    is_issued, left = certificate.issuer == certificate.wanted_issuer, expires_at - now
+    found = CertificateState(
+        host_of(certificate.wanted_issuer), VALID if is_issued else PENDING, name, expires_at if is_issued else 0.0
+    )
+    # A dead address can explain a failed validation, but not an outage or a rate limit.
+    is_unrelated = certificate.check.kind == DEAD_ADDRESS and certificate.failure.kind not in ("", ORDER_FAILED)
+    blames_check = certificate.HasField("check") and not is_unrelated
+    problem = certificate.check if blames_check else certificate.failure
+    is_late = left < min(EXPIRES_SOON, (expires_at - seconds_of(certificate.renew_at)) / 2)
+    if certificate.issuer != INTERNAL and (is_late or left <= 0):
+        found = replace(found, state=EXPIRING if left > 0 else EXPIRED, kind="site-expiring", problem=_expires(left))
+    if not problem.kind:
+        return replace(found, advice=swarmctl("route renew {}", name)) if found.kind else found
+    verb = "cannot" if certificate.HasField("failure") else "may not"
+    lead = "cannot be ordered" if certificate.issuer == INTERNAL else f"{_expires(left)} and {verb} be renewed"
+    advice = problem.advice
+    if not blames_check:
+        if certificate.unchecked_address and problem.kind == ORDER_FAILED:
+            advice = f"remove its AAAA record unless {certificate.unchecked_address} leads to a proxy node"
+        sooner = "" if problem.kind == RATE_LIMIT else ", or now with: " + swarmctl("route renew {}", name)
+        retry = f"the swarm tries again at {rfc3339(certificate.retry_at.seconds, 0)}{sooner}"
+        advice = f"{advice}; {retry}" if advice else retry
+    return replace(
+        found,
+        state=found.state if found.kind else FAILING,
+        kind=DNS_RECORD if problem.kind == DEAD_ADDRESS else problem.kind,
+        problem=f"{lead}: {problem.problem}",
+        advice=advice,
+        since=seconds_of(problem.since),
+    )
+
+
+def _expires(left: float) -> str:
+    return f"expires in {left / DAY:.0f} days" if left > 0 else "has expired"

@@ -1,0 +1,138 @@
+"""Decides which certificates must exist, and which of them the proxies get. Pure.
+
+Each domain starts with a certificate of the internal CA, so it works at once. `orders` replaces that one if the domain needs
+an ACME authority. A certificate that no route needs stays until it expires, because authorities limit new orders.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable, Iterable, Mapping
+
+from swarm.basics.clock import is_ahead, seconds_of, timestamp
+from swarm.basics.ids import IdSource
+from swarm.specs.https.proxies import THROWAWAY_ENDING
+from swarm.v1.acme_pb2 import Issued
+from swarm.v1.routes_pb2 import ROUTE_ISSUER_INTERNAL, AcmeSpec, Route
+from swarm.v1.site_certificates_pb2 import SiteCertificate, SiteCertificateSpec
+from swarm.v1.types_pb2 import Secret
+
+from orchestrator.core.identity.authority import DAY
+from orchestrator.core.identity.membership import require_cluster
+from orchestrator.core.queries.routes import all_routed
+from orchestrator.core.store import Change, Create, Remove, Snapshot, Update, copy_of, kinds
+from orchestrator.features.https.internal_ca import VALIDITY
+from orchestrator.features.https.issuers import INTERNAL, issuer_of, wildcard_of
+
+SHORT_LIFE = 10 * DAY  # such a certificate is renewed with half of its life left, others with a third
+RATE_LIMIT = "rate-limit"  # the kind of a failure whose delay nothing shortens
+
+Sign = Callable[[Iterable[str]], Mapping[str, Issued]]  # with the internal CA, by domain
+
+
+def upkeep(snapshot: Snapshot, directory: str, now: float, *, sign: Sign, ids: IdSource) -> list[Change]:
+    """Creates, renews and removes certificates as far as that needs no ACME authority."""
+    table, wanted = snapshot.table(kinds.SITE_CERTIFICATE), wanted_issuers(snapshot, directory, now)
+    issued = sign([name for name, issuer in wanted.items() if _needs_internal(table.by_name(name), issuer, now)])
+    settings = _settings_digest(snapshot)
+    changes: list[Change] = []
+    for domain, issuer in wanted.items():
+        stored = table.by_name(domain)
+        changed = copy_of(stored) if stored else SiteCertificate(id=ids(), spec=SiteCertificateSpec(name=domain))
+        if domain in issued:
+            install(changed, issued[domain], INTERNAL, now)
+        if changed.wanted_issuer != issuer:
+            for field in ("check", "failure", "retry_at", "orders"):
+                changed.ClearField(field)
+        if issuer != INTERNAL and (changed.wanted_issuer, changed.settings_digest) != (issuer, settings):
+            changed.settings_digest = settings
+            end_backoff(changed, now)
+        changed.wanted_issuer, changed.in_use = issuer, True
+        if changed != stored:
+            changes.append(Update(changed) if stored else Create(changed))
+    for stored in table:
+        if stored.spec.name in wanted:
+            continue
+        if seconds_of(stored.expires_at) <= now or stored.spec.name.endswith(THROWAWAY_ENDING):
+            changes.append(Remove(kinds.SITE_CERTIFICATE, stored.id))
+        elif stored.in_use:
+            changed = copy_of(stored)
+            changed.in_use = False
+            changes.append(Update(changed))
+    return changes
+
+
+def wanted_issuers(snapshot: Snapshot, directory: str, now: float) -> dict[str, str]:
+    """The domains that need a certificate, each with its issuer. A wildcard stands for the domains that it covers.
+
+    A wildcard that lost its own route continues to cover them: their orders could exceed the authority's limits."""
+    routed = {
+        domain: INTERNAL if route.issuer == ROUTE_ISSUER_INTERNAL else issuer_of(domain, directory)
+        for domain, route in deciding_routes(snapshot).items()
+        if not route.certificate.name
+    }
+    if dns_secret(snapshot) is None:
+        return routed
+    table = snapshot.table(kinds.SITE_CERTIFICATE)
+
+    def is_issued(domain: str) -> bool:
+        stored = table.by_name(domain)
+        return stored is not None and stored.issuer == directory and seconds_of(stored.expires_at) > now
+
+    wanted = {}
+    for domain, issuer in routed.items():
+        wildcard = wildcard_of(domain)
+        if is_issued(wildcard):
+            is_covered = routed.get(wildcard, directory) == directory
+        else:  # a domain keeps its own certificate until the wildcard's arrives
+            is_covered = routed.get(wildcard) == directory and not is_issued(domain)
+        wanted[wildcard if is_covered and issuer == directory else domain] = issuer
+    return wanted
+
+
+def deciding_routes(snapshot: Snapshot) -> dict[str, Route]:
+    """For each domain, the route that chooses its certificate."""
+    routes = (route for service in all_routed(snapshot) for route in service.spec.routes)
+    return {
+        route.domain: route for route in sorted(routes, key=lambda route: bool(route.certificate.name or route.issuer))
+    }
+
+
+def install(certificate: SiteCertificate, issued: Issued, issuer: str, now: float) -> None:
+    """Replaces the chain and the key."""
+    life = issued.expires - now
+    certificate.chain_pem, certificate.private_key_pem = issued.chain_pem, issued.private_key_pem
+    certificate.issuer = issuer
+    certificate.expires_at.CopyFrom(timestamp(issued.expires))
+    certificate.renew_at.CopyFrom(timestamp(issued.expires - life / (2 if life < SHORT_LIFE else 3)))
+
+
+def end_backoff(certificate: SiteCertificate, now: float) -> None:
+    """Allows the next order at once, after a new check."""
+    certificate.failures = 0
+    if certificate.failure.kind != RATE_LIMIT or seconds_of(certificate.retry_at) < now:
+        certificate.retry_at.CopyFrom(timestamp(now))
+
+
+def acme_spec(snapshot: Snapshot) -> AcmeSpec:
+    return require_cluster(snapshot).spec.acme
+
+
+def dns_secret(snapshot: Snapshot) -> Secret | None:
+    """The newest version of the secret that names the DNS provider."""
+    return snapshot.table(kinds.SECRET).by_name(acme_spec(snapshot).dns_secret)
+
+
+def _needs_internal(stored: SiteCertificate | None, issuer: str, now: float) -> bool:
+    if stored is None:
+        return True
+    if stored.issuer != INTERNAL:
+        return issuer == INTERNAL
+    signed_at = seconds_of(stored.expires_at) - VALIDITY
+    return seconds_of(stored.renew_at) <= now or is_ahead(signed_at, now)
+
+
+def _settings_digest(snapshot: Snapshot) -> str:
+    secret = dns_secret(snapshot)
+    settings = acme_spec(snapshot).SerializeToString(deterministic=True) + (secret.id.encode() if secret else b"")
+    return hashlib.sha256(settings).hexdigest()[:16]

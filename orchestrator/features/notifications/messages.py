@@ -1,0 +1,77 @@
+"""Writes the JSON that the receiver gets. docs/reference/observing.md describes it. Pure."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Sequence
+from typing import Any
+from urllib.parse import urlsplit
+
+from swarm.v1.overview_pb2 import Finding
+from swarm.v1.types_pb2 import Notice
+
+from orchestrator.features.notifications.settling import Changes
+
+MAX_LINES = 20  # problems in the text; the lists hold all
+MAX_TEXT = 500  # characters of one problem
+# A zero-width space goes after these: the @ of a mention, the ] of a Markdown link or picture, and the start of a bare URL.
+_MARKUP = re.compile(r"@|\](?=[(\[:])|:(?=//)|\bwww(?=\.)", re.IGNORECASE)
+_DISCORD = re.compile(r"(\w+\.)?discord(app)?\.com")
+_GOOGLE_CHAT = "chat.googleapis.com"
+_DISCORD_LENGTH, _GOOGLE_CHAT_LENGTH = 2000, 4096  # of a message
+
+
+def about(swarm: str, changes: Changes) -> bytes:
+    """Reports which problems appeared and which are resolved."""
+    lines = [f"{'🔴' if each.severity == 'critical' else '🟠'} {_sentence(each)}" for each in changes.appeared]
+    lines += [f"🟢 over: {_sentence(each).partition(': ')[0]}" for each in changes.over]
+    if len(lines) > MAX_LINES:
+        lines[MAX_LINES:] = [f"… and {len(lines) - MAX_LINES} more: swarmctl status"]
+    return plain(
+        swarm, lines, appeared=[_fields(each) for each in changes.appeared], cleared=list(map(_fields, changes.over))
+    )
+
+
+def plain(swarm: str, lines: Sequence[str], **more: Any) -> bytes:
+    """A message with this text."""
+    text = f"Swarm {swarm}: {lines[0]}" if len(lines) == 1 else "\n".join([f"Swarm {swarm}:", *lines])
+    return json.dumps({"text": text, "swarm": swarm, **more}, ensure_ascii=False).encode()
+
+
+def for_receiver(url: str, message: bytes) -> bytes:
+    """The message in the form that the receiver takes. Google Chat refuses unknown fields, and Discord has its own."""
+    parts, text = urlsplit(url), json.loads(message)["text"]
+    fields: dict[str, Any]
+    if parts.hostname == _GOOGLE_CHAT:
+        fields = {"text": _shortened(text, _GOOGLE_CHAT_LENGTH)}
+    elif _DISCORD.fullmatch(parts.hostname or ""):
+        fields = {"text" if parts.path.rstrip("/").endswith("/slack") else "content": _shortened(text, _DISCORD_LENGTH)}
+    else:
+        return message
+    return json.dumps(fields, ensure_ascii=False).encode()
+
+
+def _shortened(text: str, length: int) -> str:
+    """Counts in UTF-16, where an emoji counts twice, so that the text fits however the receiver counts."""
+    units = text.encode("utf-16-le")
+    return text if len(units) <= 2 * length else units[: 2 * length - 2].decode("utf-16-le", "ignore") + "…"
+
+
+def _sentence(found: Finding | Notice) -> str:
+    text = " ".join(filter(None, (found.name and f"{found.type} {found.name}", found.problem)))
+    if isinstance(found, Finding) and found.advice:
+        text += f" → {found.advice}"
+    return _without_markup(_shortened(text, MAX_TEXT))
+
+
+def _without_markup(text: str) -> str:
+    """Errors come from containers. In a chat they must not become links or pictures, or mention users."""
+    printable = "".join(character if character.isprintable() else " " for character in text)
+    return _MARKUP.sub("\\g<0>\u200b", printable.replace("<", "‹").replace(">", "›"))
+
+
+def _fields(found: Finding | Notice) -> dict[str, Any]:
+    from google.protobuf import json_format  # most swarms have no webhook
+
+    return json_format.MessageToDict(found)

@@ -1,0 +1,239 @@
+"""Runs the notifications. The leader reports problems; any manager can report that there is no leader.
+
+Notifications are reconciled, not queued. The store holds the problems that the receiver was notified of. A lasting
+difference from the current findings becomes the next message. So a new leader repeats nothing, a receiver that was down
+gets one message with the current state, and no backlog builds up.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from dataclasses import KW_ONLY, dataclass, field
+from functools import partial
+
+from swarm.basics.clock import Clock, timestamp
+from swarm.basics.errors import FailedPrecondition, SwarmError, Unavailable
+from swarm.concurrency.cancellation import raise_if_cancelled
+from swarm.concurrency.retry import Backoff
+from swarm.v1 import types_pb2 as types
+from swarm.v1.overview_pb2 import Finding
+from swarm.v1.teams_pb2 import Team
+
+from orchestrator.core.consensus import Consensus, ConsensusStatus
+from orchestrator.core.identity.membership import require_cluster
+from orchestrator.core.queries.lookup import find
+from orchestrator.core.queries.standby import is_on_standby
+from orchestrator.core.store import Snapshot, Store, Transactions, Update, copy_of, features, kinds
+from orchestrator.core.store.threads import in_thread
+from orchestrator.features.findings.observer import Observer
+from orchestrator.features.findings.teams import member_of, seen_findings
+from orchestrator.features.notifications import messages, webhook
+from orchestrator.features.notifications.settling import Changes, Debouncer, Key, key_of, notable
+
+log = logging.getLogger(__name__)
+
+CHECK_INTERVAL = 5.0  # seconds between two checks of the findings
+MIN_INTERVAL = 60.0  # seconds between two messages
+LEADERLESS_DELAY = 60.0  # seconds without a leader after which a manager reports it
+_BACKOFF = Backoff(first=10.0, maximum=300.0)
+
+Post = Callable[[str, bytes], Awaitable[None]]
+Owner = types.Cluster | Team  # of a webhook
+
+
+@dataclass
+class _Receiver:
+    """What the leader remembers of one webhook. `team` is empty for that of the swarm."""
+
+    team: str
+    url: str
+    known: dict[Key, types.Notice]
+    delays: Iterator[float]
+    settling: Debouncer = field(default_factory=Debouncer)
+    due_at: float = float("-inf")  # monotonic time
+    failure: str = ""
+
+
+@dataclass(eq=False)
+class Notifier:
+    """`post` sends a body to a URL. It raises SwarmError if the receiver does not accept it."""
+
+    store: Store
+    transactions: Transactions
+    consensus: Consensus
+    observer: Observer
+    _: KW_ONLY
+    clock: Clock
+    rng: random.Random
+    post: Post = webhook.post
+    pause: Callable[[float], Awaitable[None]] = asyncio.sleep
+
+    # -------------------------------------------------------------------------------------------------- settings
+
+    async def _send(self, url: str, message: bytes) -> None:
+        await self.post(url, messages.for_receiver(url, message))
+
+    async def test(self, url: str, team: str = "") -> str:
+        """Sends a test message to `url`, or to the current receiver of the team or the swarm, and returns the receiver's name.
+
+        If `url` is given and the message arrives, notifications go there from now on. Raises InvalidArgument, NotFound, or
+        FailedPrecondition if the message does not arrive."""
+        snapshot = self.store.snapshot()
+        cluster, owner = require_cluster(snapshot), _owner(snapshot, team)
+        if url:
+            webhook.check_url(url)
+            level = features.TEAM_NOTIFICATIONS if team else features.NOTIFICATIONS
+            features.check_writable(level, features.level_of(cluster), "a URL for notifications")
+        chosen = url or owner.notifications.url
+        if not chosen:
+            flag = f" --team {team}" if team else ""
+            raise FailedPrecondition(
+                f"there is no receiver of notifications; `swarmctl swarm notify{flag} URL` sets one"
+            )
+        text = (
+            f"this is a test. Problems{f' of team {team}' if team else ''} are reported here, and when they are over."
+        )
+        try:
+            await self._send(chosen, messages.plain(cluster.spec.name, [text]))
+        except Unavailable as error:  # the manager itself is available, so clients need not ask another one
+            raise FailedPrecondition(str(error)) from error
+        if url:
+            await self.transactions.update(lambda state: _set(_owner(state, team), types.Notifications(url=url)))
+        return webhook.receiver(chosen)
+
+    async def stop(self, team: str = "") -> None:
+        """Sends no notifications from now on. Raises NotFound."""
+        await self.transactions.update(lambda snapshot: _set(_owner(snapshot, team), None))
+
+    # ---------------------------------------------------------------------------------------------- on the leader
+
+    async def run(self) -> None:
+        """Reports problems until cancelled."""
+        receivers: dict[str, _Receiver] = {}
+        while True:
+            self.observer.undelivered = {each.team: each.failure for each in receivers.values() if each.failure}
+            await self.pause(CHECK_INTERVAL)
+            owners = _with_webhooks(self.store.snapshot())
+            receivers = {team: self._receiver(team, owner, receivers.get(team)) for team, owner in owners.items()}
+            if due := [each for each in receivers.values() if each.due_at <= self.clock.monotonic()]:
+                findings = await self.observer.findings()
+                async with asyncio.TaskGroup() as group:
+                    for receiver in due:
+                        group.create_task(self._notify(receiver, findings))
+
+    def _receiver(self, team: str, owner: Owner, before: _Receiver | None) -> _Receiver:
+        stored = owner.notifications
+        if before is not None and before.url == stored.url:
+            return before
+        return _Receiver(team, stored.url, {key_of(each): each for each in stored.notices}, _BACKOFF.delays(self.rng))
+
+    async def _notify(self, receiver: _Receiver, findings: Sequence[Finding]) -> None:
+        snapshot = self.store.snapshot()
+        if receiver.team:
+            seen = partial(seen_findings, findings=findings, caller=member_of(receiver.team), now=self.clock.wall())
+            findings = await in_thread(snapshot, seen)
+        changes = receiver.settling.changes(notable(findings), receiver.known, self.clock.monotonic())
+        if changes.appeared or changes.over:
+            try:
+                await self._send(receiver.url, messages.about(require_cluster(snapshot).spec.name, changes))
+            except SwarmError as error:
+                raise_if_cancelled()
+                log.warning("a notification failed and will be retried: %s", error)
+                receiver.failure, receiver.due_at = str(error), self.clock.monotonic() + next(receiver.delays)
+                return
+            receiver.delays, receiver.due_at = _BACKOFF.delays(self.rng), self.clock.monotonic() + MIN_INTERVAL
+            receiver.known = self._after(receiver.known, changes)
+        receiver.failure = ""
+        await self._record(receiver)
+
+    def _after(self, known: dict[Key, types.Notice], changes: Changes) -> dict[Key, types.Notice]:
+        over = set(map(key_of, changes.over))
+        left = {key: notice for key, notice in known.items() if key not in over}
+        for found in changes.appeared:
+            left[key_of(found)] = types.Notice(
+                type=found.type,
+                name=found.name,
+                kind=found.kind,
+                problem=found.problem[: messages.MAX_TEXT],
+                at=timestamp(self.clock.wall()),
+            )
+        return left
+
+    async def _record(self, receiver: _Receiver) -> None:
+        """Stores what the receiver knows, for the next leader. If this fails, the next check retries."""
+        wanted = types.Notifications(url=receiver.url, notices=receiver.known.values())
+
+        def decide(snapshot: Snapshot) -> list[Update]:
+            owner = _with_webhooks(snapshot).get(receiver.team)
+            return _set(owner, wanted) if owner is not None and owner.notifications.url == wanted.url else []
+
+        try:
+            await self.transactions.update(decide)
+        except SwarmError as error:
+            raise_if_cancelled()
+            log.warning("could not record that a notification was sent: %s", error)
+
+    # ------------------------------------------------------------------------------------------ on every manager
+
+    async def watch_leader(self, node_id: str) -> None:
+        """Reports that the swarm has no leader, if this manager is the first of those that reach each other."""
+        since, reported = self.clock.monotonic(), False
+        while True:
+            await self.pause(CHECK_INTERVAL)
+            cluster, status, now = self.store.snapshot().cluster, self.consensus.status(), self.clock.monotonic()
+            if status.leader_id:
+                since = now
+            if cluster is None or not _notifies(cluster) or bool(status.leader_id) != reported:
+                continue
+            if not reported and (now - since < LEADERLESS_DELAY or not _is_reporter(status, node_id)):
+                continue
+            text = "🟢 over: the managers have a leader again" if reported else _leaderless(status)
+            try:
+                await self._send(cluster.notifications.url, messages.plain(cluster.spec.name, [text]))
+                reported = not reported
+            except SwarmError as error:
+                raise_if_cancelled()
+                log.warning("a notification failed and will be retried: %s", error)
+                await self.pause(MIN_INTERVAL)
+
+
+def _owner(snapshot: Snapshot, team: str) -> Owner:
+    """Raises NotFound."""
+    return find(snapshot, kinds.TEAM, team) if team else require_cluster(snapshot)
+
+
+def _with_webhooks(snapshot: Snapshot) -> dict[str, Owner]:
+    """By the name of the team, which is empty for the swarm."""
+    if snapshot.cluster is None or is_on_standby(snapshot.cluster):
+        return {}
+    owners: dict[str, Owner] = {"": snapshot.cluster, **{team.spec.name: team for team in snapshot.teams}}
+    return {name: owner for name, owner in owners.items() if owner.notifications.url}
+
+
+def _set(owner: Owner, notifications: types.Notifications | None) -> list[Update]:
+    changed = copy_of(owner)
+    changed.ClearField("notifications")
+    if notifications is not None:
+        changed.notifications.CopyFrom(notifications)
+    return [] if changed == owner else [Update(changed)]
+
+
+def _notifies(cluster: types.Cluster) -> bool:
+    return bool(cluster.notifications.url) and not is_on_standby(cluster)
+
+
+def _is_reporter(status: ConsensusStatus, node_id: str) -> bool:
+    reached = [each.member.node_id for each in status.members if each.reachable and not each.learner]
+    return node_id == min(reached, default="")
+
+
+def _leaderless(status: ConsensusStatus) -> str:
+    voters = [member for member in status.members if not member.learner]
+    left = sum(member.reachable for member in voters)
+    return (
+        f"🔴 the managers have no leader: {left} of {len(voters)} reach each other. Services run on, but nothing is replaced "
+        "or changed → start the other managers. If they run, only these may be cut off; on each: swarmctl status"
+    )

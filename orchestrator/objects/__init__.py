@@ -1,4 +1,0 @@
-"""Decides the changes for creating, updating and removing networks, volumes, secrets, configs and other plain objects.
-
-Pure. The API's calls and the steps of releases both use these functions. Services have `orchestrator.services`.
-"""

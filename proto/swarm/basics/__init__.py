@@ -1,0 +1,1 @@
+"""What all other packages need: errors, ids, clocks and well-known names. It imports only `swarm.v1`."""

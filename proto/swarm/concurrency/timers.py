@@ -1,0 +1,21 @@
+"""Lets the periodic checks of a process share their wake-ups. In an idle daemon, waking costs more than most checks."""
+
+from __future__ import annotations
+
+import asyncio
+
+from swarm.basics.clock import TOLERANCE, Clock
+
+
+async def sleep_about(seconds: float) -> None:
+    """Like `asyncio.sleep`, but a sleep of a second or more ends at the nearest whole second of the loop's clock."""
+    now = asyncio.get_running_loop().time()
+    await asyncio.sleep(round(now + seconds) - now if seconds >= 1 else seconds)
+
+
+async def until_clock_is_set(clock: Clock) -> float:
+    """Waits until the wall clock jumps. Returns the seconds, which are negative if it went back."""
+    before = clock.wall() - clock.monotonic()
+    while abs(step := clock.wall() - clock.monotonic() - before) <= TOLERANCE:
+        await sleep_about(1.0)
+    return step

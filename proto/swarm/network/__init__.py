@@ -1,0 +1,1 @@
+"""Addresses, subnets, listening sockets and the mesh, as managers and agents both see them. Pure."""

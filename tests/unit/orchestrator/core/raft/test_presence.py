@@ -1,0 +1,53 @@
+"""A member that is held by its disk keeps saying that it is there, for a while."""
+
+from __future__ import annotations
+
+import queue
+
+from swarm.v1 import raft_pb2 as pb
+
+from orchestrator.core.raft.presence import LONGEST, Presence
+from tests.support.clock import ManualClock
+from tests.support.waiting import TIMEOUT, eventually
+
+
+def test_its_thread_sleeps_between_two_syncs_and_keeps_sending_during_each() -> None:
+    clock, sent = ManualClock(), {peer: queue.SimpleQueue() for peer in "bc"}
+    presence = Presence(lambda peer, message: sent[peer].put(message), 0.001, clock.monotonic)
+    presence.start()
+    for peer, messages in sent.items():
+        presence.begin([peer], pb.RaftMessage())
+        clock.advance(1)
+        for _ in range(3):
+            messages.get(timeout=TIMEOUT)
+        presence.end()
+        eventually(lambda: not presence._has_work.is_set())
+    presence.stop()
+    eventually(lambda: not presence._thread.is_alive())
+
+
+def test_it_speaks_only_while_the_disk_holds_the_member_for_long() -> None:
+    clock, sent = ManualClock(), []
+
+    def transmit(peer: str, message: pb.RaftMessage) -> bool:
+        sent.append((peer, message.append_entries.term, message.append_entries.presence_only))
+        return True
+
+    message = pb.RaftMessage(append_entries=pb.AppendEntries(term=7, presence_only=True))
+    presence = Presence(transmit, 0.05, clock.monotonic)
+    presence.send_keepalives()
+    presence.begin(["b", "c"], message)
+    presence.send_keepalives()
+    assert sent == []
+    clock.advance(0.06)
+    presence.send_keepalives()
+    assert sent == [("b", 7, True), ("c", 7, True)]
+    clock.advance(LONGEST)
+    presence.send_keepalives()
+    assert len(sent) == 2  # a disk that hangs for good costs the leadership
+    presence.end()
+    presence.begin(["b"], message)
+    presence.end()
+    clock.advance(0.06)
+    presence.send_keepalives()
+    assert len(sent) == 2

@@ -1,0 +1,31 @@
+"""A clone loses its domains, which must not turn an application into a database without a start timeout."""
+
+import pytest
+from swarm.v1 import types_pb2 as types
+from swarm.v1.stacks_pb2 import Stack
+
+from orchestrator.core.services.databases import is_database
+from orchestrator.core.store import Create, Store
+
+
+def writer(stack: str) -> types.Service:
+    service = types.Service(id=stack, spec=types.ServiceSpec(name=f"{stack}_web"))
+    service.spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source=f"{stack}_files", target="/files")
+    return service
+
+
+@pytest.mark.parametrize("has_domain", [True, False])
+def test_a_service_of_a_clone_is_an_application_if_its_original_is(has_domain: bool) -> None:
+    original, cloned, clone = writer("shop"), writer("shop-pr"), Stack(id="c")
+    clone.spec.name, clone.copy.source = "shop-pr", "shop"
+    if has_domain:
+        original.spec.routes.add(domain="shop.test")
+    snapshot = Store().snapshot().with_changes([Create(original), Create(cloned), Create(clone)])
+    assert is_database(snapshot, cloned) != has_domain
+
+
+@pytest.mark.parametrize("defaults", [7, 8])
+def test_a_published_service_stays_an_application_until_the_swarm_has_the_new_defaults(defaults: int) -> None:
+    web, cluster = writer("shop"), types.Cluster(id="c", spec=types.ClusterSpec(defaults_level=defaults))
+    web.spec.ports.add(target_port=3000)
+    assert is_database(Store().snapshot().with_changes([Create(cluster), Create(web)]), web) == (defaults == 8)

@@ -1,0 +1,39 @@
+"""After all managers have restarted, `status` does not trust the stored state until the nodes have reported."""
+
+from __future__ import annotations
+
+import asyncio
+from unittest.mock import Mock
+
+import pytest
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.core.dispatcher.liveness import Liveness
+from orchestrator.core.store.history import History
+from orchestrator.features.findings.observer import FIRST_REPORTS, Observer
+from orchestrator.features.findings.teams import member_of, seen_findings
+from tests.support.clock import ManualClock
+from tests.unit.orchestrator.features.findings.test_findings import NOW, kinds, managers, service, swarm, task, three
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(("defaults", "severity"), [(10, "warning"), (9, "note")])
+async def test_status_does_not_know_until_each_node_has_reported_or_is_down(defaults: int, severity: str) -> None:
+    cluster = types.Cluster(id="c", spec={"defaults_level": defaults})
+    snapshot = swarm(cluster, *three(), service(), task("t", types.TASK_STATE_RUNNING))
+    consensus = Mock(status=lambda: managers("m1", "m2", "m3").consensus)
+    observer = Observer(Mock(snapshot=lambda: snapshot, history=History()), consensus, ManualClock(NOW))
+    liveness = Liveness(1.0, 0.0)
+    liveness.expect(["m1", "m2"])
+    watching = asyncio.create_task(observer.watch_start(liveness.has_heard_all))
+    liveness.heard("m1", 60.0)
+    await asyncio.sleep(60)
+    found = await observer.findings()
+    assert f"{severity}  just-started" in kinds(found)
+    assert kinds(seen_findings(snapshot, found, member_of("other"), NOW)) == [f"{severity}  just-started"]
+
+    assert liveness.expire(60.0) == ["m2"]
+    await asyncio.sleep(FIRST_REPORTS - 1)
+    assert observer.observed().has_just_started
+    await watching
+    assert not observer.observed().has_just_started

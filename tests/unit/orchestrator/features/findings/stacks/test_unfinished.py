@@ -1,0 +1,16 @@
+"""Operations that the operator has to finish."""
+
+from __future__ import annotations
+
+from orchestrator.features.findings.stacks.unfinished import unfinished_findings
+from orchestrator.stacks.handover import interim
+from tests.unit.orchestrator.api.volumes.test_moves import service, world
+
+
+def test_a_service_that_a_deploy_left_without_tasks_is_a_problem() -> None:
+    db = service()
+    db.spec.task.networks.add(network="old")
+    assert not list(unfinished_findings(world(db)))
+    db.spec.CopyFrom(interim(db.spec, (), ["old"]))
+    (found,) = unfinished_findings(world(db))
+    assert (found.name, found.kind, found.severity) == ("db", "deploy-unfinished", "critical")
