@@ -29,8 +29,4 @@ Both the clients and the manager:
     monitoring/       the stack of `swarmctl monitoring`, with the alert rules and dashboards
     docker/           translates to and from Docker's JSON
     validation/       checks the specs in requests
-
-Only for upgrades:
-
-    sources/          the old names by which a running manager of an earlier release starts programs
 """

@@ -1,5 +1,5 @@
 """Runs containers with conmon and crun or runc. It knows nothing of tasks, images or networks.
 
 `interface` is its contract, `oci` implements it, and `spec` builds the OCI specification. It may import `agent.host` and
-`agent.logs`. `holder`, `archiver`, `attachment`, `port` and `copier` are only the names that earlier releases start.
+`agent.logs`.
 """

@@ -11,8 +11,6 @@ from functools import lru_cache
 
 from swarm.basics.clock import timestamp
 from swarm.basics.errors import InvalidArgument
-from swarm.host.operations import Values, main
-from swarm.identity.peers import Role
 from swarm.v1 import types_pb2
 
 from orchestrator.core.identity.authority import MAX_CA_BYTES, VALIDITY, RootAuthority, Subject, successor
@@ -60,30 +58,3 @@ async def new_authority(
 
 def _authority(cluster: types_pb2.Cluster) -> RootAuthority:
     return _load(cluster.id, cluster.ca.certificate_pem, cluster.ca.private_key_pem, cluster.ca.cross_signed_pem)
-
-
-# The rest is only for upgrades. A running manager of feature level 3 or 4 starts this module from the new files, as
-# `python -m orchestrator.core.identity.signing OPERATION`.
-
-
-def _given(values: Values) -> RootAuthority:
-    return RootAuthority(values["cluster"], *(values[name].encode() for name in ("ca", "key", "cross_signed")))
-
-
-def _issue(values: Values) -> Values:
-    subject = Subject(values["name"], Role(values["role"]), tuple(values["addresses"]))
-    chain = _given(values).issue(values["csr"].encode(), subject, now=values["now"], validity=values["validity"])
-    return {"chain": chain.decode()}
-
-
-def _succeed(values: Values) -> Values:
-    ca = successor(_given(values), values["own_ca"].encode(), values["own_key"].encode(), values["now"]).state()
-    return {
-        "ca": ca.certificate_pem.decode(),
-        "key": ca.private_key_pem.decode(),
-        "cross_signed": ca.cross_signed_pem.decode(),
-    }
-
-
-if __name__ == "__main__":
-    main({"issue": _issue, "succeed": _succeed})

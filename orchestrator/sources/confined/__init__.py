@@ -1,1 +1,0 @@
-"""Only for upgrades: each module starts the one with its name in `orchestrator.features.delivery.sources.confined`."""
