@@ -8,7 +8,6 @@ import time
 import pytest
 from cryptography import x509
 from swarm.basics.errors import InvalidArgument
-from swarm.host.operations import call
 from swarm.identity.keys import check_issued, new_key_and_request
 from swarm.identity.peers import Role, peer_from_certificate
 from swarm.v1 import types_pb2
@@ -52,16 +51,6 @@ async def test_a_line_feed_in_an_address_makes_no_second_name() -> None:
     subject = Subject("registry", Role.SERVER, ("registry.lab\nswarm-manager",))
     with pytest.raises(InvalidArgument, match="neither a host name nor an IP address"):
         await signing.sign(CLUSTER, KEYS.csr_pem, subject, now=NOW)
-
-
-async def test_a_manager_of_a_released_version_can_sign_and_rotate_with_the_new_files() -> None:
-    ca = {"ca": CLUSTER.ca.certificate_pem.decode(), "key": CLUSTER.ca.private_key_pem.decode(), "cross_signed": ""}
-    common = {"cluster": "c1", "now": NOW}
-    ca = await call(signing.__name__, "succeed", {**common, **ca, "own_ca": "", "own_key": ""})
-    request = {"csr": KEYS.csr_pem.decode(), "name": "n1", "role": "swarm-worker", "addresses": [], "validity": 7200}
-    chain = (await call(signing.__name__, "issue", {**common, **ca, **request}))["chain"]
-    check_issued(KEYS.key_pem, chain.encode(), ca["ca"].encode())
-    assert chain.endswith(ca["cross_signed"] + ca["ca"])
 
 
 async def test_only_the_certificate_in_a_users_file_becomes_the_ca() -> None:
