@@ -15,7 +15,7 @@ from pathlib import Path
 from swarm.basics.errors import InvalidArgument
 from swarm.host.labs import memory_in_lab
 from swarm.network.addresses import split_address, with_default_port
-from swarm.rules.feature_levels import known_to_nodes
+from swarm.rules.feature_levels import SUPPORTED
 from swarm.specs.images.platforms import architecture_of
 from swarm.v1 import types_pb2 as types
 from swarm.version import VERSION
@@ -45,7 +45,7 @@ def describe(
         address=address,
         agent_port=agent_port,
         engine_labels=dict(labels),
-        feature_level=known_to_nodes(),
+        feature_level=SUPPORTED,
     )
 
 

@@ -85,7 +85,7 @@ class CurrentObjects:
     feature_level: int | None = None  # None: the swarm has all features
 
     def has_level(self, level: int) -> bool:
-        return self.feature_level is None or self.feature_level >= level
+        return True
 
     def objects(self, kind: Kind) -> Sequence[Any]:
         objects: Sequence[Any] = getattr(self, f"{kind}s")

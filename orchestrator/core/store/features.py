@@ -12,6 +12,7 @@ the option `known_since` of their field holds them back (`swarm.rules.feature_le
 from __future__ import annotations
 
 from swarm.basics.errors import FailedPrecondition, InternalError
+from swarm.rules import feature_levels
 from swarm.rules.feature_levels import FINISH_UPGRADE, OWN_IMAGES, STACK_RELEASES, USER_LOGINS
 from swarm.v1.types_pb2 import Cluster
 
@@ -59,7 +60,7 @@ MOVES = 10  # `NodeStatus.moved_at`
 SHORT_GRACE = 10  # `Task.has_short_grace`
 GRACEFUL_MOVES = 10  # `VolumeHome.keeps_lease`; as a default: `VolumeHome.stopping_first`
 RECOVERED_ROUTES = 10  # `Rehearsal.recovered_routes`
-SUPPORTED = 10  # the highest level that this program reads and writes
+SUPPORTED = feature_levels.SUPPORTED
 
 
 class NewerVersion(InternalError):
@@ -68,7 +69,7 @@ class NewerVersion(InternalError):
 
 def level_of(cluster: Cluster | None) -> int:
     """The feature level at which the managers write."""
-    return max(FIRST, cluster.feature_level) if cluster is not None else FIRST
+    return max(feature_levels.OLDEST, cluster.feature_level if cluster is not None else 0)
 
 
 def writes_causes(cluster: Cluster | None) -> bool:

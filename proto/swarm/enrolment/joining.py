@@ -34,7 +34,7 @@ from swarm.identity.peers import TlsFiles, TlsMaterial
 from swarm.identity.tokens import JoinToken, ca_digest, parse_token
 from swarm.network.addresses import split_address, with_default_port
 from swarm.rpc.channels import open_channel, open_enrolment_channel
-from swarm.rules.feature_levels import FINISH_UPGRADE, known_to_nodes
+from swarm.rules.feature_levels import FINISH_UPGRADE, SUPPORTED
 from swarm.v1 import enrolment_pb2, types_pb2
 from swarm.v1.enrolment_pb2_grpc import EnrolmentStub
 
@@ -90,7 +90,7 @@ async def join(
         address=advertise_address,
         request_id=request_id,
         availability=availability,
-        feature_level=known_to_nodes(),
+        feature_level=SUPPORTED,
         data_path_address=data_path_address,
         behind_nat=behind_nat,
         local_address=local_address,

@@ -11,14 +11,14 @@ from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import DecodeError, Message
 
 from swarm.basics.errors import FailedPrecondition
-from swarm.basics.names import OWN_PLACEHOLDERS, OWNER_LABEL
 from swarm.basics.packing import unpacked
-from swarm.network.mesh import ENCRYPTED_OPTION, asks_for_encryption
-from swarm.specs.scheduling.declarations import declaration_of
 from swarm.v1 import types_pb2
 from swarm.v1.options_pb2 import known_since
 
-FIRST = 1  # of the first release, which knows every field without these options
+OLDEST = 10  # of the previous release, which is the only one that may run beside this one
+SUPPORTED = 11  # the highest level that this program reads and writes
+
+FIRST = 1
 OWN_IMAGES = 5  # managers publish images, and nodes send them to each other
 TUNNEL_ECHO = 5  # agents answer the probes that other agents send through the tunnels
 DATA_PATH = 5  # agents send tunnel packets to `NodePeer.data_path_address`
@@ -82,19 +82,26 @@ UPGRADE_LABEL = "swarm.upgrade"  # the version that the swarm is upgraded to; th
 HEARTBEAT_LABEL = "swarm.upgrade.heartbeat"  # while hosts restart: the heartbeat period to restore, such as `0ms`
 # A snapshot restore on a new host sets it, and `swarm resume` removes it.
 RESTORED_LABEL = "swarm.restored"
+# The time at which the limits of garbage begin in a swarm that had none. The leader removes the label at that time.
+CLEANUP_LABEL = "swarm.upgrade.cleanup"
+CLEANUP_DELAY = 7 * 24 * 3600.0  # seconds
 
 FINISH_UPGRADE = "upgrade every manager, run `swarmctl swarm upgrade --finish`, and repeat"  # advice in refusals
 
 
 def has_defaults(cluster: types_pb2.Cluster | None, level: int) -> bool:
-    """Whether the swarm has the defaults that `level` brought. Scripts could notice them, so upgraded swarms opt in."""
-    return cluster is not None and cluster.spec.defaults_level >= level
+    return True
+
+
+def delays_cleanup(cluster: types_pb2.Cluster | None) -> bool:
+    """Whether old images and the clones on short disks still stay, because an upgrade has only just brought their limits."""
+    return cluster is not None and CLEANUP_LABEL in cluster.spec.labels
 
 
 class Need(NamedTuple):
     """A feature level, and the field that needs it, for example `spec.ports.host_ip`."""
 
-    level: int = FIRST
+    level: int = 0  # 0: every supported release knows the message
     field: str = ""
 
 
@@ -103,24 +110,7 @@ def needed_level(message: Message) -> Need:
     if isinstance(message, any_pb2.Any) and message.type_url.endswith("Spec"):  # of a generic object
         with suppress(DecodeError):  # the call's handler refuses it
             message = unpacked(message) or message
-    if isinstance(message, types_pb2.PortConfig) and ":" in message.host_ip:
-        return Need(IPV6_PORTS, "host_ip")
     need = Need()
-    if isinstance(message, types_pb2.NetworkSpec) and asks_for_encryption(message):
-        need = Need(ENCRYPTED_NETWORKS, f"options.{ENCRYPTED_OPTION}")
-    if isinstance(message, types_pb2.VolumeSpec) and OWNER_LABEL in message.labels:
-        need = Need(VOLUME_OWNERS, f"labels.{OWNER_LABEL}")
-    if isinstance(message, types_pb2.ServiceSpec) and (label := declaration_of(message)):
-        need = Need(DECLARATIONS, f"labels.{label}")
-    if isinstance(message, types_pb2.ContainerSpec):
-        templates = "".join(text for text in (message.hostname, *message.env) if "{{" in text)
-        need = next(
-            (Need(MORE_PLACEHOLDERS, f"{{{{{name}}}}}") for name in OWN_PLACEHOLDERS if name in templates), need
-        )
-    if isinstance(message, types_pb2.VolumeSpec) and message.driver not in ("", "local"):
-        need = Need(PLUGINS, "driver")
-    if isinstance(message, types_pb2.GenericResource) and "/" in message.kind and not message.ids:
-        need = Need(CDI_DEVICES, "kind")
     for field, value in message.ListFields():
         found = Need(_since(message.DESCRIPTOR, field.name), field.name)
         for part in _parts(field, value):
@@ -142,18 +132,8 @@ def check_managers(message: Message, level: int) -> None:
         )
 
 
-@cache
-def known_to_nodes() -> int:
-    """The level of this program, if it runs as a node's agent."""
-    from swarm.v1 import node_pb2  # most commands do not need it
-
-    messages = [each for file in (types_pb2, node_pb2) for each in file.DESCRIPTOR.message_types_by_name.values()]
-    return max(_since(message, name) for message in messages for name in message.fields_by_name)
-
-
 def level_of_node(description: types_pb2.NodeDescription) -> int:
-    """The level of a node. Agents report it since level 4; those of level 3 report who signed their certificate."""
-    return description.feature_level or (3 if description.certificate_authority else FIRST)
+    return max(OLDEST, description.feature_level)
 
 
 def _parts(field: FieldDescriptor, value: Any) -> list[Message]:
@@ -166,4 +146,4 @@ def _parts(field: FieldDescriptor, value: Any) -> list[Message]:
 @cache
 def _since(message: Any, name: str) -> int:
     options: Any = message.fields_by_name[name].GetOptions()
-    return max(FIRST, int(options.Extensions[known_since]))
+    return int(options.Extensions[known_since])

@@ -14,7 +14,7 @@ from swarm.enrolment.joining import send_request
 from swarm.identity.keys import check_issued, new_key_and_request
 from swarm.identity.tokens import parse_token
 from swarm.rpc.loop import run
-from swarm.rules.feature_levels import known_to_nodes
+from swarm.rules.feature_levels import SUPPORTED
 from swarm.v1 import control_pb2 as control
 from swarm.v1.enrolment_pb2 import JoinRequest
 
@@ -34,7 +34,7 @@ async def join_all(token, hosts):
             hostname=f"n{number}",
             address=address_of(number),
             request_id=f"join-{number}",
-            feature_level=known_to_nodes(),
+            feature_level=SUPPORTED,
         )
         async with slots:
             return await send_request([target], token, request, random.Random(number))

@@ -20,7 +20,7 @@ from swarm.basics.ids import id_source
 from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import TlsFiles, TlsMaterial
 from swarm.rpc.channels import open_blocking_local
-from swarm.rules.feature_levels import known_to_nodes
+from swarm.rules.feature_levels import SUPPORTED
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2_grpc import ControlStub
@@ -168,7 +168,7 @@ class Swarm:
                     os="linux",
                     architecture="amd64",
                     resources=resources,
-                    feature_level=known_to_nodes(),
+                    feature_level=SUPPORTED,
                     mesh=types.MeshStatus(),
                 )
             )

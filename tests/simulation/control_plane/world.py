@@ -17,7 +17,7 @@ from typing import Any, cast
 
 from swarm.basics.clock import timestamp
 from swarm.basics.ids import id_source
-from swarm.rules.feature_levels import known_to_nodes
+from swarm.rules.feature_levels import SUPPORTED
 from swarm.v1.store_pb2 import Command, CommandResult
 from swarm.v1.types_pb2 import (
     AVAILABILITY_ACTIVE,
@@ -258,7 +258,7 @@ class World:
                 architecture=architecture,
                 address=f"192.168.0.{number}",
                 resources=Resources(nano_cpus=4_000_000_000, memory_bytes=4 << 30),
-                feature_level=known_to_nodes(),
+                feature_level=SUPPORTED,
             ),
             status=NodeStatus(state=NODE_STATE_READY),
         )

@@ -7,7 +7,7 @@ from typing import Annotated, Any
 
 import typer
 from swarm.basics.errors import SwarmError
-from swarm.rules.feature_levels import FIRST, known_to_nodes
+from swarm.rules.feature_levels import FIRST, SUPPORTED
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.version import VERSION
@@ -120,7 +120,7 @@ def _swarm_lines(swarm: control.GetInfoResponse, names: dict[str, str]) -> None:
 def version(context: typer.Context, output_format: Format = "table") -> None:
     """Show the version of swarmctl, and of the manager if one is reachable, with their feature levels."""
     output.check_format(output_format, templates=True)
-    client = {"version": VERSION, "python": platform.python_version(), "feature_level": known_to_nodes()}
+    client = {"version": VERSION, "python": platform.python_version(), "feature_level": SUPPORTED}
     manager = _manager_version(context)
     level = _swarm_level(context) if manager else None
     if output_format != "table":

@@ -10,7 +10,7 @@ import pytest
 from google.protobuf import descriptor_pb2
 from swarm.basics.errors import FailedPrecondition
 from swarm.basics.packing import packed
-from swarm.rules.feature_levels import Need, check_managers, known_to_nodes, level_of_node, needed_level
+from swarm.rules.feature_levels import SUPPORTED, Need, check_managers, level_of_node, needed_level
 from swarm.v1 import control_pb2, inside_pb2, overview_pb2, system_pb2, types_pb2
 from swarm.v1.options_pb2 import known_since
 from swarm.v1.users_pb2 import IdentityProviderSpec
@@ -100,9 +100,9 @@ def test_nodes_of_each_release_are_distinguished() -> None:
     assert level_of_node(described) == 3
     described.feature_level = 4
     assert level_of_node(described) == 4
-    assert known_to_nodes() >= 3
+    assert SUPPORTED >= 3
 
 
 def test_agents_and_clients_report_the_level_of_the_managers() -> None:
     """`swarm upgrade` waits for the level that the agents of the managers report, and `version` shows it."""
-    assert known_to_nodes() == features.SUPPORTED
+    assert SUPPORTED == features.SUPPORTED

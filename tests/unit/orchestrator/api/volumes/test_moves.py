@@ -6,7 +6,7 @@ import pytest
 from swarm.basics.clock import timestamp
 from swarm.basics.errors import FailedPrecondition, InUse
 from swarm.basics.names import FRESH_LABEL
-from swarm.rules.feature_levels import COPY_SETS, known_to_nodes
+from swarm.rules.feature_levels import COPY_SETS, SUPPORTED
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
@@ -23,7 +23,7 @@ from orchestrator.features.findings.storage.volumes import volume_findings
 
 def node(number: int, *, down: bool = False, copy_at: float = 0.0) -> types.Node:
     made = types.Node(id=f"n{number}", spec=types.NodeSpec(name=f"w{number}"))
-    made.description.feature_level = known_to_nodes()
+    made.description.feature_level = SUPPORTED
     made.status.state = types.NODE_STATE_DOWN if down else types.NODE_STATE_READY
     if copy_at:
         made.description.volumes.add(name="data", generation=1, contents_at=timestamp(copy_at))

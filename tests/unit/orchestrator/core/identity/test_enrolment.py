@@ -41,7 +41,7 @@ from swarm.identity.tokens import new_secret, parse_token
 from swarm.network.addresses import split_address, with_default_port
 from swarm.rpc.channels import open_enrolment_channel
 from swarm.rpc.servers import RpcServer
-from swarm.rules.feature_levels import known_to_nodes
+from swarm.rules.feature_levels import SUPPORTED
 from swarm.v1 import enrolment_pb2, types_pb2
 from swarm.v1.enrolment_pb2_grpc import (
     EnrolmentStub,
@@ -218,7 +218,7 @@ async def test_a_host_with_a_data_path_address_keeps_its_own_address() -> None:
     async with running() as (cluster, manager):
         request = join_request(cluster, "r1")
         request.address, request.own_address, request.data_path_address = "", "10.1.0.9", "172.16.0.9"
-        request.feature_level = known_to_nodes()
+        request.feature_level = SUPPORTED
         joined = await call_join(cluster, manager, request)
         described = cluster.store.snapshot().nodes[joined.node_id].description
         assert (described.address, described.data_path_address) == ("10.1.0.9", "172.16.0.9")

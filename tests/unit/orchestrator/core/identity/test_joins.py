@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from swarm.basics.errors import FailedPrecondition, InvalidArgument
-from swarm.rules.feature_levels import known_to_nodes
+from swarm.rules.feature_levels import SUPPORTED
 from swarm.v1 import types_pb2 as types
 from swarm.v1.enrolment_pb2 import JoinRequest
 
@@ -30,7 +30,7 @@ def swarm(*, encrypted: bool = True) -> Snapshot:
 
 
 def request(address: str = HOME, **fields: object) -> JoinRequest:
-    return JoinRequest(**{"hostname": "h", "own_address": address, "feature_level": known_to_nodes(), **fields})
+    return JoinRequest(**{"hostname": "h", "own_address": address, "feature_level": SUPPORTED, **fields})
 
 
 def joined(snapshot: Snapshot, node_id: str, address: str = HOME, **options: object) -> Snapshot:
@@ -105,7 +105,7 @@ def test_no_host_claims_an_address_that_leads_elsewhere(address: str) -> None:
 def test_data_path_addresses_and_older_nodes_exclude_each_other() -> None:
     new = request("192.0.2.3", data_path_address="172.16.0.3")
     snapshot = joined(swarm(), "old", "192.0.2.2")
-    check_join(described(snapshot, "old", feature_level=known_to_nodes()), new, WORKER)
+    check_join(described(snapshot, "old", feature_level=SUPPORTED), new, WORKER)
     with pytest.raises(FailedPrecondition, match="the version on old does not know it"):
         check_join(described(snapshot, "old", feature_level=4), new, WORKER)
     snapshot = joined(swarm(), "new", "192.0.2.3", data_path_address="172.16.0.3")

@@ -6,7 +6,7 @@ from collections import Counter
 
 import pytest
 from swarm.basics.errors import InvalidArgument
-from swarm.rules.feature_levels import known_to_nodes
+from swarm.rules.feature_levels import SUPPORTED
 from swarm.specs.scheduling.constraints import parse_constraint
 from swarm.v1.types_pb2 import (
     AVAILABILITY_DRAIN,
@@ -68,7 +68,7 @@ def node(
             architecture=architecture,
             resources=Resources(nano_cpus=int(cpus * 1e9), memory_bytes=memory),
             engine_labels={"disk": "ssd"} if id_ == "n1" else {},
-            feature_level=level or known_to_nodes(),
+            feature_level=level or SUPPORTED,
         ),
         status=NodeStatus(state=state),
     )

@@ -16,7 +16,7 @@ import pytest
 from swarm.basics.errors import Conflict, InvalidArgument, NotFound, ResourceExhausted
 from swarm.basics.names import STACK_LABEL
 from swarm.concurrency.cancellation import cancel_and_wait
-from swarm.rules.feature_levels import known_to_nodes
+from swarm.rules.feature_levels import SUPPORTED
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.builds_pb2 import BuildResult
@@ -90,7 +90,7 @@ class Swarm:
 
     async def start(self) -> asyncio.Task[None]:
         node = copy_of(self.api.snapshot.nodes["m1"])
-        node.status.state, node.description.feature_level = types.NODE_STATE_READY, known_to_nodes()
+        node.status.state, node.description.feature_level = types.NODE_STATE_READY, SUPPORTED
         await self.api.transactions.commit([Update(node)])
         return asyncio.create_task(self._work())
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from swarm.basics.clock import timestamp
-from swarm.rules.feature_levels import known_to_nodes
+from swarm.rules.feature_levels import SUPPORTED
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.controllers.volumes.copies import DOWN_GRACE_PERIOD, choose_copies
@@ -16,7 +16,7 @@ NOW = 1_000_000.0
 
 def node(id_: str, zone: str = "", *, down_for: float = 0.0, drained: bool = False, level: int = 0) -> types.Node:
     made = types.Node(id=id_, spec=types.NodeSpec(labels={"zone": zone} if zone else {}))
-    made.description.feature_level = level or known_to_nodes()
+    made.description.feature_level = level or SUPPORTED
     made.status.state = types.NODE_STATE_DOWN if down_for else types.NODE_STATE_READY
     made.status.since.CopyFrom(timestamp(NOW - down_for))
     if drained:
