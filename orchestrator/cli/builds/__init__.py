@@ -6,7 +6,6 @@
     platforms     runs one build for each platform of a mixed swarm
     progress      shows its steps
     exports       writes the result's files for `--output`
-    older_nodes   sends the context as an archive to a node without `Solve`
 
-A rebuild must start quickly, so `exports` and `older_nodes` are imported only when they are needed.
+A rebuild must start quickly, so `exports` is imported only when it is needed.
 """

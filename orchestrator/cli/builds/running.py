@@ -8,13 +8,13 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager
 from typing import TYPE_CHECKING
 
-from swarm.basics.errors import PermissionDenied, SwarmError, Unavailable
+from swarm.basics.errors import SwarmError, Unavailable
 from swarm.v1.builds_pb2 import BuildOutput, BuildResult
 
 from orchestrator.cli.builds.inputs import ImageBuild, prepared
 from orchestrator.cli.builds.progress import Progress
 from orchestrator.cli.formatting import output
-from orchestrator.client.builds.solving import NodeTooOld, Transferred, solve
+from orchestrator.client.builds.solving import Transferred, solve
 from orchestrator.wording.words import size
 
 if TYPE_CHECKING:
@@ -62,12 +62,6 @@ def build_image(
                     export(files, build.output)
                 for _ in files:
                     pass
-        except NodeTooOld as error:
-            if not client.may_change():  # a viewer gets the same response
-                raise PermissionDenied(str(error)) from error
-            from orchestrator.cli.builds.older_nodes import build_from_archive
-
-            return build_from_archive(client, images, options, offer, show)
         except SwarmError:
             for line in steps.failure():
                 output.note(line)

@@ -102,10 +102,6 @@ class ClusterFlags(AcmeFlags, ProxyFlags, EncryptionFlags):
             help="Whether builds of the swarm's own images write only the changes of a large COPY (on in new swarms)",
         ),
     ] = None
-    defaults_level: Annotated[
-        str | None,
-        typer.Option("--defaults-level", metavar="N", help="Use the defaults of this feature level (new swarms: 10)"),
-    ] = None
     firewall: Annotated[
         bool | None,
         typer.Option(
@@ -144,8 +140,6 @@ class ClusterFlags(AcmeFlags, ProxyFlags, EncryptionFlags):
             spec.task_history_limit = limit
         if self.default_registry is not None:
             spec.default_registry = self.default_registry
-        if self.defaults_level is not None:
-            spec.defaults_level = quantities.count(self.defaults_level, "--defaults-level", _MAX_UINT32)
         for switch in ("remote_snapshots", "safe_updates", "team_limits", "patch_layers", "firewall"):
             if (is_on := getattr(self, switch)) is not None:
                 setattr(spec, switch, is_on)

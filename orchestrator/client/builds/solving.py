@@ -16,7 +16,7 @@ from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple
 
-from swarm.basics.errors import InvalidArgument, SwarmError, is_unknown_method
+from swarm.basics.errors import InvalidArgument
 from swarm.text.escaping import as_text
 from swarm.v1.builds_pb2 import BuildInput, BuildOptions, BuildOutput, ListFiles
 
@@ -53,28 +53,19 @@ class Transferred(NamedTuple):
     size_bytes: int
 
 
-class NodeTooOld(SwarmError):
-    """The node, or the manager that relays the call, does not have `Solve`. Nothing of the offer was read."""
-
-
 def solve(
     images: Caller[ImagesStub], options: BuildOptions, offer: Offer, now_ns: Callable[[], int] = time.time_ns
 ) -> Generator[BuildOutput | Transferred, None, None]:
     """Yields the build's progress, files and result. Closing the generator cancels the build. Raises SwarmError."""
-    responder, has_responded = _Responder(offer, now_ns), False
+    responder = _Responder(offer, now_ns)
     try:
         outputs = images.send_stream(lambda stub: stub.Solve, responder.inputs(options), timeout=None)
         with closing(outputs):
             for output in outputs:
-                has_responded = True
                 if output.WhichOneof("part") in _FOR_CALLER:
                     yield output
                 elif transferred := responder.handle(output):
                     yield transferred
-    except SwarmError as error:
-        if not has_responded and is_unknown_method(error):
-            raise NodeTooOld(str(error)) from error
-        raise
     finally:
         responder.close()
 

@@ -1,4 +1,4 @@
-"""`swarm recommended`: the settings that a new swarm on servers has, and that an upgrade leaves off."""
+"""`swarm recommended`: the settings that a new swarm on servers has, and that an existing swarm may lack."""
 
 from __future__ import annotations
 
@@ -8,8 +8,6 @@ from dataclasses import dataclass
 from typing import Annotated
 
 import typer
-from swarm.basics.errors import FailedPrecondition
-from swarm.rules.feature_levels import FINISH_UPGRADE, needed_level
 from swarm.v1 import control_pb2 as control
 from swarm.v1.types_pb2 import ClusterSpec, EncryptionSpec
 
@@ -29,7 +27,7 @@ class Recommendation:
         changed = ClusterSpec()
         changed.CopyFrom(spec)
         changed.MergeFrom(self.setting)
-        return changed == spec or changed.defaults_level < spec.defaults_level
+        return changed == spec
 
 
 RECOMMENDATIONS = (
@@ -43,12 +41,6 @@ RECOMMENDATIONS = (
         "--team-limits",
         ClusterSpec(team_limits=True),
         "Teams get default limits, and cannot reach private networks. First allow the addresses that they need.",
-    ),
-    Recommendation(
-        "--defaults-level 10",
-        ClusterSpec(defaults_level=10),
-        "Releases and updates wait rather than risk data or a service's last task, and hosts that half work count as down. "
-        "Backups are read back within a month, which costs traffic. The guide to upgrading has the list.",
     ),
     Recommendation(
         "--firewall",
@@ -84,8 +76,6 @@ def recommended(
     chosen = [each for each in missing if yes or typer.confirm(f"Turn on {each.flag}?", err=True)]
     wanted = ClusterSpec()
     for each in chosen:
-        if needed_level(each.setting).level > cluster.feature_level:
-            raise FailedPrecondition(f"{each.flag} needs a higher feature level, so nothing changed; {FINISH_UPGRADE}")
         wanted.MergeFrom(each.setting)
     if chosen:
         before = edit_cluster(managers, lambda spec: spec.MergeFrom(wanted))

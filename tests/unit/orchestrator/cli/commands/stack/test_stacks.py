@@ -16,7 +16,6 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.builds.older_nodes import INLINE
 from orchestrator.cli.commands.stack.mounted import find_files
 from orchestrator.core.store import features
 from orchestrator.stacks.plan import BUILT
@@ -382,7 +381,7 @@ def test_a_dockerfile_is_named_from_its_context(
     script.answers = swarm(GetCluster=cluster, Build=[node.ImageProgress(image_id="sha256:2")])
     done = swarmctl("stack", "deploy", "--detach", "s")
     assert done.code == 0, done.err
-    assert script.only("Build")[0].options.file == {"../Dockerfile": INLINE}.get(dockerfile, dockerfile)
+    assert script.only("Build")[0].options.file == {"../Dockerfile": ""}.get(dockerfile, dockerfile)
 
 
 def test_an_image_that_stays_on_this_host_replaces_the_tasks_when_it_is_new(
