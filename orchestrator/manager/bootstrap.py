@@ -23,8 +23,8 @@ from swarm.v1 import store_pb2, types_pb2
 
 from orchestrator.core.store import Change, Store, Transactions
 from orchestrator.core.store.changes import from_action, to_action
+from orchestrator.manager.migration.settings import ALL_DEFAULTS, add_defaults
 from orchestrator.manager.options import InitOptions, ManagerPaths
-from orchestrator.validation.clusters import DEFAULTS_LEVELS
 
 log = logging.getLogger(__name__)
 
@@ -74,11 +74,11 @@ def initialize(options: InitOptions, *, clock: Clock, ids: IdSource) -> dict[str
 
 
 def with_defaults(given: types_pb2.ClusterSpec) -> types_pb2.ClusterSpec:
-    """The spec of a new swarm. An upgraded swarm has to opt in to these settings."""
-    spec = types_pb2.ClusterSpec(
-        safe_updates=True, team_limits=True, patch_layers=True, defaults_level=max(DEFAULTS_LEVELS)
-    )
-    spec.MergeFrom(given)
+    """The spec of a new swarm."""
+    spec = types_pb2.ClusterSpec()
+    spec.CopyFrom(given)
+    spec.defaults_level = ALL_DEFAULTS
+    add_defaults(spec, has_teams=False)
     return spec
 
 

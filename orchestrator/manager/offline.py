@@ -51,7 +51,6 @@ from orchestrator.core.store import (
     Transactions,
     Update,
     copy_of,
-    features,
     kinds,
 )
 from orchestrator.core.store.persistence import load
@@ -169,7 +168,7 @@ def inspect(path: Path) -> dict[str, Any]:
         "cluster_id": cluster.id,
         "cluster_name": cluster.spec.name,
         "epoch": cluster.epoch,
-        "feature_level": features.level_of(snapshot.cluster),
+        "feature_level": max(1, cluster.feature_level),  # the first release stored none
         "index": summary.index,
         "term": summary.term,
         "state_bytes": summary.state_bytes,
@@ -267,8 +266,7 @@ def cut_changes(snapshot: Snapshot, cut: Cut, now: float) -> list[Change]:
     """
     cluster = copy_of(require_cluster(snapshot))
     cluster.epoch = _next_epoch(cluster.epoch, cut.seen_epoch, now)
-    if features.level_of(cluster) >= features.CONTENTS:
-        cluster.restored_epoch = cluster.epoch
+    cluster.restored_epoch = cluster.epoch
     is_new_host = cut.node_id not in snapshot.nodes
     if is_new_host:
         cluster.spec.labels[RESTORED_LABEL] = "true"

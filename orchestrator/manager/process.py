@@ -110,6 +110,7 @@ from orchestrator.manager.joining import Joining
 from orchestrator.manager.judge import Judge
 from orchestrator.manager.keys import ManagerKeys
 from orchestrator.manager.leadership import LeaderWork
+from orchestrator.manager.migration.steps import Migration
 from orchestrator.manager.options import RunOptions
 from orchestrator.manager.problems import publish_problems
 from orchestrator.manager.roles import RoleKeeper
@@ -149,7 +150,9 @@ class Manager:
         self._recorded_term = 0
         self.store = Store()
         self.consensus = self._make_consensus()
-        self._transactions = Transactions(self.consensus, self.store, proposer=self._node_id, clock=self._clock)
+        transactions = partial(Transactions, self.consensus, self.store, proposer=self._node_id, clock=self._clock)
+        self._migration = Migration(self.store, transactions(), self._clock, id_source())
+        self._transactions = transactions(is_migrated=self._migration.is_done)
         self._joining = Joining(self.consensus, options.join, self._tls, self._rng, file=options.paths.addresses)
         self._channels = PeerChannels(self._tls, is_barred=self._is_barred)
         self._clocks = ClockAgreement(self.consensus, self._ask_time, self._clock, self._node_id)
@@ -232,6 +235,7 @@ class Manager:
             "stored times": partial(correct_times, store, transactions, self._clock),
             "roles": RoleKeeper(store, transactions, self.consensus, self._node_id).run,
             "feature level": self._make_feature_keeper().run,
+            "delay of the clean-up": self._migration.end_cleanup_delay,
             "comparison of states": StateComparer(store, self.consensus, self._ask_hashes, self._observer.compared).run,
             "CA rotation": RotationKeeper(store, transactions, clock=self._clock, new_secret=new_secret).run,
             "user certificates": self._unlisted.run,
@@ -456,13 +460,14 @@ class Manager:
         )
 
     async def _prepare_to_lead(self) -> None:
-        """Checks the clock, and commits the first transaction of a new, recovered or restored cluster."""
+        """Checks the clock, migrates old data, and commits the first transaction of a new, recovered or restored cluster."""
         paths = self._options.paths
         if await self._clocks.hand_over_if_outvoted():
             await asyncio.Event().wait()  # until the end of the leadership cancels this
         if self._recorded_term == self.consensus.leadership().term:  # the cancelled work may have left proposals
             await self._transactions.barrier(timeout=BARRIER_TIMEOUT)
         await commit_bootstrap(paths, self.store, self._transactions)
+        await self._migration.run()
         if paths.recovery.exists():
             from orchestrator.manager.offline import commit_cut
 

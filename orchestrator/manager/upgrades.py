@@ -3,8 +3,7 @@
 The leader asks each manager for its supported level (`RaftMembership.List`). The level never decreases. A manager that
 supports less than the current level cannot join (`raft.admission`).
 
-`swarm upgrade` holds the level with a label of the swarm, so that the operator can go back. Leaders of earlier releases
-ignore the label, but they cannot raise the level above their own.
+`swarm upgrade` holds the level with a label of the swarm, so that the operator can go back.
 """
 
 from __future__ import annotations
@@ -20,7 +19,6 @@ from swarm.rules.feature_levels import UPGRADE_LABEL
 
 from orchestrator.core.consensus import Member
 from orchestrator.core.identity.membership import require_cluster
-from orchestrator.core.identity.named_proxies import remember_names
 from orchestrator.core.store import Store, Transactions, Update, copy_of, features
 
 log = logging.getLogger(__name__)
@@ -58,13 +56,10 @@ class FeatureKeeper:
         members = tuple(self.members())
         levels = [features.SUPPORTED if each.node_id == self.own_id else await self.ask(each) for each in members]
         cluster = copy_of(require_cluster(self.store.snapshot()))
-        common = min(levels, default=features.FIRST)
-        if UPGRADE_LABEL in cluster.spec.labels:
-            return False
-        if common <= max(cluster.feature_level, features.FIRST) or members != tuple(self.members()):
+        common = min(levels, default=0)
+        if UPGRADE_LABEL in cluster.spec.labels or common <= cluster.feature_level or members != tuple(self.members()):
             return False
         cluster.feature_level = common
-        remember_names(cluster, self.store.snapshot().nodes)
         await self.transactions.commit([Update(cluster)])
         log.info("all managers support feature level %d, which is written from now on", common)
         return True

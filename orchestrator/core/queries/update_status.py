@@ -19,12 +19,9 @@ from __future__ import annotations
 from swarm.basics.clock import timestamp
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.store import features
 from orchestrator.core.store.snapshot import Snapshot
 
 IN_PROGRESS = (types.UPDATE_STATE_UPDATING, types.UPDATE_STATE_ROLLBACK_STARTED)
-# Before feature level 7, these endings of the message are the only record of the cause.
-_ON_REQUEST, OF_ITS_STACK = " on request", " of its stack"
 _WORDS = {
     types.UPDATE_STATE_UPDATING: "update in progress",
     types.UPDATE_STATE_PAUSED: "update paused",
@@ -51,10 +48,9 @@ def set_status(
         status.ClearField("completed_at")
     else:
         status.completed_at.CopyFrom(timestamp(now))
-    ending = f": {reason}" if reason else _ON_REQUEST if cause == types.UPDATE_CAUSE_REQUEST else ""
+    ending = f": {reason}" if reason else " on request" if cause == types.UPDATE_CAUSE_REQUEST else ""
     status.state, status.message = state, _WORDS[state] + ending
-    if features.level_of(snapshot.cluster) >= features.UPDATE_CAUSES:
-        status.cause, status.reason = cause, reason
+    status.cause, status.reason = cause, reason
 
 
 def end_rollback(snapshot: Snapshot, service: types.Service, now: float) -> None:
@@ -72,19 +68,12 @@ def complete(snapshot: Snapshot, service: types.Service, now: float) -> None:
 
 
 def cause_of(service: types.Service) -> types.UpdateCause.ValueType:
-    """Also understands a status from before feature level 7."""
-    status = service.update_status
-    if status.cause or not is_rollback(service):
-        return status.cause or (types.UPDATE_CAUSE_FAILURE if is_paused(service) else types.UPDATE_CAUSE_UNSPECIFIED)
-    if service.previous_revision_id or status.message.partition(":")[0].endswith(_ON_REQUEST):
-        return types.UPDATE_CAUSE_REQUEST
-    return types.UPDATE_CAUSE_STACK if status.message.endswith(OF_ITS_STACK) else types.UPDATE_CAUSE_FAILURE
+    return service.update_status.cause
 
 
 def reason_of(service: types.Service) -> str:
     """What failed. Empty if nothing did."""
-    status = service.update_status
-    return status.reason if status.cause else status.message.partition(": ")[2]
+    return service.update_status.reason
 
 
 def is_paused(service: types.Service) -> bool:

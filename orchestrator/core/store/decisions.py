@@ -9,7 +9,6 @@ from swarm.basics.clock import timestamp
 from swarm.v1.types_pb2 import TASK_CAUSE_UNSPECIFIED, Remedy, Task, TaskCause
 
 from orchestrator.core.store.changes import Change, SetTaskStatus
-from orchestrator.core.store.features import REMEDIES, level_of, writes_causes
 from orchestrator.core.store.objects import copy_of
 from orchestrator.core.store.snapshot import Snapshot
 
@@ -38,12 +37,12 @@ class Waiting:
 
 def waiting_because(snapshot: Snapshot, now: float, task: Task, reason: Waiting) -> Iterable[Change]:
     """Writes into a task's status why the task waits, unless the status says so already."""
-    cause = reason.cause if writes_causes(snapshot.cluster) else TASK_CAUSE_UNSPECIFIED
-    if (task.status.message, task.status.cause) != (reason.message, cause):
+    stored = task.status
+    if reason != Waiting(stored.message, stored.cause, stored.remedy if stored.HasField("remedy") else None):
         status = copy_of(task).status
-        status.message, status.cause = reason.message, cause
+        status.message, status.cause = reason.message, reason.cause
         status.ClearField("remedy")
-        if reason.remedy is not None and level_of(snapshot.cluster) >= REMEDIES:
+        if reason.remedy is not None:
             status.remedy.CopyFrom(reason.remedy)
         status.at.CopyFrom(timestamp(now))
         yield SetTaskStatus(task.id, status)

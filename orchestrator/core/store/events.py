@@ -11,7 +11,6 @@ from typing import Any
 
 from swarm.basics.names import task_name
 from swarm.network.mesh import Phase, phase_of
-from swarm.rules.task_causes import node_cause_of
 from swarm.specs.scheduling.modes import current_replicas, mode_name
 from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import Release, ReleaseState
@@ -83,7 +82,7 @@ def _of_node(old: types.Node | None, new: types.Node | None, snapshot: Snapshot)
         changed = _differences(_node_fields(old), _node_fields(new))
         if new.status.state == types.NODE_STATE_DOWN and "state.new" in changed and new.status.message:
             changed["reason"] = new.status.message
-            if cause := node_cause_of(new.status):  # it was not lost
+            if cause := new.status.cause:  # it was not lost
                 changed["cause"] = types.NodeCause.Name(cause).removeprefix("NODE_CAUSE_").lower()
         if changed or old.spec != new.spec:
             yield "update", attributes | changed

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any, Generic, Protocol
 
+from swarm.rules.feature_levels import OLDEST
 from swarm.specs.containers.secret_variables import secrets_of
 from swarm.specs.containers.task_parts import configs_of, containers_of
 from swarm.specs.https.routes import route_secrets
@@ -22,7 +23,7 @@ from swarm.v1.teams_pb2 import Team
 from swarm.v1.trust_pb2 import TrustRule, VerifiedImage
 from swarm.v1.users_pb2 import Credential, IdentityProvider, User
 
-from orchestrator.core.store import features, rules, tables
+from orchestrator.core.store import rules, tables
 from orchestrator.core.store.objects import ObjectT, StoreObject
 from orchestrator.core.store.releases import ReleaseFileTable, ReleaseTable
 from orchestrator.core.store.tables import Table
@@ -49,7 +50,7 @@ class Kind(Generic[ObjectT]):
     unlisted: tuple[str, ...] = ()  # further fields that lists leave out because they are large
     # Fields that never change. An update of one of them creates a new object (`tables.VersionTable`).
     versioned: tuple[str, ...] = ()
-    since: int = features.OTHER_KINDS  # the lowest feature level at which managers write this kind
+    since: int = OLDEST  # the lowest feature level at which managers write this kind
     # Returns the references of a task spec to objects of this kind. The task's node gets these objects. Users cannot remove an
     # object while a service refers to it.
     named_by: Callable[[types.TaskSpec], Iterable[Reference]] | None = None
@@ -89,14 +90,13 @@ CLUSTER = declare(
             "monitoring.token",
             "monitoring.key_pem",
         ),
-        since=features.FIRST,
     )
 )
-NODE = declare(Kind("node", types.Node, tables.NodeTable, rules.check_node, since=features.FIRST))
-SERVICE = declare(Kind("service", types.Service, tables.ServiceTable, rules.check_service, since=features.FIRST))
-REVISION = declare(Kind("revision", types.ServiceRevision, tables.RevisionTable, rules.allow_all, since=features.FIRST))
-TASK = declare(Kind("task", types.Task, TaskTable, rules.check_task, since=features.FIRST))
-NETWORK = declare(Kind("network", types.Network, tables.NetworkTable, rules.check_network, since=features.FIRST))
+NODE = declare(Kind("node", types.Node, tables.NodeTable, rules.check_node))
+SERVICE = declare(Kind("service", types.Service, tables.ServiceTable, rules.check_service))
+REVISION = declare(Kind("revision", types.ServiceRevision, tables.RevisionTable, rules.allow_all))
+TASK = declare(Kind("task", types.Task, TaskTable, rules.check_task))
+NETWORK = declare(Kind("network", types.Network, tables.NetworkTable, rules.check_network))
 VOLUME = declare(
     Kind(
         "volume",
@@ -131,7 +131,7 @@ CONFIG = declare(
 )
 
 
-LOGIN = declare(Kind("login", types.Login, hidden=("spec.password",), since=features.LOGINS, on_disk=False))
+LOGIN = declare(Kind("login", types.Login, hidden=("spec.password",), on_disk=False))
 
 # `dispatcher.assignments.tracker` sends them to the nodes with tasks of the service.
 SERVICE_LOGINS = declare(
@@ -141,30 +141,25 @@ SERVICE_LOGINS = declare(
         tables.UnnamedTable,
         rules.allow_all,
         hidden=("logins",),
-        since=features.LOGINS,
         on_disk=False,
     )
 )
 
 # `dispatcher.assignments.tracker` sends them to their holders.
-IMAGE = declare(Kind("image", types.Image, tables.ImageTable, rules.allow_all, since=features.IMAGES))
+IMAGE = declare(Kind("image", types.Image, tables.ImageTable, rules.allow_all))
 
-TRUST_RULE = declare(Kind("trust-rule", TrustRule, since=features.TRUST))
-VERIFIED_IMAGE = declare(
-    Kind("verified_image", VerifiedImage, tables.UnnamedTable, rules.allow_all, since=features.TRUST)
-)
+TRUST_RULE = declare(Kind("trust-rule", TrustRule))
+VERIFIED_IMAGE = declare(Kind("verified_image", VerifiedImage, tables.UnnamedTable, rules.allow_all))
 
 # All nodes get them with the settings of their sessions.
-PLUGIN = declare(Kind("plugin", Plugin, hidden=("spec.settings",), since=features.PLUGINS, on_disk=False))
+PLUGIN = declare(Kind("plugin", Plugin, hidden=("spec.settings",), on_disk=False))
 
 # Proxy nodes get those that are in use.
-SITE_CERTIFICATE = declare(
-    Kind("site_certificate", SiteCertificate, hidden=("private_key_pem",), since=features.ROUTES, on_disk=False)
-)
+SITE_CERTIFICATE = declare(Kind("site_certificate", SiteCertificate, hidden=("private_key_pem",), on_disk=False))
 
-TEAM = declare(Kind("team", Team, TeamTable, check_team, hidden=("notifications", "age_key"), since=features.TEAMS))
+TEAM = declare(Kind("team", Team, TeamTable, check_team, hidden=("notifications", "age_key")))
 
-STACK = declare(Kind("stack", Stack, since=features.RELEASES))
+STACK = declare(Kind("stack", Stack))
 RELEASE = declare(
     Kind(
         "release",
@@ -173,23 +168,19 @@ RELEASE = declare(
         rules.allow_all,
         hidden=("logins", "opened"),
         unlisted=("contents",),
-        since=features.RELEASES,
     )
 )
-RELEASE_FILE = declare(
-    Kind("release_file", ReleaseFile, ReleaseFileTable, rules.allow_all, hidden=("data",), since=features.RELEASES)
-)
+RELEASE_FILE = declare(Kind("release_file", ReleaseFile, ReleaseFileTable, rules.allow_all, hidden=("data",)))
 SOURCE = declare(
     Kind(
         "source",
         Source,
         hidden=("spec.password", "spec.ssh_key", "spec.webhook_hash"),
         unlisted=("status.log",),
-        since=features.SOURCES,
     )
 )
 
-USER = declare(Kind("user", User, since=features.USERS))
+USER = declare(Kind("user", User))
 CREDENTIAL = declare(
     Kind(
         "credential",
@@ -197,12 +188,9 @@ CREDENTIAL = declare(
         tables.UnnamedTable,
         rules.allow_all,
         hidden=("secret_hash", "site_cookies"),
-        since=features.USERS,
     )
 )
-PROVIDER = declare(
-    Kind("provider", IdentityProvider, hidden=("spec.client_secret", "spec.device_client_secret"), since=features.USERS)
-)
+PROVIDER = declare(Kind("provider", IdentityProvider, hidden=("spec.client_secret", "spec.device_client_secret")))
 
 
 def kind_of(obj: StoreObject) -> Kind[Any]:

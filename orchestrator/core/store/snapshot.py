@@ -128,7 +128,7 @@ class Stamp:
 
     index: int
     at: Timestamp
-    corrects_times: bool = True  # False below `features.CORRECTED_TIMES`
+    corrects_times: bool = True  # False in the entries of feature levels below 10
 
 
 def apply_changes(

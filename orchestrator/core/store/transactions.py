@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from swarm.audit.calls import current_call
 from swarm.basics.clock import Clock, timestamp
-from swarm.basics.errors import Conflict, ResourceExhausted, kind_named
+from swarm.basics.errors import Conflict, NotLeader, ResourceExhausted, kind_named
 from swarm.rpc.call_priority import CallPriority
 from swarm.v1.audit_pb2 import AuditRecord
 from swarm.v1.store_pb2 import Command, CommandResult
@@ -48,9 +48,20 @@ class Result:
 
 
 class Transactions:
-    """Commits changes to `store` through `consensus`. `proposer` is the node id of this manager."""
+    """Commits changes to `store` through `consensus`. `proposer` is the node id of this manager.
 
-    def __init__(self, consensus: Consensus, store: Store, *, proposer: str, clock: Clock) -> None:
+    While `is_migrated` returns False, it refuses all writes, because they were decided on an old shape of the state."""
+
+    def __init__(
+        self,
+        consensus: Consensus,
+        store: Store,
+        *,
+        proposer: str,
+        clock: Clock,
+        is_migrated: Callable[[], bool] = lambda: True,
+    ) -> None:
+        self._is_migrated = is_migrated
         self._consensus = consensus
         self._store = store
         self._proposer = proposer
@@ -84,18 +95,19 @@ class Transactions:
     async def record(self, record: AuditRecord) -> None:
         """Stores the audit record of the current call now, and not in a batch that may be lost. Raises what `commit` raises."""
         call = current_call()
-        if self.level() >= features.AUDIT:
-            record.MergeFrom(AuditRecord(actor=call.actor, at=timestamp(self._clock.wall()), count=1))
-            await self.commit((), audit=[record])
+        record.MergeFrom(AuditRecord(actor=call.actor, at=timestamp(self._clock.wall()), count=1))
+        await self.commit((), audit=[record])
         call.is_recorded = True
 
     async def _propose(self, changes: Sequence[Change], command: Command, timeout: float) -> CommandResult:
+        if not self._is_migrated():
+            raise NotLeader("the leader has not yet converted the data of the previous version; repeat in a moment")
         at = timestamp(self._clock.wall())
         level = self.level()
         call, changed_kinds = current_call(), {key_of_change(change)[0] for change in changes}
         for kind in changed_kinds:
             features.check_writable(kind.since, level, f"a {kind.name}")
-        actor = call.actor if level >= features.AUDIT and any(map(is_recorded, changed_kinds)) else None
+        actor = call.actor if any(map(is_recorded, changed_kinds)) else None
         command.MergeFrom(Command(schema=level, proposer=self._proposer, at=at, actor=actor))
         for change in changes:
             to_action(change, command.actions.add())

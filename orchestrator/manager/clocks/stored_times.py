@@ -19,7 +19,7 @@ from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.basics.clock import Clock, is_ahead, seconds_of, timestamp
 from swarm.basics.errors import Conflict
 
-from orchestrator.core.store import Snapshot, Store, Transactions, Update, copy_of, features, kinds
+from orchestrator.core.store import Snapshot, Store, Transactions, Update, copy_of, kinds
 from orchestrator.core.store.objects import StoreObject
 from orchestrator.core.store.threads import in_thread
 from orchestrator.core.store.transactions import MAX_CONFLICTS
@@ -47,9 +47,7 @@ _GAP = 1e-5  # seconds between two events that were moved
 def corrections(snapshot: Snapshot, now: float) -> list[Update]:
     """`now` is the wall-clock time. If that is before the swarm was created, this clock is the wrong one."""
     cluster = snapshot.cluster
-    if cluster is None or features.level_of(cluster) < features.CORRECTED_TIMES:
-        return []
-    if is_ahead(seconds_of(cluster.meta.created_at), now):
+    if cluster is None or is_ahead(seconds_of(cluster.meta.created_at), now):
         return []
     objects = (each for kind in kinds.KINDS.values() for each in snapshot.table(kind))
     wrong = [copy_of(each) for each in objects if _has_future_time(each, now)]

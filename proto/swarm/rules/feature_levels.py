@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from contextlib import suppress
 from functools import cache
 from typing import Any, NamedTuple
@@ -9,6 +10,7 @@ from typing import Any, NamedTuple
 from google.protobuf import any_pb2
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import DecodeError, Message
+from google.protobuf.timestamp_pb2 import Timestamp
 
 from swarm.basics.errors import FailedPrecondition
 from swarm.basics.packing import unpacked
@@ -96,6 +98,18 @@ def has_defaults(cluster: types_pb2.Cluster | None, level: int) -> bool:
 def delays_cleanup(cluster: types_pb2.Cluster | None) -> bool:
     """Whether old images and the clones on short disks still stay, because an upgrade has only just brought their limits."""
     return cluster is not None and CLEANUP_LABEL in cluster.spec.labels
+
+
+def cleanup_begins_at(cluster: types_pb2.Cluster) -> float:
+    """The time in `CLEANUP_LABEL`. 0 without the label, and infinity if its value is no time."""
+    if not delays_cleanup(cluster):
+        return 0.0
+    begins_at = Timestamp()
+    try:
+        begins_at.FromJsonString(cluster.spec.labels[CLEANUP_LABEL])
+    except ValueError:
+        return math.inf
+    return float(begins_at.seconds)
 
 
 class Need(NamedTuple):

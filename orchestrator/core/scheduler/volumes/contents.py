@@ -123,7 +123,7 @@ def _has_task(snapshot: Snapshot, node_id: str, name: str) -> bool:
 
 
 def reported_by(node: Node, name: str) -> Iterator[Candidate]:
-    """The node's own volume and its copy. Agents before feature level 5 report no versions."""
+    """The node's own volume and its copy. A report that was cut to size may lack their versions."""
     description = node.description
     used = next((each for each in description.used_volumes if each.name == name), None)
     by_kind = {} if used is None else {False: Contents(name=name)}  # by whether it is a copy

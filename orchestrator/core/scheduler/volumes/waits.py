@@ -1,7 +1,6 @@
 """Writes and reads the status of a task that waits for its data: a problem, and the commands that help.
 
-The message has both. From feature level 9 the status also has them apart. Before that level the message is the stored
-format, so the words that join its parts never change.
+The status has them as one message, and apart as its `Remedy`.
 """
 
 from __future__ import annotations
@@ -9,13 +8,10 @@ from __future__ import annotations
 from enum import StrEnum
 
 from swarm.rules.task_causes import cause_of
-from swarm.text.advice import swarmctl
 from swarm.v1.types_pb2 import TASK_CAUSE_AWAITS_DATA, TASK_CAUSE_AWAITS_PATH, Remedy, Task
 
-from orchestrator.core.scheduler.volumes.placement import MISSING
 from orchestrator.core.store.decisions import Waiting
 
-_LEAD = "no suitable node: "
 _FOR_PATH = (
     "mount its disk, or bring the files back. Or start empty, on that host: mkdir -p DIRECTORY && touch DIRECTORY"
 )
@@ -42,26 +38,14 @@ _ADVICE = {
 
 def awaits_data(problem: str, way: Way, commands: str, *, lacks_files: bool = False) -> Waiting:
     """The status of a task that no node can give its data. `lacks_files`: the node is there, but has lost the files."""
-    remedy = _remedy(problem, way, commands, lacks_files=lacks_files)
-    return Waiting(f"{_LEAD}{problem}{way}{commands}", TASK_CAUSE_AWAITS_DATA, remedy)
+    advice = _ADVICE[way].format("files" if lacks_files else "node")
+    remedy = Remedy(problem=problem, advice=f"{advice}: {commands}")
+    return Waiting(f"no suitable node: {problem}{way}{commands}", TASK_CAUSE_AWAITS_DATA, remedy)
 
 
 def remedy_of(task: Task) -> Remedy | None:
     """The problem and the advice for a task that waits for its data. None for other tasks."""
     if cause_of(task.status) == TASK_CAUSE_AWAITS_PATH:
         return Remedy(problem=task.status.message, advice=_FOR_PATH)
-    if cause_of(task.status) != TASK_CAUSE_AWAITS_DATA:
-        return None
-    return task.status.remedy if task.status.HasField("remedy") else _before_level_9(task)
-
-
-def _remedy(problem: str, way: Way, commands: str, *, lacks_files: bool) -> Remedy:
-    return Remedy(problem=problem, advice=f"{_ADVICE[way].format('files' if lacks_files else 'node')}: {commands}")
-
-
-def _before_level_9(task: Task) -> Remedy:
-    for way in Way:
-        problem, found, commands = task.status.message.removeprefix(_LEAD).partition(way)
-        if found:
-            return _remedy(problem, way, commands, lacks_files=MISSING in problem)
-    return Remedy(problem=task.status.message, advice=swarmctl("service ps --no-trunc {}", task.service_name))
+    is_described = cause_of(task.status) == TASK_CAUSE_AWAITS_DATA and task.status.HasField("remedy")
+    return task.status.remedy if is_described else None

@@ -7,7 +7,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import RELEASE_SOURCE_AUTOMATIC_ROLLBACK, Release
 
 from orchestrator.core.controllers.runs import skip_run
-from orchestrator.core.queries.update_status import OF_ITS_STACK, is_paused, set_status
+from orchestrator.core.queries.update_status import is_paused, set_status
 from orchestrator.core.services.edits import commands_since
 from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of, merge_changes
 from orchestrator.features.delivery.releases.contents import service_named
@@ -80,5 +80,5 @@ def _cause(snapshot: Snapshot, name: str, rollback: Release) -> tuple[types.Upda
         for each in (failed, rollback)
     )
     if name != failed.failed_service and good and good != bad:
-        return types.UPDATE_CAUSE_STACK, f"{failed.failed_service} failed in release {failed.number}{OF_ITS_STACK}"
+        return types.UPDATE_CAUSE_STACK, f"{failed.failed_service} failed in release {failed.number} of its stack"
     return types.UPDATE_CAUSE_FAILURE, failed.error

@@ -22,7 +22,6 @@ from orchestrator.features.delivery.releases.contents import stack_of
 from orchestrator.features.delivery.releases.history import MAX_ERROR, Commits, preceded_by
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.releases.policy import deploy_with_policy
-from orchestrator.features.delivery.requests import older_formats
 from orchestrator.features.delivery.requests.bases import changed_since, rebase
 from orchestrator.features.delivery.requests.ledger import Ledger
 from orchestrator.features.delivery.requests.states import UNATTENDED
@@ -111,8 +110,7 @@ def _release(ledger: Ledger, record: Release, risks: list[str], now: float, ids:
     if not state.spec.only:
         request, stack = ledger.get(record.request), stack_of(snapshot, record)
         stack.uncounted = list(record.uncounted)
-        changed = older_formats.changed_since(snapshot, request, record, now, ids)
-        changed += changed_since(snapshot, request, stack, prune=bool(record.pruning))
+        changed = changed_since(snapshot, request, stack, prune=bool(record.pruning))
         if risks := [*risks, *newer_changes(snapshot, request, changed)]:
             hold(snapshot, request, record, risks)
             return []

@@ -17,7 +17,7 @@ from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds, me
 from orchestrator.features.delivery.releases import candidates
 from orchestrator.features.delivery.releases.history import Commits, saved, stack_changes
 from orchestrator.features.delivery.releases.options import ReleaseOptions
-from orchestrator.features.delivery.requests import older_formats, pushes
+from orchestrator.features.delivery.requests import pushes
 from orchestrator.features.delivery.requests.bases import rebase
 from orchestrator.features.delivery.requests.states import follow, is_unsubmitted, move
 from orchestrator.stacks.states import OPEN_STAGES
@@ -37,7 +37,6 @@ class Ledger:
         self.requests = list(copy_of(stack_named(snapshot, name)).requests)  # the oldest first
         self.source = copy_of(snapshot.table(kinds.SOURCE).by_name(name) or Source())
         self._ended: list[Change] = []
-        older_formats.complete(snapshot, name, self.requests, self.source)
         self._settle(snapshot)
 
     @property
@@ -79,7 +78,6 @@ class Ledger:
         for each in self.requests:
             if each.stage in OPEN_STAGES or each is self.push or self.requests[-1].number - each.number < KEPT_REQUESTS:
                 stack.requests.append(each)
-        older_formats.reduce(after, stack, source)
         changes = [*last, *self._ended, *stack_changes(after, self.name, stack, ids)]
         if source.id:
             changes += saved(after.get(kinds.SOURCE, source.id), source)

@@ -1,31 +1,53 @@
-"""Requests below feature level 9. Pure.
+"""Converts the requests of stacks from before feature level 9. Pure.
 
 Level 8 stores a request's stage in its rehearsal, its release or the deployment of its source. Lower levels store no requests.
 """
 
 from __future__ import annotations
 
-from itertools import takewhile
+from itertools import chain, takewhile
 
 from swarm.basics.ids import IdSource
-from swarm.rules.feature_levels import RELEASE_RULES, REQUESTS
 from swarm.v1.sources_pb2 import Source
 from swarm.v1.sources_pb2 import SourceDeployment as Deployment
-from swarm.v1.stacks_pb2 import Release, Stack
+from swarm.v1.stacks_pb2 import Release
 from swarm.v1.stacks_pb2 import StackRequest as Request
 
-from orchestrator.core.store import Snapshot, features
+from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.queries.requests import open_rehearsals
+from orchestrator.core.store import Change, Snapshot, copy_of, kinds, merge_changes
 from orchestrator.core.teams.sources import user_of
-from orchestrator.features.delivery.releases.history import History
+from orchestrator.features.delivery.releases.history import History, saved, stack_changes
+from orchestrator.features.delivery.requests.bases import rebase
+from orchestrator.features.delivery.requests.ledger import Ledger
 from orchestrator.features.delivery.requests.pushes import STATES, is_open
 from orchestrator.features.delivery.requests.states import record_of
-from orchestrator.stacks.states import OPEN_STAGES
 
 _STAGES = {state: stage for stage, state in STATES.items()} | {Deployment.INTERRUPTED: Request.STAGE_QUEUED}
 
 
-def complete(snapshot: Snapshot, name: str, requests: list[Request], source: Source) -> None:
-    """Edits the requests and the source that were read, so that they have the form of level 9."""
+def stack_names(snapshot: Snapshot) -> list[str]:
+    """The stacks that may have requests."""
+    return sorted({each.spec.name for each in (*snapshot.table(kinds.STACK), *snapshot.table(kinds.SOURCE))})
+
+
+def migrate_requests(snapshot: Snapshot, name: str, now: float, ids: IdSource) -> list[Change]:
+    """One transaction, because the source's deployments name the stack's requests."""
+    stack, stored_source = copy_of(stack_named(snapshot, name)), snapshot.table(kinds.SOURCE).by_name(name)
+    requests, source = list(copy_of(stack).requests), copy_of(stored_source or Source())
+    _complete(snapshot, name, requests, source)
+    for request in requests:
+        if request.trigger == Request.TRIGGER_IMAGE and not (request.base or request.release):
+            _add_base(snapshot, name, request, now, ids)
+    del stack.requests[:]
+    stack.requests.extend(requests)
+    changes = [*stack_changes(snapshot, name, stack, ids), *(saved(stored_source, source) if stored_source else ())]
+    if not changes:
+        return []
+    return merge_changes([*changes, *chain(*Ledger(snapshot.with_changes(changes), name).commits(ids))])
+
+
+def _complete(snapshot: Snapshot, name: str, requests: list[Request], source: Source) -> None:
     records = [*snapshot.releases.rehearsals_of(name), *snapshot.releases.of_stack(name)]
     for request in (each for each in requests if not each.attempts):
         own = [each for each in records if each.request == request.number]
@@ -79,29 +101,12 @@ def _take_over(snapshot: Snapshot, source: Source, index: int, request: Request,
                 _link(request, each)
 
 
-def changed_since(snapshot: Snapshot, request: Request, rehearsal: Release, now: float, ids: IdSource) -> list[str]:
-    """Returns the stack's name if the stack has changed during an image update that has no base. Otherwise empty.
-
-    An image update has no base below level 9. So the whole stack counts as changed if another release has served meanwhile."""
-    if request.trigger != Request.TRIGGER_IMAGE or request.base:
-        return []
-    (history := History(snapshot, rehearsal.stack, ids)).adopt(now)
-    return [rehearsal.stack] if any(each.number > rehearsal.rehearsal.previous for each in history.served) else []
-
-
-def reduce(snapshot: Snapshot, stack: Stack, source: Source) -> None:
-    """Removes what the swarm's level cannot store."""
-    level = features.level_of(snapshot.cluster)
-    if level >= RELEASE_RULES:
+def _add_base(snapshot: Snapshot, name: str, request: Request, now: float, ids: IdSource) -> None:
+    """For an image update that is being rehearsed. If another release has served meanwhile, all services count as changed."""
+    rehearsal = next((each for each in open_rehearsals(snapshot, name) if each.id == request.rehearsal_id), None)
+    if rehearsal is None:
         return
-    if level < REQUESTS:
-        del stack.requests[:]
-    for request in stack.requests:
-        open_fields = ("stage", "release", "detail") if request.stage in OPEN_STAGES else ()
-        for field in (*open_fields, "cause", "attempts", "retry_at", "author", "base", "rehearsal_id"):
-            request.ClearField(field)  # type: ignore[arg-type]
-    for deployment in source.status.deployments:
-        deployment.request = 0
-        if level < REQUESTS:
-            deployment.retries = 0
-            deployment.ClearField("retry_at")
+    rebase(snapshot, name, request)
+    (history := History(snapshot, name, ids)).adopt(now)
+    if any(each.number > rehearsal.rehearsal.previous for each in history.served):
+        request.base.update(dict.fromkeys(request.base, 0))
