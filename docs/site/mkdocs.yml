@@ -92,7 +92,6 @@ nav:
       - reference/hosts.md
       - reference/labs.md
       - reference/firewalls.md
-      - reference/upgrades.md
       - reference/teams.md
       - reference/identity.md
       - reference/users.md
@@ -104,6 +103,7 @@ nav:
       - reference/dashboards.md
       - reference/performance.md
       - reference/glossary.md
+  - Changelog: CHANGELOG.md
   - Internals:
       - internals/architecture.md
       - internals/managers.md
