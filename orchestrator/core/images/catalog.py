@@ -10,12 +10,11 @@ from __future__ import annotations
 from typing import cast
 
 from swarm.images.rights import repository_of
-from swarm.rules.feature_levels import level_of_node
 from swarm.specs.containers.task_parts import image_users
 from swarm.specs.images.references import swarm_name, tagged_name
 from swarm.v1.types_pb2 import NODE_STATE_READY, Image, ImageVariant, Node, Service, ServiceRevision
 
-from orchestrator.core.store import Snapshot, features, kinds
+from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.states import is_live
 from orchestrator.core.store.tables import ImageTable
 
@@ -27,7 +26,7 @@ def table(snapshot: Snapshot) -> ImageTable:
 def takes_names(snapshot: Snapshot) -> bool:
     """Whether names without a registry can mean the swarm's own images."""
     cluster = snapshot.cluster
-    return cluster is not None and features.level_of(cluster) >= features.IMAGES and not cluster.spec.default_registry
+    return cluster is not None and not cluster.spec.default_registry
 
 
 def by_name(snapshot: Snapshot, reference: str) -> Image | None:
@@ -90,7 +89,7 @@ def live_holders(snapshot: Snapshot, variant: ImageVariant) -> list[Node]:
 
 
 def can_send(node: Node) -> bool:
-    return node.status.state == NODE_STATE_READY and level_of_node(node.description) >= features.IMAGES
+    return node.status.state == NODE_STATE_READY
 
 
 def digests_of(image: Image) -> set[str]:
@@ -117,6 +116,15 @@ def services_of(snapshot: Snapshot, image: Image) -> list[Service]:
     """The services that run the image or can roll back to it, by name."""
     found = map(snapshot.services.get, {revision.service_id for revision in revisions_of(snapshot, image)})
     return sorted((each for each in found if each is not None and not each.removing), key=lambda each: each.spec.name)
+
+
+def users_of_name(snapshot: Snapshot, name: str) -> list[Service]:
+    """The services whose image has the name NAME:TAG."""
+    return [
+        service
+        for service in snapshot.services
+        if not service.removing and swarm_name(service.spec.task.container.image) == name
+    ]
 
 
 def runs(snapshot: Snapshot, service: Service, image: Image) -> bool:

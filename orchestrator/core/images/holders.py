@@ -5,7 +5,7 @@ holder fetches the image and confirms it. A holder is released only when enough 
 full node keeps its copy until then.
 
 An image that only deployments named becomes expendable when nothing needs it any more. It keeps its names and its holder,
-but that removes it if its disk fills. Expendable images lose their names beyond a limit in number and age.
+but that removes it if its disk fills. Expendable images lose their names beyond the limits of `garbage`.
 
 A node reports an image only if its copy has arrived or is missing (`ImageReport`), so descriptions stay small. A change of a
 node touches only the images that it holds, and those that lack holders.
@@ -13,7 +13,6 @@ node touches only the images that it holds, and those that lack holders.
 
 from __future__ import annotations
 
-import math
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -22,7 +21,7 @@ from itertools import chain, islice
 from swarm.basics.clock import seconds_of, timestamp
 from swarm.basics.names import DISK_FULL
 from swarm.builds.limits import DEPLOY_TIMEOUT
-from swarm.rules.feature_levels import LIMITED_GARBAGE, has_defaults
+from swarm.rules.feature_levels import delays_cleanup
 from swarm.specs.containers.task_parts import image_users
 from swarm.v1.stacks_pb2 import Release
 from swarm.v1.types_pb2 import (
@@ -36,7 +35,7 @@ from swarm.v1.types_pb2 import (
     ServiceRevision,
 )
 
-from orchestrator.core.images import catalog
+from orchestrator.core.images import catalog, garbage
 from orchestrator.core.store import (
     Change,
     Decision,
@@ -46,7 +45,6 @@ from orchestrator.core.store import (
     Update,
     copy_of,
     earliest,
-    features,
     kinds,
 )
 from orchestrator.core.store.tables import zone_of
@@ -56,8 +54,6 @@ MAX_HOLDERS = 12  # of one variant, including those that have not confirmed
 FETCH_TIMEOUT = 120.0  # seconds after which one more node is asked; the slow one continues
 SETTLE_DELAY = 20.0  # seconds in which a node that came back reports the images that it lost
 REMOVAL_DELAY = 60.0  # seconds that an image stays without a name, for requests that have just resolved it
-KEPT_EXPENDABLE, EXPENDABLE_AGE = 50, 7 * 86400.0  # images, and seconds
-KEPT_WITHOUT_DEFAULTS = 5_000  # in an upgraded swarm, so that deployments never reach `publishing.MAX_IMAGES`
 MAX_EXPIRING = 100  # images in one round
 CANDIDATES = 20  # of each kind, for one choice
 
@@ -88,7 +84,7 @@ class ImageHolders:
             elif isinstance(change.old, Node) and change.old.description.images != obj.description.images:
                 reported = (images.with_variant(report.image_id) for report in obj.description.images)
                 self._touched.update(each.id for found in reported for each in found)
-        elif isinstance(obj, Cluster) and _has_limits(obj) != _has_limits(change.old):
+        elif isinstance(change.old, Cluster) and delays_cleanup(change.old) and not delays_cleanup(snapshot.cluster):
             self._touched.update(each.id for each in images.expendable())
 
     def wake_at(self) -> float | None:
@@ -102,7 +98,7 @@ class ImageHolders:
         self._touched = set()
         nodes = _Nodes(snapshot)
         changes: list[Change] = []
-        expired = _expired(snapshot, now) if due else set()
+        expired = {each.id for each in garbage.expired_images(snapshot, now)[:MAX_EXPIRING]} if due else set()
         for id_ in sorted(due | expired):
             self._short.discard(id_)
             self._wakes.pop(id_, None)
@@ -188,7 +184,7 @@ def _decide(nodes: _Nodes, stored: Image, now: float, *, is_expired: bool) -> De
         del image.names[:]
     if image.used or image.names:
         wakes = [_arrange(nodes, image, variant, now) for variant in image.variants]
-        wake_at = earliest([*wakes, _expires_at(nodes.snapshot, image) if image.expendable else expendable_at])
+        wake_at = earliest([*wakes, garbage.expires_at(nodes.snapshot, image) if image.expendable else expendable_at])
     else:
         wake_at = seconds_of(image.meta.updated_at) + REMOVAL_DELAY
         if wake_at <= now and image == stored:
@@ -196,32 +192,10 @@ def _decide(nodes: _Nodes, stored: Image, now: float, *, is_expired: bool) -> De
     return Decision((Update(image),)) if image != stored else Decision((), wake_at)
 
 
-def _has_limits(obj: object) -> bool:
-    return isinstance(obj, Cluster) and has_defaults(obj, LIMITED_GARBAGE)
-
-
-def _expired(snapshot: Snapshot, now: float) -> set[str]:
-    """The oldest of the expendable images that exceed the limit in number or age."""
-    images = catalog.table(snapshot).expendable()
-    kept = KEPT_EXPENDABLE if _has_limits(snapshot.cluster) else KEPT_WITHOUT_DEFAULTS
-    if len(images) <= kept and not _has_limits(snapshot.cluster):
-        return set()
-    oldest = sorted(images, key=lambda image: (seconds_of(image.meta.updated_at), image.id))[:MAX_EXPIRING]
-    too_old = (each for each in oldest if (_expires_at(snapshot, each) or math.inf) <= now)
-    return {each.id for each in chain(oldest[: max(0, len(images) - kept)], too_old)}
-
-
-def _expires_at(snapshot: Snapshot, image: Image) -> float | None:
-    """For an expendable image. Its last change is usually that it became expendable."""
-    return seconds_of(image.meta.updated_at) + EXPENDABLE_AGE if _has_limits(snapshot.cluster) else None
-
-
 def _expendable_at(snapshot: Snapshot, image: Image, *, was_needed: bool) -> float | None:
     """None if the image is needed, or if a user named it."""
     is_deployed = bool(image.names) and all(name.HasField("last_build") for name in image.names)
     if not is_deployed or image.used or catalog.derived_from(snapshot, image):
-        return None
-    if features.level_of(snapshot.cluster) < features.EXPENDABLE_IMAGES:
         return None
     return 0.0 if was_needed else max(seconds_of(name.published_at) for name in image.names) + DEPLOY_TIMEOUT
 

@@ -9,23 +9,20 @@ from swarm.basics.clock import timestamp
 from swarm.basics.errors import FailedPrecondition, InUse, InvalidArgument, NotFound, ResourceExhausted
 from swarm.basics.names import some_of
 from swarm.images.documents import CONFIG, INDEX, digest_of
-from swarm.rules.feature_levels import LIMITED_GARBAGE, has_defaults
 from swarm.specs.images.platforms import show_platform
 from swarm.specs.images.references import parse_image_reference, swarm_name
-from swarm.v1.types_pb2 import Image, ImageHolder, ImageVariant, LastBuild, Service
+from swarm.v1.types_pb2 import Image, ImageHolder, ImageVariant, LastBuild
 
-from orchestrator.core.images import catalog
-from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of, features
+from orchestrator.core.images import catalog, garbage
+from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of
 
 MAX_IMAGES = 10_000
 MAX_NAMES = 1_000  # of one image
-KEPT_NAMES, KEPT_NAMES_WITHOUT_DEFAULTS = 100, 500  # that deployments gave one image, which did not change
 MAX_VARIANTS = 16
 
 
 def checked_names(snapshot: Snapshot, references: Sequence[str]) -> list[str]:
     """The references as NAME:TAG. Raises InvalidArgument, and FailedPrecondition if the swarm cannot publish them."""
-    features.check_writable(features.IMAGES, features.level_of(snapshot.cluster), "an image of the swarm")
     if references and not catalog.takes_names(snapshot):
         raise FailedPrecondition("names without a registry mean the swarm's default registry; push the image there")
     for reference in references:
@@ -59,8 +56,6 @@ def image_of(variants: Sequence[ImageVariant]) -> Image:
 
 def own_bases(snapshot: Snapshot, image_ids: Collection[str]) -> list[str]:
     """The digests of the swarm's images that have these variants, for `Image.bases`."""
-    if features.level_of(snapshot.cluster) < features.BUILD_INPUTS:
-        return []
     return sorted({image.id for id_ in image_ids for image in catalog.table(snapshot).with_variant(id_)})
 
 
@@ -82,7 +77,7 @@ def publish(
         image.bases[:] = offered.bases
     for name in names:
         image.names.add(name=name, published_at=timestamp(now), last_build=build)
-    image = _without(image, _surplus_names(snapshot, image) - set(names))
+    image = _without(image, garbage.surplus_names(snapshot, image) - set(names))
     if len(image.names) > MAX_NAMES:
         raise ResourceExhausted(f"an image has at most {MAX_NAMES} names; remove some with `swarmctl image rm`")
     for variant, source in zip(image.variants, offered.variants, strict=True):
@@ -99,18 +94,11 @@ def publish(
     ]
 
 
-def _surplus_names(snapshot: Snapshot, image: Image) -> set[str]:
-    """The oldest names from deployments that no service uses."""
-    kept = KEPT_NAMES if has_defaults(snapshot.cluster, LIMITED_GARBAGE) else KEPT_NAMES_WITHOUT_DEFAULTS
-    deployed = [each.name for each in image.names if each.HasField("last_build")]
-    return {name for name in deployed[:-kept] if not users_of_name(snapshot, name)}
-
-
 def publish_build(snapshot: Snapshot, offered: Image, names: Sequence[str], inputs: str, now: float) -> list[Change]:
     """Like `publish`, but keeps an available image that another node has built from the same `inputs`.
 
     Each node has its own build cache. Without this, a deploy through another node would restart all services."""
-    if not inputs or not names or features.level_of(snapshot.cluster) < features.BUILD_INPUTS:
+    if not inputs or not names:
         return publish(snapshot, offered, names, now)
     build = LastBuild(inputs=inputs, node_id=offered.variants[0].holders[0].node_id, image_id=offered.id)
     current = catalog.table(snapshot).by_name(names[0])
@@ -132,7 +120,9 @@ def hiding_warnings(snapshot: Snapshot, names: Collection[str]) -> list[str]:
     """Warns of new names that services use for an image from Docker Hub."""
     warnings = []
     for name in names:
-        containers = {service.spec.name: service.spec.task.container for service in users_of_name(snapshot, name)}
+        containers = {
+            service.spec.name: service.spec.task.container for service in catalog.users_of_name(snapshot, name)
+        }
         outside = sorted(user for user, each in containers.items() if each.image_digest and not each.image_in_swarm)
         if outside and catalog.by_name(snapshot, name) is None:
             warnings.append(
@@ -146,7 +136,7 @@ def unpinned_warnings(snapshot: Snapshot, names: Collection[str]) -> list[str]:
     """Warns of services that use the names without a digest. Nodes do not fetch the swarm's image for them."""
     warnings = []
     for name in names:
-        specs = (service.spec for service in users_of_name(snapshot, name))
+        specs = (service.spec for service in catalog.users_of_name(snapshot, name))
         if users := sorted(spec.name for spec in specs if not spec.task.container.image_digest):
             several = len(users) > 1
             warnings.append(
@@ -167,22 +157,15 @@ def named(snapshot: Snapshot, reference: str) -> Image:
 def unpublish(snapshot: Snapshot, reference: str, *, force: bool) -> list[Change]:
     """Removes a name. Raises NotFound, and InUse if services use it, unless forced."""
     image, name = named(snapshot, reference), swarm_name(reference)
-    users = sorted(each.spec.name for each in users_of_name(snapshot, name) if each.spec.task.container.image_in_swarm)
+    users = sorted(
+        each.spec.name for each in catalog.users_of_name(snapshot, name) if each.spec.task.container.image_in_swarm
+    )
     if users and not force:
         raise InUse(
             f'image "{name}" is used by the service{"s" * (len(users) > 1)} {some_of(users)}; remove or update '
             f"{'them' if len(users) > 1 else 'it'} first, or use --force to remove only the name"
         )
     return [Update(_without(image, [name]))]
-
-
-def users_of_name(snapshot: Snapshot, name: str) -> list[Service]:
-    """The services whose image has the name NAME:TAG."""
-    return [
-        service
-        for service in snapshot.services
-        if not service.removing and swarm_name(service.spec.task.container.image) == name
-    ]
 
 
 def _without(image: Image, names: Collection[str]) -> Image:

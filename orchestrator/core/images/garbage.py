@@ -1,0 +1,71 @@
+"""The limits of the garbage that deployments leave among the swarm's own images. Pure.
+
+Expendable images lose their names beyond a limit in number and age; `holders` carries that out. An image that did not change
+gets a name from each deployment, and loses the oldest ones when it is next published (`publishing`).
+
+While the swarm delays its clean-up, garbage stays. It may fill only half of what the store allows, so that deployments
+keep working however long the delay lasts.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import NamedTuple
+
+from swarm.basics.clock import seconds_of
+from swarm.rules.feature_levels import delays_cleanup
+from swarm.v1.types_pb2 import Image
+
+from orchestrator.core.images import catalog
+from orchestrator.core.store import Snapshot
+
+KEPT_EXPENDABLE, EXPENDABLE_AGE = 50, 7 * 86400.0  # images, and seconds
+KEPT_NAMES = 100  # that deployments gave one image
+MOST_EXPENDABLE, MOST_NAMES = 5_000, 500  # half of `publishing.MAX_IMAGES` and of `publishing.MAX_NAMES`
+
+
+class Garbage(NamedTuple):
+    images: list[Image]  # the oldest first
+    names: list[str]  # of the images that stay, as NAME:TAG
+
+
+def beyond_limits(snapshot: Snapshot, now: float) -> Garbage:
+    """What exceeds the limits at the wall-clock time `now`, whether or not the swarm delays its clean-up."""
+    images = _expendable_beyond(snapshot, KEPT_EXPENDABLE, EXPENDABLE_AGE, now)
+    going = {image.id for image in images}
+    staying = (image for image in catalog.table(snapshot) if image.id not in going)
+    return Garbage(images, sorted(name for image in staying for name in _names_beyond(snapshot, image, KEPT_NAMES)))
+
+
+def expired_images(snapshot: Snapshot, now: float) -> list[Image]:
+    """The expendable images that must go at the wall-clock time `now`, the oldest first."""
+    if delays_cleanup(snapshot.cluster):
+        return _expendable_beyond(snapshot, MOST_EXPENDABLE, math.inf, now)
+    return _expendable_beyond(snapshot, KEPT_EXPENDABLE, EXPENDABLE_AGE, now)
+
+
+def expires_at(snapshot: Snapshot, image: Image) -> float | None:
+    """When an expendable image must go for its age. None while the swarm delays its clean-up."""
+    return None if delays_cleanup(snapshot.cluster) else _expendable_since(image) + EXPENDABLE_AGE
+
+
+def surplus_names(snapshot: Snapshot, image: Image) -> set[str]:
+    """The names that the image must lose."""
+    return _names_beyond(snapshot, image, MOST_NAMES if delays_cleanup(snapshot.cluster) else KEPT_NAMES)
+
+
+def _expendable_beyond(snapshot: Snapshot, kept: int, age: float, now: float) -> list[Image]:
+    images = sorted(catalog.table(snapshot).expendable(), key=lambda image: (_expendable_since(image), image.id))
+    surplus = len(images) - kept
+    return [image for place, image in enumerate(images) if place < surplus or _expendable_since(image) + age <= now]
+
+
+def _expendable_since(image: Image) -> float:
+    """The last change of an expendable image is usually that it became expendable."""
+    return seconds_of(image.meta.updated_at)
+
+
+def _names_beyond(snapshot: Snapshot, image: Image, kept: int) -> set[str]:
+    """The oldest names from deployments that no service uses."""
+    deployed = [each.name for each in image.names if each.HasField("last_build")]
+    return {name for name in deployed[:-kept] if not catalog.users_of_name(snapshot, name)}
