@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 
 from swarm.basics.errors import InvalidArgument
-from swarm.identity.authorization import is_member
 from swarm.rpc.servers import current_peer
 from swarm.specs.images.references import swarm_name
 from swarm.v1 import control_pb2, types_pb2
@@ -21,7 +20,7 @@ from orchestrator.core.queries.lookup import find_node
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.store.threads import in_thread
-from orchestrator.core.teams.builds import may_build_on, rights_on
+from orchestrator.core.teams.builds import may_build_on
 from orchestrator.core.teams.sight import seen_by
 
 _IMAGE_ID = re.compile(r"sha256:[0-9a-f]{64}")
@@ -45,7 +44,7 @@ class ImageCalls(Calls):
             if not _IMAGE_ID.fullmatch(source.image_id):
                 raise InvalidArgument(f"image_id: {source.image_id[:80]!r} is not `sha256:` and 64 hexadecimal digits")
             node, caller = find_node(snapshot, source.node), current_peer()
-            rights = rights_on(snapshot, caller.deploys, node) if is_member(caller) else None
+            rights = rights_of(snapshot, caller)
             variant = await on_nodes.variant_on(node, source.image_id, self.agent_channel, rights)
             variant.image_id = source.image_id  # the caller decides what the names mean, and never a node
             variants.append(variant)

@@ -13,14 +13,12 @@ from swarm.basics.errors import FailedPrecondition, NotFound, SwarmError
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, AttachmentRequest, ContainerAttachment, Network, Node
 
 from orchestrator.core.allocator.networks import AddressPool
-from orchestrator.core.queries.mesh_keys import is_too_old, key_for_network
-from orchestrator.core.store import Change, Snapshot, Update, copy_of, features
+from orchestrator.core.queries.mesh_keys import key_for_network
+from orchestrator.core.store import Change, Snapshot, Update, copy_of
 
 
 def attach_containers(snapshot: Snapshot, pool_of: Callable[[str], AddressPool | None]) -> Iterable[Change]:
     """Allocates for new requests and releases the addresses of withdrawn ones. `pool_of` returns a network's addresses."""
-    if features.level_of(snapshot.cluster) < features.ATTACHMENTS:
-        return
     nodes = sorted(snapshot.nodes.with_attachments(), key=lambda node: node.id)
     owners = cache(partial(_owners, nodes))  # most rounds have no new request
     for node in nodes:
@@ -63,14 +61,13 @@ def _allocate(
     pool = pool_of(network.id) if network is not None else None
     kind: type[SwarmError] = FailedPrecondition
     if network is None or pool is None:
-        kind, result.error = NotFound, f"network {request.network} not found"  # older agents read this sentence
+        kind, result.error = NotFound, f"network {request.network} not found"
     elif not network.spec.attachable:
         result.error = f"Could not attach to network {network.spec.name}: it is not manually attachable"
     elif owners.setdefault(request.container_id, node.id) != node.id:
         result.error = f"node {owners[request.container_id]} has a container with this id; create the container again"
     elif _lacks_key(snapshot, node, request, network):
-        why = "its version is too old" if is_too_old(node) else node.description.mesh.error
-        if not why:
+        if not (why := node.description.mesh.error):
             return None
         result.error = f'network "{network.spec.name}" is encrypted, and this node cannot encrypt: {why}'
     elif request.address and not pool.take_requested(request.address):
@@ -81,7 +78,7 @@ def _allocate(
             result.error = f'network "{network.spec.name}" has no free address'
         else:
             result.attachment.CopyFrom(pool.attachment(address, request.names))
-    if result.error and features.level_of(snapshot.cluster) >= features.ATTACHMENT_ERRORS:
+    if result.error:
         result.error_kind = kind.__name__
     return result
 

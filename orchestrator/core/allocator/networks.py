@@ -18,7 +18,7 @@ from swarm.v1.types_pb2 import Cluster, Network, NetworkAttachment, NetworkSpec
 
 from orchestrator.core.allocator.hosts import addresses_of, ipv4, networks_of
 from orchestrator.core.allocator.rotation import Rotation
-from orchestrator.core.store import Snapshot, copy_of, features
+from orchestrator.core.store import Snapshot, copy_of
 from orchestrator.core.store.tables import bare_address
 
 DEFAULT_POOLS = (DEFAULT_POOL,)
@@ -28,7 +28,7 @@ FIRST_VNI, LAST_VNI = 4096, (1 << 24) - 1  # lower numbers are left for the user
 
 def is_encrypted(cluster: Cluster | None, spec: NetworkSpec) -> bool:
     """Whether a network must be encrypted, by its own option or by the swarm's setting."""
-    if cluster is None or features.level_of(cluster) < features.ENCRYPTION:
+    if cluster is None:
         return False
     return cluster.spec.encryption.enabled or asks_for_encryption(spec)
 

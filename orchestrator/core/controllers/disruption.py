@@ -5,13 +5,11 @@ that a lost host has begun. A task that does not serve may always stop, so that 
 
 A rollback needs only that another slot keeps serving. No change waits for vacant slots, so it ends while a host is down.
 
-The slots of one drained node do not hold each other, or a node with two replicas could never be emptied. But with the
-defaults of level 10, slots with volumes of their own leave it in turn. A host that shuts down waits only briefly, and only for
-tasks that are starting. So `node reboot` asks before it begins.
+The slots of one drained node do not hold each other, or a node with two replicas could never be emptied. But slots with
+volumes of their own leave it in turn. A host that shuts down waits only briefly, and only for tasks that are starting.
+So `node reboot` asks before it begins.
 
-For the members of a quorum, the rule of `majority` applies instead, whatever the update's settings and the swarm's defaults.
-
-Swarms without the defaults of level 8 have only the limits of `pace`, except in `node reboot`.
+For the members of a quorum, the rule of `majority` applies instead, whatever the update's settings.
 """
 
 from __future__ import annotations
@@ -22,7 +20,6 @@ from functools import cached_property
 from typing import NamedTuple
 
 from swarm.basics.names import QUORUM_LABEL
-from swarm.rules.feature_levels import DRAINS_IN_TURN, RELEASE_RULES, STOP_RULE, has_defaults
 from swarm.specs.scheduling.modes import is_job
 from swarm.text.advice import swarmctl
 from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, TASK_STATE_COMPLETE, TASK_STATE_READY, Service, Task
@@ -64,7 +61,7 @@ def is_vacant(state: ServiceState, slot: Slot, *, in_rollback: bool) -> bool:
         return False
     last = next(filter(has_run, reversed(slot.tasks)), None)
     is_lost = last is not None and state.node_condition(last) in (NodeCondition.LOST, NodeCondition.GONE)
-    return in_rollback or (is_lost and has_defaults(state.snapshot.cluster, RELEASE_RULES))
+    return in_rollback or is_lost
 
 
 def _stays_down(state: ServiceState, task: Task) -> bool:
@@ -103,7 +100,7 @@ class Disruptions:
     state: ServiceState
     keys: Collection[SlotKey] | None = None
     idle: Collection[SlotKey] = ()
-    empties_node: bool = False  # the caller will stop all tasks of the node, and has chosen to follow the rule
+    empties_node: bool = False  # the caller will stop all tasks of the node
     reboots_node: bool = False  # and it cannot stop them in turn
     _standings: list[Standing] | None = field(default=None, init=False)
 
@@ -143,7 +140,7 @@ class Disruptions:
     def _has_peers(self) -> bool:
         """Whether slots take turns: as members, or while a node is drained that has slots with volumes of their own."""
         snapshot, service = self.state.snapshot, self.state.service
-        if self._is_member or not peers_of(snapshot, service) or not has_defaults(snapshot.cluster, DRAINS_IN_TURN):
+        if self._is_member or not peers_of(snapshot, service):
             return self._is_member
         return not config_of(service).all_at_once and any(
             node.spec.availability == AVAILABILITY_DRAIN for node in snapshot.nodes
@@ -197,8 +194,7 @@ class Disruptions:
 
     def _protects(self, task: Task) -> bool:
         state, service = self.state, self.state.service
-        is_on = self.empties_node or has_defaults(state.snapshot.cluster, STOP_RULE)
-        if not is_on or is_job(service.spec) or config_of(service).all_at_once:
+        if is_job(service.spec) or config_of(service).all_at_once:
             return False
         is_moving = state.node_condition(task) is NodeCondition.DATA_MOVING
         return serves(state, task) and not (task.canary or task.verdict.failure or is_moving)
@@ -255,8 +251,7 @@ def lasting_hold(snapshot: Snapshot, service: Service, now: float) -> Hold | Non
 
     `now` is the wall-clock time."""
     revision, has_quorum = snapshot.revisions.get(service.revision_id), is_member(snapshot, service)
-    is_on = has_quorum or has_defaults(snapshot.cluster, STOP_RULE)
-    if revision is None or not is_on or main_of(snapshot, service.id) is not None:
+    if revision is None or main_of(snapshot, service.id) is not None:
         return None
     state = ServiceState(snapshot, service, revision, now)
     disruptions = Disruptions(state)

@@ -55,6 +55,6 @@ def _successor(snapshot: Snapshot, move: Move, now: float, task_id: str) -> Task
         status=TaskStatus(state=TASK_STATE_NEW, at=timestamp(now)),
         service_name=service.spec.name,
         sidecars=move.task.sidecars,
-        lease=first_lease(snapshot, service.spec),
+        lease=first_lease(service.spec),
     )
     return with_data_settings(snapshot, service, Expectations(snapshot, service).applied_to(task))

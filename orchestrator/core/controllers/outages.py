@@ -16,7 +16,6 @@ A task on an unfit node may be the last one that serves. So it stays until its s
 from __future__ import annotations
 
 from swarm.basics.clock import seconds_of
-from swarm.rules.feature_levels import SILENT_HOSTS, has_defaults
 from swarm.rules.task_causes import has_left, is_out_of_service, is_silent
 from swarm.specs.scheduling.modes import is_job
 from swarm.v1.types_pb2 import (
@@ -48,8 +47,8 @@ def replaced_at(view: ServiceView, task: Task) -> float:
         return 0.0
     if is_job(view.service.spec):
         return _since(view, task) + JOB_WAIT
-    is_writer = view.writes_to_shared_storage and has_defaults(view.snapshot.cluster, SILENT_HOSTS)
-    return _since(view, task) + GAP_WAIT if is_writer or task.lease or view.budget.is_flapping(node) else 0.0
+    waits = view.writes_to_shared_storage or task.lease or view.budget.is_flapping(node)
+    return _since(view, task) + GAP_WAIT if waits else 0.0
 
 
 def is_lost_for_good(state: ServiceState, slot: Slot) -> bool:
@@ -57,7 +56,7 @@ def is_lost_for_good(state: ServiceState, slot: Slot) -> bool:
 
     A global job does without the nodes that are down."""
     task = slot.newest
-    if not task.slot or not is_job(state.service.spec) or not has_defaults(state.snapshot.cluster, SILENT_HOSTS):
+    if not task.slot or not is_job(state.service.spec):
         return False
     if task.status.state < TASK_STATE_ASSIGNED or (is_ended(task) and task.status.state != TASK_STATE_ORPHANED):
         return False

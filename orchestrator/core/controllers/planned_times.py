@@ -25,7 +25,7 @@ def next_planned(service: Service, after: float) -> float | None:
 
 def ran_until(service: Service, planned: float) -> float:
     """The end of the period that has this time. 0 if the job has not run for it."""
-    single = [(at, at) for run in service.runs if (at := seconds_of(run.planned_at))]  # also those before level 10
+    single = [(at, at) for run in service.runs if (at := seconds_of(run.planned_at))]  # stored periods may lack them
     return max((until for since, until in (*_periods(service), *single) if since <= planned <= until), default=0.0)
 
 

@@ -19,7 +19,6 @@ from typing import NamedTuple
 from swarm.basics.clock import seconds_of
 from swarm.basics.names import task_name
 from swarm.network.listeners import STARTED_ALTHOUGH
-from swarm.rules.feature_levels import EXPECTED_TASKS, has_defaults
 from swarm.rules.task_causes import cause_of
 from swarm.specs.scheduling.modes import is_job
 from swarm.specs.scheduling.schedules import next_firing, show_time
@@ -120,11 +119,6 @@ class TaskCounts:
             expected=expected_tasks(self._snapshot, service),
         )
 
-    def required(self, service: Service) -> int:
-        """How many tasks commands wait for. Without the defaults of level 10, only those that the controllers try to start."""
-        found = self.of(service)
-        return found.expected if has_defaults(self._snapshot.cluster, EXPECTED_TASKS) else found.left
-
     def canary_tasks(self, service: Service) -> list[Task]:
         """The running tasks of the service's canary, except on lost nodes. The other counts leave them out."""
         if not service.HasField("canary"):
@@ -214,17 +208,15 @@ def _measure(snapshot: Snapshot, service: Service, before: UpdateStatus, now: fl
         slots = [slot for slot in slots if slot.newest.id not in excused]
     for slot in slots:
         _list_for(state, mode, slot, progress).append(slot.newest)
-    is_strict = has_defaults(snapshot.cluster, EXPECTED_TASKS) and not service.stopped
     desired, expected = mode.desired(snapshot, service), expected_tasks(snapshot, service)
-    if is_strict and expected > max(
-        0, desired - mode.completed(snapshot, service)
-    ):  # the completed tasks are still expected
+    left = max(0, desired - mode.completed(snapshot, service))
+    if not service.stopped and expected > left:  # the completed tasks are still expected
         progress.failed += filter(is_ended, progress.arrived)
         progress.arrived = [task for task in progress.arrived if not is_ended(task)]
     if service.stopped:
         progress.pending += [task for slot in state.slots() for task in slot.leaving]
     done = 0 if main is None else mode.completed(snapshot, main)  # these pods have no sidecars any more
-    lacks_node = is_strict and expected > desired
+    lacks_node = not service.stopped and expected > desired
     if not progress.pending and len(slots) + done + len(progress.vacant) == desired and not lacks_node:
         progress.stable_in = max(_stable_in(service, progress.arrived, now), (state.watched_until or now) - now)
     waits = service.waiting and not service.stopped

@@ -39,7 +39,7 @@ from orchestrator.core.controllers.planned_times import next_planned, note_run
 from orchestrator.core.controllers.service_view import ServiceState
 from orchestrator.core.queries.update_status import end_rollback
 from orchestrator.core.services import revisions
-from orchestrator.core.store import Snapshot, copy_of, earliest, features
+from orchestrator.core.store import Snapshot, copy_of, earliest
 from orchestrator.core.store.states import is_ended
 
 MAX_CONCURRENT_RUNS = 20  # keeps a job that never ends from filling the cluster
@@ -193,7 +193,6 @@ def _follow_schedule(state: ServiceState, service: Service) -> float | None:
     while replaces and (later := next_planned(service, planned)) is not None and later <= now:
         planned = later
     status.decided_until.CopyFrom(timestamp(planned))
-    if features.level_of(state.snapshot.cluster) >= features.CORRECTED_TIMES:
-        note_run(service, planned)
+    note_run(service, planned)
     _start(state.now, service, planned, replaces=replaces)
     return None

@@ -20,7 +20,7 @@ from swarm.specs.scheduling.modes import current_replicas, is_autoscaled, most_r
 from swarm.specs.storage.volumes import keeps_data
 from swarm.v1.types_pb2 import Service, Task
 
-from orchestrator.core.queries.pods import pod_of_task, pods_of, possible_pods, sidecars_of
+from orchestrator.core.queries.pods import pod_of_task, sidecars_of
 from orchestrator.core.queries.update_status import IN_PROGRESS, is_paused
 from orchestrator.core.scheduler.avoidance import would_fit_without
 from orchestrator.core.store import Change, Snapshot, Update, copy_of
@@ -55,8 +55,6 @@ def may_scale(snapshot: Snapshot, service: Service) -> bool:
     It waits for an update, which has its own pace, and whose extra tasks would distort the figures."""
     if not is_autoscaled(service.spec) or service.removing or service.stopped:
         return False
-    if service.id in possible_pods(snapshot) and not pods_of(snapshot):
-        return False  # its sidecars would not follow until all nodes are upgraded
     return not any(_is_updating(each) or is_paused(each) for each in (service, *sidecars_of(snapshot, service.id)))
 
 

@@ -110,7 +110,7 @@ class ServiceState:
     @cached_property
     def first_lease(self) -> TaskLease.ValueType:
         """The state of a new task's lease. It is unspecified unless the service is a singleton."""
-        return first_lease(self.snapshot, self.service.spec)
+        return first_lease(self.service.spec)
 
     @cached_property
     def watched_until(self) -> float | None:
@@ -269,7 +269,7 @@ class ServiceState:
             return True
         if task.revision_id not in self._constrained:
             old = self.snapshot.revisions.get(task.revision_id)
-            self._constrained[task.revision_id] = old is not None and only_constrains(self.snapshot, self.revision, old)
+            self._constrained[task.revision_id] = old is not None and only_constrains(self.revision, old)
         node = self.snapshot.nodes.get(task.node_id)
         return not (self._constrained[task.revision_id] and meets(node, self.revision.spec.task))
 

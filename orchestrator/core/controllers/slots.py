@@ -24,7 +24,6 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from swarm.basics.clock import seconds_of
-from swarm.rules.feature_levels import PODS
 from swarm.specs.containers.health import start_timeout
 from swarm.specs.scheduling.modes import is_job
 from swarm.v1.types_pb2 import (
@@ -54,7 +53,7 @@ from orchestrator.core.controllers.service_view import NodeCondition, ServiceVie
 from orchestrator.core.queries.update_status import is_paused
 from orchestrator.core.services.restarts import backoff, exited_by_itself, failures_up_to, restart_at
 from orchestrator.core.services.update_defaults import config_of, must_stop_first
-from orchestrator.core.store import Change, Create, Decision, Remove, SetDesiredState, earliest, features, kinds
+from orchestrator.core.store import Change, Create, Decision, Remove, SetDesiredState, earliest, kinds
 from orchestrator.core.store.states import (
     has_run,
     is_ended,
@@ -197,7 +196,7 @@ def _continued_pod(view: ServiceView, exited: Task) -> str:
     """The `Task.pod_id` for the successor of an exited task. Each attempt of a job starts empty."""
     mounts = (view.snapshot.revisions.get(exited.revision_id) or view.revision).spec.task.container.mounts
     shares = bool(exited.sidecars) or any(mount.volume.shared_as for mount in mounts)
-    if not shares or is_job(view.service.spec) or features.level_of(view.snapshot.cluster) < PODS:
+    if not shares or is_job(view.service.spec):
         return ""
     return exited.pod_id or (exited.id if has_run(exited) else "")
 

@@ -107,7 +107,7 @@ def _changes_nodes(view: ServiceView) -> bool:
     """Whether a global service has a new spec that may only choose other nodes. That is an update too, so that `kept_nodes`
     can tell it from a later change of a node's labels."""
     service = view.service
-    if service.update_status.state or view.revision.number == 1 or not keeps_old_tasks(view.snapshot, service):
+    if service.update_status.state or view.revision.number == 1 or not keeps_old_tasks(service):
         return False
     return any(
         is_live(task) and view.spec_is_old(task.revision_id) for task in view.snapshot.tasks.of_service(service.id)

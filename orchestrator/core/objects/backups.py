@@ -8,7 +8,6 @@ from swarm.identity.peers import Peer
 from swarm.specs.storage.backups import WRONG_PASSWORD, check_plan, credentials
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.controllers.volumes.backup_sets import has_sets
 from orchestrator.core.controllers.volumes.backups import Subject, obstacle, repository, subjects
 from orchestrator.core.queries.standby import is_on_standby
 from orchestrator.core.scheduler.volumes.placement import is_lost
@@ -92,4 +91,4 @@ def rewound(snapshot: Snapshot, name: str, rewind: types.Rewind) -> list[Change]
     changed.rewind.CopyFrom(rewind)
     if node := snapshot.nodes.get(changed.home.node_id):  # it has read the repository, so that has not stayed behind
         changed.backup.node_id, changed.backup.node_name = node.id, node_name(node)
-    return [Update(changed)] if has_sets(snapshot) else []
+    return [Update(changed)]

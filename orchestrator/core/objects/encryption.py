@@ -6,24 +6,18 @@ from collections.abc import Iterable
 
 from swarm.basics.errors import FailedPrecondition
 from swarm.basics.names import WIREGUARD_PORTS, some_of
-from swarm.network.mesh import ENCRYPTED_OPTION, asks_for_encryption
+from swarm.network.mesh import asks_for_encryption
 from swarm.v1.types_pb2 import ClusterSpec, NetworkSpec, Node
 
-from orchestrator.core.queries.mesh_keys import is_too_old
 from orchestrator.core.queries.tunnels import has_ipv6_tunnel
 from orchestrator.core.services.checks import mesh_port
-from orchestrator.core.store import Snapshot, features
+from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 
 
 def check_encryption_change(snapshot: Snapshot, before: ClusterSpec, after: ClusterSpec) -> None:
     """Raises FailedPrecondition if the change would cut nodes off, or if the mesh's ports are in use."""
     if after.encryption.enabled and not before.encryption.enabled:
-        if names := _names(filter(is_too_old, snapshot.nodes)):
-            raise FailedPrecondition(
-                f"the swarm cannot be encrypted while nodes run a version without encryption ({names}); "
-                "upgrade or remove them first"
-            )
         _check_ports_free(snapshot, "the swarm")
     is_turned_off = before.encryption.enabled and not after.encryption.enabled
     if is_turned_off and (names := _names(node for node in snapshot.nodes if node.behind_nat)):
@@ -40,8 +34,6 @@ def check_encryption_change(snapshot: Snapshot, before: ClusterSpec, after: Clus
 def check_encrypted_network(snapshot: Snapshot, spec: NetworkSpec) -> None:
     """Raises FailedPrecondition if a new network asks for encryption and the swarm cannot provide it."""
     if asks_for_encryption(spec):
-        what = f'network "{spec.name}" with the option {ENCRYPTED_OPTION}'
-        features.check_writable(features.ENCRYPTION, features.level_of(snapshot.cluster), what)
         _check_ports_free(snapshot, f'network "{spec.name}"')
 
 

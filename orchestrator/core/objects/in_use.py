@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterator
 
 from swarm.basics.errors import InUse
 from swarm.basics.names import STACK_LABEL, UNFINISHED_DEPLOY, some_of
-from swarm.rules.feature_levels import KEPT_FOR_ROLLBACKS, has_defaults
 from swarm.specs.scheduling.modes import is_job
 from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import Release
@@ -36,13 +35,10 @@ def check_unused(snapshot: Snapshot, what: str, uses: Uses) -> None:
 
 
 def check_removable(snapshot: Snapshot, what: str, uses: Uses, stack: str = "") -> None:
-    """Like `check_unused`. With the defaults of level 9, also raises InUse if an unfinished update or release may return
-    to a spec that uses the object.
+    """Like `check_unused`. Also raises InUse if an unfinished update or release may return to a spec that uses the object.
 
     `stack` owns the object. Its releases can create it again, so they need not keep it, and may prune it at any time."""
     check_unused(snapshot, what, uses)
-    if not has_defaults(snapshot.cluster, KEPT_FOR_ROLLBACKS):
-        return
     is_pruned = any(release.pruning for release in snapshot.releases.named(stack))
     for service in snapshot.services:
         if service.removing or (is_pruned and service.spec.labels.get(STACK_LABEL) == stack):

@@ -8,9 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from swarm.basics.errors import FailedPrecondition, Unavailable
+from swarm.basics.errors import Unavailable
 from swarm.basics.names import SNAPSHOT_LABEL, STACK_LABEL, some_of, superseded_volume
-from swarm.rules.feature_levels import YIELDING_CLONES, level_of_node
 from swarm.specs.scheduling.declarations import label_of
 from swarm.specs.storage.volumes import is_directory, volume_mounts
 from swarm.specs.storage.writers import data_paths, source_of, written_volumes
@@ -92,5 +91,3 @@ def _nodes_with(snapshot: Snapshot, volume: str) -> list[types.Node]:
 def _check_node(node: types.Node, volume: str) -> None:
     if node.status.state != types.NODE_STATE_READY:
         raise Unavailable(f'node "{node_name(node)}" has the volume {volume}, and is down')
-    if level_of_node(node.description) < YIELDING_CLONES:
-        raise FailedPrecondition(f'node "{node_name(node)}" has the volume {volume}, and runs an older swarmd')

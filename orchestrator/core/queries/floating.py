@@ -4,13 +4,12 @@ from __future__ import annotations
 
 from ipaddress import IPv4Address, ip_network
 
-from swarm.rules.feature_levels import level_of_node
 from swarm.specs.https.proxies import is_proxy_node
 from swarm.v1.proxy_pb2 import Election
 from swarm.v1.types_pb2 import Node
 
 from orchestrator.core.queries.standby import is_on_standby
-from orchestrator.core.store import features, kinds
+from orchestrator.core.store import kinds
 from orchestrator.core.store.snapshot import Snapshot
 
 _LOOPBACK = IPv4Address("127.0.0.1")
@@ -18,8 +17,6 @@ _LOOPBACK = IPv4Address("127.0.0.1")
 
 def exclusion_of(node: Node) -> str:
     """Why a proxy node takes no part. Empty if it does. A node that is down stays a candidate: only its swarmd may be."""
-    if level_of_node(node.description) < features.FLOATING_ADDRESSES:
-        return "its swarmd is too old"
     return "it is behind NAT" if node.behind_nat else ""
 
 

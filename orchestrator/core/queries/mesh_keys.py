@@ -40,7 +40,7 @@ def key_for_tasks(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> KeyNee
 def cannot_encrypt(node: Node) -> bool:
     """Whether the node has no key, and will not get one by itself."""
     status = node.description.mesh
-    return not status.peer.keys and (bool(status.error) or is_too_old(node))
+    return not status.peer.keys and bool(status.error)
 
 
 def is_too_old(node: Node) -> bool:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from swarm.rules.feature_levels import PLUGINS, level_of_node
 from swarm.specs.storage.volumes import driver_name, plugin_of
 from swarm.v1.plugins_pb2 import Plugin, PluginOnNode
 from swarm.v1.types_pb2 import NODE_STATE_READY, Node, TaskSpec, VolumeDriver
@@ -34,8 +33,6 @@ def _on_node(node: Node, plugin: Plugin) -> PluginOnNode:
     state, driver = PluginOnNode(node=node_name(node)), driver_on(node, driver_name(plugin.spec.name))
     if not plugin.spec.enabled:
         state.pending = bool(driver.version)
-    elif level_of_node(node.description) < PLUGINS:
-        state.error = "needs a newer version of swarmd"
     elif driver.version == plugin.meta.version and (driver.ready or driver.error):
         state.running, state.error = driver.ready, driver.error
     else:

@@ -6,8 +6,8 @@ The *main* service decides how many pods there are, where they run and when they
   while these are, so endpoints, updates and verdicts need not know of pods.
 * Each task of a sidecar names the task that it belongs to (`Task.partner_id`), and has its slot and its node.
 
-Nothing stores which services form a pod, so a running stack becomes one when its swarm is upgraded. All other sidecars are
-*loose*: they have replicas and updates of their own, and join whichever partner they find.
+Nothing stores which services form a pod; it follows from their specs. All other sidecars are *loose*: they have replicas and
+updates of their own, and join whichever partner they find.
 """
 
 from __future__ import annotations
@@ -17,18 +17,16 @@ from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
 from swarm.basics.names import STACK_LABEL
-from swarm.rules.feature_levels import PODS, level_of_node
 from swarm.specs.networking.networks import partner_of
 from swarm.specs.scheduling.modes import mode_name
 from swarm.specs.templates import in_service
-from swarm.v1.types_pb2 import NODE_STATE_DOWN, Service, ServiceRevision, Task
+from swarm.v1.types_pb2 import Service, ServiceRevision, Task
 
 from orchestrator.core.queries.update_status import is_paused
-from orchestrator.core.store import features
 from orchestrator.core.store.objects import copy_of
 from orchestrator.core.store.snapshot import Snapshot
 from orchestrator.core.store.states import is_wanted
-from orchestrator.core.store.tables import NodeTable, ServiceTable
+from orchestrator.core.store.tables import ServiceTable
 from orchestrator.core.store.task_table import slot_key
 
 
@@ -50,18 +48,11 @@ class _Found(NamedTuple):
 
 # Each round asks for these, and the tables seldom change.
 _PODS: WeakKeyDictionary[ServiceTable, _Found] = WeakKeyDictionary()
-_UPGRADED: WeakKeyDictionary[NodeTable, bool] = WeakKeyDictionary()
-
-
-def possible_pods(snapshot: Snapshot) -> Mapping[str, Pod]:
-    """Like `pods_of`, as if all managers and nodes were new enough."""
-    return _found(snapshot.services).pods
 
 
 def pods_of(snapshot: Snapshot) -> Mapping[str, Pod]:
-    """By the ids of all their services. Empty while a manager or a node is too old to follow the rules."""
-    pods = possible_pods(snapshot)
-    return pods if pods and features.level_of(snapshot.cluster) >= PODS and _are_upgraded(snapshot.nodes) else {}
+    """By the ids of all their services."""
+    return _found(snapshot.services).pods
 
 
 def sidecars_of(snapshot: Snapshot, service_id: str) -> Sequence[Service]:
@@ -116,13 +107,6 @@ def _follows(sidecar: Service, main: Service) -> bool:
         return set(own.task.placement.constraints) == set(other.task.placement.constraints)
     is_replicated = mode_name(own) == mode_name(other) == "replicated"
     return is_replicated and own.mode.replicated.replicas == other.mode.replicated.replicas
-
-
-def _are_upgraded(nodes: NodeTable) -> bool:
-    if nodes not in _UPGRADED:
-        up = (node.description for node in nodes if node.status.state != NODE_STATE_DOWN)
-        _UPGRADED[nodes] = all(level_of_node(each) >= PODS for each in up if each.hostname)
-    return _UPGRADED[nodes]
 
 
 def is_held(sidecar: Service) -> bool:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from swarm.rules.feature_levels import DECLARATIONS
 from swarm.specs.scheduling.declarations import is_singleton
 from swarm.v1.types_pb2 import (
     NODE_STATE_DOWN,
@@ -22,15 +21,14 @@ from swarm.v1.types_pb2 import (
     TaskLease,
 )
 
-from orchestrator.core.store import Snapshot, features
+from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_confirmed_stopped, is_ended
 from orchestrator.core.store.task_table import slot_key
 
 
-def first_lease(snapshot: Snapshot, spec: ServiceSpec) -> TaskLease.ValueType:
+def first_lease(spec: ServiceSpec) -> TaskLease.ValueType:
     """`Task.lease` of a service's new tasks."""
-    is_leased = is_singleton(spec) and features.level_of(snapshot.cluster) >= DECLARATIONS
-    return TASK_LEASE_RENEWED if is_leased else TASK_LEASE_UNSPECIFIED
+    return TASK_LEASE_RENEWED if is_singleton(spec) else TASK_LEASE_UNSPECIFIED
 
 
 def may_hold_lease(task: Task) -> bool:

@@ -10,16 +10,13 @@ import enum
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
-from swarm.basics.names import DISK_FULL, SINGLETON_LABEL, some_of
-from swarm.rules.feature_levels import DECLARATIONS, Need, level_of_node, needed_level
+from swarm.basics.names import DISK_FULL, some_of
+from swarm.rules.feature_levels import Need, needed_level
 from swarm.specs.containers.cdi import show_shared
 from swarm.specs.containers.devices import show_resource
 from swarm.specs.images.platforms import runs_on, show_platform, show_platforms
 from swarm.specs.networking.ports import port_key
 from swarm.specs.scheduling.constraints import Constraint, parse_constraint
-from swarm.specs.scheduling.declarations import declaration_of, is_singleton
-from swarm.specs.teams.limits import task_limits
-from swarm.v1.teams_pb2 import TeamSpec
 from swarm.v1.types_pb2 import (
     AVAILABILITY_DRAIN,
     AVAILABILITY_PAUSE,
@@ -32,12 +29,11 @@ from swarm.v1.types_pb2 import (
     TaskSpec,
 )
 
-from orchestrator.core.queries.mesh_keys import KeyNeed, is_too_old, key_for_tasks
+from orchestrator.core.queries.mesh_keys import KeyNeed, key_for_tasks
 from orchestrator.core.queries.plugins import driver_on, plugins_of
-from orchestrator.core.queries.pods import sidecars_of
 from orchestrator.core.scheduler.nodes import NodeTally
 from orchestrator.core.scheduler.priority import has_low_priority
-from orchestrator.core.store import Snapshot, features
+from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 
 
@@ -52,7 +48,6 @@ class Reason(enum.Enum):
     CONSTRAINT = ("does not meet the constraint", "do not meet the constraints")
     PLATFORM = ("has another platform", "have another platform")
     VERSION = ("runs a version that is too old", "run a version that is too old")
-    NO_ENCRYPTION = ("runs a version without encryption", "run a version without encryption")
     ENCRYPTION_ERROR = ("cannot encrypt", "cannot encrypt")
     NO_KEY = ("has no encryption key yet", "have no encryption key yet")
     PLUGIN = ("lacks a volume plugin", "lack a volume plugin")
@@ -115,7 +110,7 @@ class Demand:
         if not runs_on(self.platforms, node.description):
             refusals.platforms.add(show_platform(node.description))
             return Reason.PLATFORM
-        is_old = self.version.level > level_of_node(node.description)
+        is_old = self.version.level > node.description.feature_level
         return Reason.VERSION if is_old else self._lacks_key(node, refusals) or self._lacks_plugin(node, refusals)
 
     def _lacks_plugin(self, node: Node, refusals: Refusals) -> Reason | None:
@@ -134,7 +129,7 @@ class Demand:
         if error := node.description.mesh.error:
             refusals.encryption_error = refusals.encryption_error or f"{node_name(node)}: {error}"
             return Reason.ENCRYPTION_ERROR
-        return Reason.NO_ENCRYPTION if is_too_old(node) else Reason.NO_KEY
+        return Reason.NO_KEY
 
     def dynamic_refusal(self, tally: NodeTally, task: Task, refusals: Refusals) -> Reason | None:
         """Checks the resources that placed tasks use up. A node that fails once also fails for all later tasks of the group."""
@@ -179,20 +174,10 @@ def whole_demand(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> Demand:
         demand = replace(
             demand, resources=Resources(generic=spec.reservations.generic, shared=spec.reservations.shared)
         )
-    if service and (label := declaration_of(service.spec)):
-        demand = replace(demand, version=max(demand.version, Need(DECLARATIONS, f"the label {label}")))
-    if service and any(is_singleton(each.spec) for each in sidecars_of(snapshot, service_id)):
-        demand = replace(demand, version=max(demand.version, Need(DECLARATIONS, f"the label {SINGLETON_LABEL}")))
     team = snapshot.teams.owner_of(service.spec.name) if service else None
-    return _for_team(snapshot, demand, team.spec) if team else demand
-
-
-def _for_team(snapshot: Snapshot, demand: Demand, team: TeamSpec) -> Demand:
-    constraints = [*demand.constraints, *map(parse_constraint, team.constraints)]
-    version = demand.version
-    if task_limits(snapshot.cluster, team).ByteSize():
-        version = max(version, Need(features.TEAM_LIMITS, "the limits of teams"))
-    return replace(demand, constraints=constraints, version=version)
+    if team is None:
+        return demand
+    return replace(demand, constraints=[*demand.constraints, *map(parse_constraint, team.spec.constraints)])
 
 
 def explain_one(reason: Reason, refusals: Refusals, demand: Demand) -> str:
@@ -242,7 +227,7 @@ def _detail(reason: Reason, count: int, refusals: Refusals, demand: Demand) -> s
             detail = refusals.plugin_error or f"{refusals.missing_plugin} is not installed or not enabled"
         case Reason.ENCRYPTION_ERROR:
             detail = refusals.encryption_error
-        case Reason.NO_ENCRYPTION | Reason.NO_KEY if demand.key is not None:
+        case Reason.NO_KEY if demand.key is not None:
             detail = f'network "{demand.key.network}" is encrypted'
     return f" ({detail})" if detail else ""
 

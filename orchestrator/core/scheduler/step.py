@@ -21,13 +21,12 @@ next step. A loose sidecar goes to a node with a task of its partner. These are 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import partial
 from itertools import groupby
 from operator import itemgetter
 
 from swarm.basics.clock import timestamp
-from swarm.rules.feature_levels import DECLARATIONS, level_of_node
 from swarm.specs.networking.networks import partner_of
 from swarm.specs.networking.ports import PortKey, port_key
 from swarm.specs.storage.volumes import keeps_data
@@ -59,7 +58,7 @@ from orchestrator.core.scheduler.spread import PlacementRequest, SpreadTree, avo
 from orchestrator.core.scheduler.volumes.admission import admit
 from orchestrator.core.scheduler.volumes.companions import Companions, companions
 from orchestrator.core.scheduler.volumes.contents import awaited_node
-from orchestrator.core.scheduler.volumes.placement import NEEDS, set_primary, volumes_with_primary
+from orchestrator.core.scheduler.volumes.placement import set_primary, volumes_with_primary
 from orchestrator.core.scheduler.volumes.primaries import (
     is_excluded_by_name,
     local_volumes,
@@ -181,11 +180,11 @@ class _Group:
         self.places.update((id_, node_id) for id_, node_id in self.members.items() if id_ in self.places)
 
     def place(self, tasks: Sequence[Task]) -> Iterable[Change]:
-        spec, others, demand = self.revision.spec.task, [], self.demand
+        spec, others = self.revision.spec.task, []
         if not spec.container.mounts:
             yield from self._place_all(tasks)
             return
-        self.demand, writers = replace(demand, version=max(demand.version, NEEDS)), OldWriters(self.snapshot)
+        writers = OldWriters(self.snapshot)
         awaited = awaited_node(self.snapshot) if any(local_volumes(self.snapshot, spec, with_fresh=False)) else None
         unreported = "" if awaited is None else f"waits for {node_name(awaited)} to report its volumes after a recovery"
         for task in tasks:  # one by one, because the first may choose the primary node of the others
@@ -199,7 +198,6 @@ class _Group:
                 yield from self._place_on_primary(task, volumes)
             else:
                 others.append(task)
-        self.demand = demand
         yield from self._admitted(others, self._place_all(others))
 
     def _wait(self, task: Task, reason: Waiting) -> Iterable[Change]:
@@ -354,8 +352,6 @@ class _Group:
         partner = self.snapshot.tasks.get(task.partner_id)
         is_listed = partner is not None and task.revision_id in partner.sidecars
         if not is_listed or found.conflicts(task.service_name, self.demand.avoid):
-            return False
-        if task.lease and level_of_node(found.node.description) < DECLARATIONS:  # the label is newer than its pod
             return False
         return found.choose(self.demand.resources) is not None
 

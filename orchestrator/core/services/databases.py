@@ -11,7 +11,6 @@ from typing import NamedTuple
 
 from swarm.basics.clock import seconds_of
 from swarm.basics.names import DATABASE_LABEL, PREDEFINED_NETWORKS, STACK_LABEL
-from swarm.rules.feature_levels import DATA_UPGRADES, has_defaults
 from swarm.rules.task_causes import cause_of
 from swarm.specs.containers.health import has_check
 from swarm.specs.manifests import is_hook
@@ -84,15 +83,11 @@ def _signs_of_application(snapshot: Snapshot, service: types.Service, ports: set
         yield "it has a domain"
     if ports and ports <= _WEB_PORTS:
         yield "it is a web server"
-    is_older = not has_defaults(snapshot.cluster, DATA_UPGRADES)
     # No port is not enough: a database may open its port late.
-    is_worker = _is_like_worker(snapshot, spec) or (is_older and _may_be_worker(snapshot, spec))
-    if is_worker and _has_been_seen(snapshot, service) and not ports:
+    if _is_like_worker(snapshot, spec) and _has_been_seen(snapshot, service) and not ports:
         yield "it accepts no connections"
-    if _is_client(snapshot, spec) and ((is_published and not _is_needed(snapshot, spec)) or is_older):
+    if _is_client(snapshot, spec) and is_published and not _is_needed(snapshot, spec):
         yield "it is a client of other services"
-    if is_published and is_older:
-        yield "it publishes a port"
 
 
 def _has_been_seen(snapshot: Snapshot, service: types.Service) -> bool:

@@ -7,7 +7,7 @@ Automatic rollbacks leave none. An `OwnChange` is one command's or one release's
 * *undone* if an automatic rollback has,
 * and otherwise in place, whatever was changed beside them.
 
-Waits and rollbacks both decide by this. Below feature level 10 there are no edits, so nothing counts as overtaken.
+Waits and rollbacks both decide by this.
 """
 
 from __future__ import annotations
@@ -17,12 +17,11 @@ from dataclasses import dataclass
 
 from swarm.basics.clock import seconds_of, timestamp
 from swarm.basics.names import some_of
-from swarm.rules.feature_levels import OWN_CHANGES
 from swarm.specs.comparison import RESTART, changed_settings
 from swarm.v1.stacks_pb2 import RELEASE_STATE_SUPERSEDED, Release
 from swarm.v1.types_pb2 import Edit, Service, ServiceSpec
 
-from orchestrator.core.store import Change, Snapshot, Update, copy_of, features
+from orchestrator.core.store import Change, Snapshot, Update, copy_of
 from orchestrator.stacks.states import has_run
 
 KEPT_EDITS = 10  # of each service
@@ -141,7 +140,7 @@ def with_edits(snapshot: Snapshot, changes: Iterable[Change], user: str = "", re
             del new.edits[_least_needed(new.edits)]
         return Update(new)
 
-    return list(map(noted, changes) if features.level_of(snapshot.cluster) >= OWN_CHANGES else changes)
+    return list(map(noted, changes))
 
 
 def _least_needed(edits: Sequence[Edit]) -> int:

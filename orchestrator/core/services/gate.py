@@ -17,7 +17,7 @@ from swarm.v1.types_pb2 import Service
 from orchestrator.core.images.trust import check_trust
 from orchestrator.core.services import checks
 from orchestrator.core.services.databases import downgrade_warning, endangers_data
-from orchestrator.core.services.declarations.labels import check_declarations, label_warnings
+from orchestrator.core.services.declarations.labels import label_warnings
 from orchestrator.core.services.declarations.quorums import check_failover, health_warnings
 from orchestrator.core.services.declarations.singletons import check_no_canary, singleton_warnings
 from orchestrator.core.services.downtime import downtime_warnings
@@ -58,7 +58,6 @@ class Proposal:
 # Each raises a SwarmError.
 _CHECKS: Sequence[Callable[[Snapshot, Proposal], None]] = (
     lambda snapshot, it: checks.check_name_free(snapshot, it.new.spec.name, own=it.old),
-    lambda snapshot, it: None if it.is_rollback else check_declarations(snapshot, it.new.spec, it.old.spec),
     lambda snapshot, it: check_kernel_names(it.new.spec, known=it.old.spec),
     lambda snapshot, it: checks.check_published_ports(snapshot, it.new.spec, service_id=it.old.id),
     lambda snapshot, it: check_routes(snapshot, it.new.spec, it.old.spec),

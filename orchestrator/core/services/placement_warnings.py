@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from swarm.basics.names import UNFINISHED_DEPLOY
-from swarm.rules.feature_levels import EXPECTED_TASKS, has_defaults
 from swarm.specs.scheduling.constraints import parse_constraint
 from swarm.specs.scheduling.modes import is_job, mode_name
 from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, Service
@@ -25,6 +24,5 @@ def placement_warnings(snapshot: Snapshot, old: Service, new: Service) -> Iterat
         return
     result = "it gets no task until one does"
     if not is_job(new.spec) and snapshot.tasks.running(old.id)[0]:
-        is_kept = has_defaults(snapshot.cluster, EXPECTED_TASKS)
-        result = "its old tasks continue until one does" if is_kept else "all its tasks stop"
+        result = "its old tasks continue until one does"
     yield f'no node meets the constraints of service "{new.spec.name}" ({", ".join(texts)}), so {result}'

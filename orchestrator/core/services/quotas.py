@@ -16,7 +16,6 @@ from typing import Any
 
 from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.basics.names import CLONE_LABEL
-from swarm.rules.feature_levels import YIELDING_CLONES, has_defaults
 from swarm.specs.containers.log_drivers import file_limit
 from swarm.specs.services import check_service_spec
 from swarm.specs.teams.limits import LIMITS, limits_of, quota_of, task_limits
@@ -26,7 +25,7 @@ from swarm.v1.teams_pb2 import Quota, TeamSpec, TeamUsage
 from swarm.v1.types_pb2 import Service, ServiceSpec
 
 from orchestrator.core.queries.clones import clone_owning
-from orchestrator.core.queries.pods import possible_pods
+from orchestrator.core.queries.pods import pods_of
 from orchestrator.core.queries.update_status import is_automatic_rollback
 from orchestrator.core.store import Kind, kinds
 from orchestrator.core.store.changes import Change, key_of_change
@@ -46,7 +45,7 @@ class _Use(Enum):
 
 def _use_of(snapshot: Snapshot, name: str) -> _Use:
     clone = clone_owning(snapshot, name)
-    if clone is None or not has_defaults(snapshot.cluster, YIELDING_CLONES):
+    if clone is None:
         return _Use.PRODUCTION
     return _Use.REHEARSAL if clone.copy.rehearsal_id else _Use.PREVIEW
 
@@ -57,7 +56,7 @@ def check_quotas(before: Snapshot, changes: Collection[Change]) -> None:
     if not (written and before.teams):
         return
     after = before.with_changes(changes)
-    pods = [pod for _, id_ in written if (pod := possible_pods(after).get(id_))]
+    pods = [pod for _, id_ in written if (pod := pods_of(after).get(id_))]
     written += [(kinds.SERVICE, each.id) for pod in pods for each in pod.sidecars]  # they grow with their main service
     problems: list[str] = []
     growths: dict[tuple[str, _Use], Counter[str]] = defaultdict(Counter)
@@ -125,7 +124,7 @@ def team_usage(snapshot: Snapshot, team: TeamSpec) -> TeamUsage:
 
 
 def _usage(snapshot: Snapshot, service: Service) -> Counter[str]:
-    pod = possible_pods(snapshot).get(service.id)
+    pod = pods_of(snapshot).get(service.id)
     return usage_of(service, len(snapshot.nodes), snapshot.specs_of(service)[-1].task, pod.main if pod else None)
 
 

@@ -60,7 +60,7 @@ def with_object_ids(snapshot: Snapshot, spec: types.ServiceSpec) -> types.Servic
         seen.add(network.id)
         attachment.network = network.id
     name_declared(snapshot, stored.task.container)
-    bind_secrets(stored.task.container)  # older clients change `env` alone
+    bind_secrets(stored.task.container)  # a client may change `env` alone
     for variable in stored.task.container.secret_variables:
         if snapshot.table(kinds.SECRET).by_name(variable.name) is None:
             raise NotFound(

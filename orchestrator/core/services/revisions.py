@@ -12,7 +12,7 @@ from swarm.specs.scheduling.constraints import parse_constraint
 from swarm.specs.scheduling.modes import is_job
 from swarm.v1.types_pb2 import Node, Service, ServiceRevision, ServiceSpec, TaskSpec
 
-from orchestrator.core.store import Snapshot, features
+from orchestrator.core.store import Snapshot
 
 KEPT_REVISIONS = 10  # newest revisions of each service, for `service history` and `service rollback --to`
 
@@ -41,10 +41,8 @@ def replaces(new: ServiceRevision, old: ServiceRevision) -> bool:
     return after != filled
 
 
-def only_constrains(snapshot: Snapshot, new: ServiceRevision, old: ServiceRevision) -> bool:
+def only_constrains(new: ServiceRevision, old: ServiceRevision) -> bool:
     """Whether only the constraints differ. As in Docker, a task then stays if its node `meets` the new ones."""
-    if features.level_of(snapshot.cluster) < features.CONSTRAINED_TASKS:
-        return False
     constraints = new.spec.task.placement.constraints
     if is_job(new.spec) or constraints == old.spec.task.placement.constraints:
         return False

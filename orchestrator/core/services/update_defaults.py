@@ -12,7 +12,6 @@ from copy import deepcopy
 
 from swarm.basics.clock import seconds_of
 from swarm.basics.names import PREDEFINED_NETWORKS, STACK_LABEL
-from swarm.rules.feature_levels import SAFE_PARALLELISM, has_defaults
 from swarm.specs.containers.devices import is_cdi_kind
 from swarm.specs.manifests import is_hook
 from swarm.specs.networking.networks import partner_of
@@ -52,8 +51,7 @@ def has_safe_defaults(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
     """Whether the service gets the swarm's safe defaults for updates.
 
     Two update settings do not end them: users raise the monitor period to be safer, and the parallelism in an outage."""
-    harmless = ("monitor", "parallelism") if has_defaults(snapshot.cluster, SAFE_PARALLELISM) else ("monitor",)
-    is_tuned = any(field.name not in harmless for field, _ in spec.update.ListFields())
+    is_tuned = any(field.name not in ("monitor", "parallelism") for field, _ in spec.update.ListFields())
     return bool(spec.routes or STACK_LABEL in spec.labels) and not is_tuned and has_safe_updates(snapshot, spec)
 
 
@@ -195,20 +193,9 @@ def to_set_parallelism(snapshot: Snapshot, service: Service, count: int) -> str:
         command = swarmctl(
             "service update --detach --no-resolve-image? --rollback-parallelism {} {}", is_unpinned, count, spec.name
         )
-    elif has_defaults(snapshot.cluster, SAFE_PARALLELISM) or not has_safe_defaults(snapshot, spec):
+    else:
         command = swarmctl(
             "service update --detach --no-resolve-image? --update-parallelism {} {}", is_unpinned, count, spec.name
-        )
-    else:  # the setting ends the safe defaults, so the command repeats them
-        order = "start-first" if default_order(snapshot, service) == types.UPDATE_ORDER_START_FIRST else "stop-first"
-        command = swarmctl(
-            "service update --detach --no-resolve-image? --update-failure-action rollback --update-order {} "
-            "--rollback-order {} --update-parallelism {} {}",
-            is_unpinned,
-            order,
-            None if spec.rollback.order else order,
-            count,
-            spec.name,
         )
     return origin_of(snapshot, spec.labels).lasting(command)
 

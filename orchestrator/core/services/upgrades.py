@@ -9,7 +9,6 @@ import re
 from collections.abc import Iterator, Sequence
 
 from swarm.basics.names import SNAPSHOT_LABEL, STACK_LABEL, some_of
-from swarm.rules.feature_levels import DATA_UPGRADES, PRODUCTION_FIRST, has_defaults, level_of_node
 from swarm.specs.networking.networks import partner_of
 from swarm.specs.scheduling.declarations import label_of, quorum_of
 from swarm.specs.storage.volumes import is_directory, volume_mounts
@@ -20,20 +19,19 @@ from orchestrator.core.queries.clones import clone_owning
 from orchestrator.core.queries.update_status import is_paused
 from orchestrator.core.services import databases
 from orchestrator.core.services.update_defaults import failure_action
-from orchestrator.core.store import Snapshot, features, kinds
-from orchestrator.core.store.states import is_ended, is_live
+from orchestrator.core.store import Snapshot, kinds
+from orchestrator.core.store.states import is_ended
 from orchestrator.core.store.task_table import slot_key
 
 
 def with_data_settings(snapshot: Snapshot, service: types.Service, new: types.Task) -> types.Task:
     """Sets `new.hostname`, `new.upgrade` and `new.is_database`."""
     spec = (snapshot.revisions.get(new.revision_id) or service).spec
-    if not databases.may_be_database(spec) or features.level_of(snapshot.cluster) < DATA_UPGRADES:
+    if not databases.may_be_database(spec):
         return new
-    if has_defaults(snapshot.cluster, PRODUCTION_FIRST):
-        # Without a limit, a team's service could take the memory of all other teams, and be killed last.
-        is_bounded = bool(spec.task.limits.memory_bytes) or snapshot.teams.owner_of(spec.name) is None
-        new.is_database = is_bounded and databases.is_database(snapshot, service)
+    # Without a limit, a team's service could take the memory of all other teams, and be killed last.
+    is_bounded = bool(spec.task.limits.memory_bytes) or snapshot.teams.owner_of(spec.name) is None
+    new.is_database = is_bounded and databases.is_database(snapshot, service)
     if service.keeps_hostnames and written_volumes(spec) and not partner_of(spec.task):
         key = spec.name.removeprefix(f"{spec.labels.get(STACK_LABEL, '')}_")  # so a clone has the same
         new.hostname = f"{re.sub('[^a-z0-9]', '-', key.lower())[:40]}-slot{new.slot or new.node_id[:8]}"
@@ -44,19 +42,10 @@ def with_data_settings(snapshot: Snapshot, service: types.Service, new: types.Ta
         attempts = slot[slot.index(ready) + 1 :] if ready else slot
         new.upgrade.CopyFrom(_upgrade(snapshot, service, new, attempts))
         new.upgrade.listens = ready is None or bool(ready.status.open_ports)
-        if ready and not new.expected.ports and _awaits_conversion(snapshot, ready.node_id):
+        if ready and not new.expected.ports:
             new.expected.ports.extend(ready.status.open_ports)  # it gets no clients while it converts
             new.expected.has_deadline = True
     return new
-
-
-def _awaits_conversion(snapshot: Snapshot, node_id: str) -> bool:
-    """Whether a new version on this node must open the old task's ports before it gets clients.
-
-    An older agent would stop the conversion at the start timeout."""
-    node = snapshot.nodes.get(node_id)
-    is_older = node is not None and level_of_node(node.description) < DATA_UPGRADES
-    return has_defaults(snapshot.cluster, DATA_UPGRADES) and not is_older
 
 
 def _spec_of(snapshot: Snapshot, task: types.Task) -> types.ServiceSpec:
@@ -74,7 +63,7 @@ def _upgrade(
         if is_repeated or databases.may_have_written(task):
             at = task.upgrade.snapshot_at if task.upgrade.HasField("snapshot_at") else None
             return types.DataUpgrade(snapshot_at=at, takes_snapshot=task.upgrade.takes_snapshot and not is_ended(task))
-    if _why_no_snapshot(snapshot, service.spec) or clone_owning(snapshot, service.spec.name):
+    if _declines_snapshots(service.spec) or clone_owning(snapshot, service.spec.name):
         return types.DataUpgrade()
     is_over = is_paused(service) or service.update_status.state == types.UPDATE_STATE_COMPLETED
     rolls_back = failure_action(snapshot, service.spec) == types.FAILURE_ACTION_ROLLBACK and not is_over
@@ -84,25 +73,20 @@ def _upgrade(
     return upgrade
 
 
-def _why_no_snapshot(snapshot: Snapshot, spec: types.ServiceSpec) -> str:
-    if not has_defaults(snapshot.cluster, DATA_UPGRADES):
-        return "the swarm has earlier defaults (see `swarmctl swarm recommended`)"
-    return f"it has the label {SNAPSHOT_LABEL}=false" if label_of(spec, SNAPSHOT_LABEL) is False else ""
+def _declines_snapshots(spec: types.ServiceSpec) -> bool:
+    return label_of(spec, SNAPSHOT_LABEL) is False
 
 
 def snapshot_warnings(snapshot: Snapshot, old: types.Service, spec: types.ServiceSpec) -> Iterator[str]:
     """Says beforehand if a database gets a new version without a snapshot of all its data."""
     if not (databases.is_other_version(old.spec, spec) and databases.is_database(snapshot, old)):
         return
-    reason, elsewhere = _why_no_snapshot(snapshot, spec), sorted(data_paths(spec))
+    elsewhere = sorted(data_paths(spec))
     for mount in volume_mounts(spec.task):
         declared = snapshot.table(kinds.VOLUME).by_name(mount.source) or types.Volume()
         if not mount.read_only and not is_directory(mount.volume.spec, declared.spec):
             elsewhere.append(mount.source)
-    for task in filter(is_live, snapshot.tasks.of_service(old.id)):
-        if (node := snapshot.nodes.get(task.node_id)) and level_of_node(node.description) < DATA_UPGRADES:
-            reason = reason or f"the node {snapshot.nodes.name_of(node.id)} runs an older swarmd"
-    if reason:
-        yield f"{spec.name} gets a new version without a snapshot of its data, because {reason}"
+    if _declines_snapshots(spec):
+        yield f"{spec.name} gets a new version without a snapshot of its data, because it has the label {SNAPSHOT_LABEL}=false"
     elif elsewhere:
         yield f"{spec.name} gets a new version without a snapshot of {some_of(elsewhere)}; only local volumes get one"

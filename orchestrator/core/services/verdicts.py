@@ -28,7 +28,7 @@ from orchestrator.core.services.databases import has_opened_data, is_database
 from orchestrator.core.services.restarts import exited_by_itself, failures_up_to, restart_at, running_seconds
 from orchestrator.core.services.revisions import KEPT_REVISIONS
 from orchestrator.core.services.update_defaults import config_of, monitor_period
-from orchestrator.core.store import Snapshot, features
+from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import has_run, is_ended, is_serving, is_unready, is_wanted
 from orchestrator.core.store.task_table import slot_key
 
@@ -183,11 +183,9 @@ def last_served(snapshot: Snapshot, service: types.Service) -> str:
 
 
 def with_served(snapshot: Snapshot, service: types.Service, revision_id: str) -> Sequence[int]:
-    """Returns `Service.served_revisions` with this revision added.
-
-    The list begins when no older leader can leave gaps in it."""
+    """Returns `Service.served_revisions` with this revision added."""
     revision = snapshot.revisions.get(revision_id)
-    if revision is None or features.level_of(snapshot.cluster) < features.RELEASES:
+    if revision is None:
         return service.served_revisions
     return sorted({*service.served_revisions, revision.number})[-KEPT_REVISIONS:]
 

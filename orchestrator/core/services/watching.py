@@ -8,7 +8,6 @@ period, so the watch delays an update only once, however many replicas it has.
 from __future__ import annotations
 
 from swarm.basics.clock import seconds_of
-from swarm.rules.feature_levels import WATCHED_WORKERS, has_defaults
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.store import Snapshot
@@ -20,7 +19,7 @@ WHY_WATCHED = f"is watched for {WATCH_PERIOD:g} s, because it has neither a port
 
 def watched_until(snapshot: Snapshot, service: types.Service, now: float) -> float | None:
     """When the watch ends, if one is under way. Both times are wall-clock times."""
-    if not _may_be_watched(snapshot, service):
+    if not _may_be_watched(service):
         return None
     began, ends = seconds_of(service.update_status.started_at), []
     for task in snapshot.tasks.of_service(service.id):
@@ -38,9 +37,8 @@ def watched_until(snapshot: Snapshot, service: types.Service, now: float) -> flo
     return min(ends, default=None)
 
 
-def _may_be_watched(snapshot: Snapshot, service: types.Service) -> bool:
+def _may_be_watched(service: types.Service) -> bool:
     spec = service.spec
-    is_on = has_defaults(snapshot.cluster, WATCHED_WORKERS) and not spec.docker_defaults
     is_chosen = spec.update.HasField("monitor") or spec.update.failure_action == types.FAILURE_ACTION_CONTINUE
     is_updating = service.update_status.state == types.UPDATE_STATE_UPDATING
-    return is_updating and is_on and not (is_chosen or spec.ports or spec.routes)
+    return is_updating and not (spec.docker_defaults or is_chosen or spec.ports or spec.routes)

@@ -10,7 +10,6 @@ from swarm.basics.names import PREDEFINED_NETWORKS
 from swarm.identity.authorization import is_member
 from swarm.identity.peers import Peer
 from swarm.images.rights import check_digest, check_image
-from swarm.rules.feature_levels import level_of_node, needed_level
 from swarm.specs.images.references import is_bare_id
 from swarm.specs.scheduling.constraints import parse_constraint
 from swarm.specs.teams.limits import LIMITS, limits_of, task_limits
@@ -21,7 +20,7 @@ from swarm.v1.node_pb2 import ImageRequest, InspectImageRequest, RemoveImageRequ
 from swarm.v1.teams_pb2 import BuildLimits, ImageRights, TeamSpec
 from swarm.v1.types_pb2 import Node
 
-from orchestrator.core.store import Snapshot, features
+from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.teams.admission import team_specs
 from orchestrator.core.teams.images import ids_of, image_owner, image_rights
@@ -34,40 +33,27 @@ _KEPT_CONTEXT = "client:"  # before the key under which the node keeps its copy
 
 def admitted_request(snapshot: Snapshot, teams: Collection[str], node: Node, method: str, data: bytes) -> bytes:
     """The first request of a call of `BuildHost`, as the node gets it. Raises PermissionDenied, FailedPrecondition."""
-    _check_level(node)
     message, check = _REQUESTS[method]
     request = message.FromString(data)
     check(snapshot, team_specs(snapshot, teams), request)
     if isinstance(request, BuildInput):
         _check_builder(snapshot, teams, node, request.options)
     if "rights" in message.DESCRIPTOR.fields_by_name:
-        request.rights.CopyFrom(rights_on(snapshot, teams, node))
+        request.rights.CopyFrom(_rights_of_teams(snapshot, teams))
     return bytes(request.SerializeToString())
 
 
-def rights_on(snapshot: Snapshot, teams: Collection[str], node: Node) -> ImageRights:
-    """With these, the node decides about its stored images and layers. Raises PermissionDenied, FailedPrecondition."""
-    _check_level(node)
+def _rights_of_teams(snapshot: Snapshot, teams: Collection[str]) -> ImageRights:
+    """With these, a node decides about its stored images and layers. Raises PermissionDenied."""
     return image_rights(snapshot, team_specs(snapshot, teams), digests=())
 
 
 def rights_of(snapshot: Snapshot, caller: Peer) -> ImageRights | None:
-    """Like `rights_on`, for a search on many nodes. None unless the caller is a member."""
-    return image_rights(snapshot, team_specs(snapshot, caller.deploys), digests=()) if is_member(caller) else None
-
-
-def _check_level(node: Node) -> None:
-    if level_of_node(node.description) < features.TEAMS:
-        raise FailedPrecondition(
-            f'node "{node_name(node)}" is too old to keep teams apart; an administrator can upgrade it'
-        )
+    """The rights of the caller's teams. None unless the caller is a member."""
+    return _rights_of_teams(snapshot, caller.deploys) if is_member(caller) else None
 
 
 def _check_builder(snapshot: Snapshot, teams: Collection[str], node: Node, options: BuildOptions) -> None:
-    if needed_level(options.limits).level > level_of_node(node.description):
-        raise FailedPrecondition(
-            f'node "{node_name(node)}" is too old for the limits of teams; an administrator can upgrade it'
-        )
     team = _building_teams(snapshot, team_specs(snapshot, teams), options)[0]
     for text in team.constraints:
         if not parse_constraint(text).allows(node):

@@ -47,7 +47,7 @@ def maintenance_of(snapshot: Snapshot, node: types.Node, consensus: ConsensusSta
 def _missing_tasks(snapshot: Snapshot, node: types.Node) -> Iterator[Shortage]:
     counts, here = TaskCounts(snapshot), {task.service_id for task in snapshot.tasks.on_node(node.id)}
     for service in sorted(snapshot.services, key=lambda each: each.spec.name):
-        ready, required = counts.of(service).healthy, counts.required(service)
+        ready, required = counts.of(service).healthy, counts.of(service).expected
         if (missing := required - ready) > 0 and not is_job(service.spec):
             problem = f"service {service.spec.name} has {ready} of {required} tasks ready"
             if any(map(remedy_of, snapshot.tasks.troubled(service.id))):

@@ -34,7 +34,7 @@ def service_effects(play: Play, services: Sequence[types.Service]) -> list[Effec
         effect = effects[service.spec.name] = Effect(type="service", name=service.spec.name, outcome=UNAFFECTED)
         effect.ready_before, effect.ready_after = before.of(service).healthy, after.of(service).healthy
         lost = lost_volumes(play, service)
-        is_idle = service.stopped or not (service.spec.schedule.cron or before.required(service))
+        is_idle = service.stopped or not (service.spec.schedule.cron or before.of(service).expected)
         quorum = quorum_of(service.spec)
         peers = group_of(play.before, service.spec) if lost or quorum else []
         if peers:

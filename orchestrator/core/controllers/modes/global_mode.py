@@ -3,7 +3,7 @@
 A node is suitable if it meets the constraints, can run the image and is not drained. A paused node keeps its task but gets
 no new one. If a node is down, its slot stays, and the task continues when the node returns.
 
-With the defaults of level 10, an update that excludes a task's node keeps that task until the new spec has found a node.
+An update that excludes a task's node keeps that task until the new spec has found a node.
 """
 
 from __future__ import annotations
@@ -12,7 +12,6 @@ from collections.abc import Collection, Hashable, Iterable, Sequence
 from weakref import WeakKeyDictionary
 
 from swarm.basics.names import UNFINISHED_DEPLOY
-from swarm.rules.feature_levels import EXPECTED_TASKS, has_defaults
 from swarm.rules.task_causes import cause_of
 from swarm.specs.images.platforms import runs_on
 from swarm.specs.scheduling.constraints import parse_constraint
@@ -99,7 +98,7 @@ def kept_nodes(snapshot: Snapshot, service: Service) -> set[str]:
     """The ids of the nodes that the service's update excludes, and that keep their tasks because it fits no node."""
     revision = snapshot.revisions.get(service.revision_id)
     is_updating = service.update_status.state in (UPDATE_STATE_UNSPECIFIED, *IN_PROGRESS)
-    if revision is None or not is_updating or not keeps_old_tasks(snapshot, service):
+    if revision is None or not is_updating or not keeps_old_tasks(service):
         return set()
     state = ServiceState(snapshot, service, revision, now=0.0)
     kept = set()
@@ -112,11 +111,11 @@ def kept_nodes(snapshot: Snapshot, service: Service) -> set[str]:
     return kept
 
 
-def keeps_old_tasks(snapshot: Snapshot, service: Service) -> bool:
+def keeps_old_tasks(service: Service) -> bool:
     """Whether `kept_nodes` applies. A deployment may exclude all nodes on purpose, to stop the tasks."""
     is_global = mode_name(service.spec) == Global.name and not service.stopped
     is_on_purpose = UNFINISHED_DEPLOY in service.spec.task.placement.constraints
-    return is_global and not is_on_purpose and has_defaults(snapshot.cluster, EXPECTED_TASKS)
+    return is_global and not is_on_purpose
 
 
 def _has_found_node(task: Task) -> bool:

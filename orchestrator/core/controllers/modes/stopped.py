@@ -15,7 +15,7 @@ from swarm.v1.types_pb2 import Service
 
 from orchestrator.core.controllers.modes.mode import Arrangement, Mode
 from orchestrator.core.controllers.service_view import ServiceView, Slot, stop
-from orchestrator.core.store import Change, Snapshot, Update, copy_of, features
+from orchestrator.core.store import Change, Snapshot, Update, copy_of
 
 
 class Stopped(Mode):
@@ -32,7 +32,7 @@ def shorten_grace(view: ServiceView, slots: Sequence[Slot]) -> list[Change]:
     """Shortens the grace period of the tasks that stop for the restore of a stack.
 
     The restore discards what they still do, so the site need not stay down for that."""
-    if not view.service.restore_stop.stack or features.level_of(view.snapshot.cluster) < features.SHORT_GRACE:
+    if not view.service.restore_stop.stack:
         return []
     tasks = [copy_of(task) for slot in slots for task in slot.leaving if not task.has_short_grace]
     for task in tasks:

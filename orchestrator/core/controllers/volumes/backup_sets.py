@@ -90,9 +90,6 @@ def has_sets(snapshot: Snapshot) -> bool:
 def due_sets(snapshot: Snapshot, now: float) -> Iterator[DueSet]:
     """The sets of volumes whose backup is due. `now` is the wall-clock time."""
     due = [each for each in _backed_up(snapshot) if due_at(snapshot, each) <= now]
-    if not has_sets(snapshot):
-        yield from (DueSet("", [each]) for each in due if not obstacle(snapshot, each))
-        return
     if not due and not any(map(_awaits_set, _backed_up(snapshot))):
         return
     for owner, volumes in groups(snapshot):

@@ -17,7 +17,6 @@ from itertools import chain
 
 from swarm.basics.clock import seconds_of
 from swarm.basics.errors import NotFound
-from swarm.rules.feature_levels import BACKUP_SETS, has_defaults
 from swarm.specs.scheduling.schedules import next_firing
 from swarm.specs.storage.backups import MAX_KEPT, SCHEDULE, read_back_of
 from swarm.text.advice import swarmctl
@@ -69,7 +68,7 @@ def _unplanned_at(snapshot: Snapshot, subject: Subject) -> float:
     if status.problem:
         has_other_contents = isinstance(subject, Volume) and seconds_of(subject.home.since) > last
         return 0.0 if has_other_contents else last + RETRY
-    if isinstance(subject, Volume) or not has_defaults(subject, BACKUP_SETS):
+    if isinstance(subject, Volume):
         return math.inf
     began, served = _begun_at(status), max(_served_at(snapshot), default=0.0)
     return max(math.ceil(served), last + REST_FACTOR * (last - began)) if served > began else math.inf

@@ -14,11 +14,10 @@ from typing import NamedTuple
 
 from swarm.basics.clock import seconds_of
 from swarm.basics.names import DISK_FULL
-from swarm.rules.feature_levels import level_of_node
 from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, NODE_STATE_READY, Node, Volume
 
 from orchestrator.core.scheduler.filters import Demand, Refusals, whole_demand
-from orchestrator.core.scheduler.volumes.placement import NEEDS, copies_of, others_in_set, users_of, volume_sets
+from orchestrator.core.scheduler.volumes.placement import copies_of, others_in_set, users_of, volume_sets
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.tables import zone_of
 
@@ -103,7 +102,6 @@ def can_receive(node: Node | None) -> bool:
         node is not None
         and node.status.state == NODE_STATE_READY
         and node.spec.availability != AVAILABILITY_DRAIN
-        and level_of_node(node.description) >= NEEDS.level
         and not any(problem.kind == DISK_FULL for problem in node.description.problems)
     )
 

@@ -34,7 +34,6 @@ from dataclasses import dataclass, field
 from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.basics.clock import seconds_of, timestamp
 from swarm.rules import volume_versions as versions
-from swarm.rules.feature_levels import COMPARISONS, STOP_RULE, has_defaults, level_of_node
 from swarm.rules.task_causes import is_out_of_service
 from swarm.specs.scheduling.leases import TAKEOVER_DELAY
 from swarm.specs.storage.volumes import has_contents, has_lost, has_primary
@@ -76,7 +75,7 @@ from orchestrator.core.scheduler.volumes.placement import (
 )
 from orchestrator.core.scheduler.volumes.sets import copy_sets, failover_time
 from orchestrator.core.scheduler.volumes.writers import volume_names
-from orchestrator.core.store import Change, Decision, Snapshot, Update, copy_of, earliest, features, kinds
+from orchestrator.core.store import Change, Decision, Snapshot, Update, copy_of, earliest, kinds
 from orchestrator.core.store.faults import Faults
 from orchestrator.core.store.states import has_run, is_live, is_wanted
 
@@ -281,8 +280,7 @@ def take_promoted(snapshot: Snapshot, volume: Volume, now: float) -> None:
     primary = volume.home
     found = candidates(snapshot, volume.spec.name, also=primary.promoted_node_id)
     node_id, chosen = primary.promoted_node_id, on_node(found, primary.promoted_node_id, own=primary.promoted_own)
-    is_unspecific = features.level_of(snapshot.cluster) < features.CONTENTS  # an older manager may have written it
-    if primary.promoted_empty or (chosen is None and is_unspecific):
+    if primary.promoted_empty:
         set_primary(snapshot, volume, node_id, now, Timestamp(), given_up=found)
     elif chosen is None:
         primary.promoted_node_id = ""
@@ -291,7 +289,7 @@ def take_promoted(snapshot: Snapshot, volume: Volume, now: float) -> None:
         is_earlier = 0 < chosen.contents.generation < primary.generation  # a move or a failover left it behind
         set_primary(snapshot, volume, node_id, now, at, keeps_own=chosen.is_own, given_up=found)
         if is_earlier and chosen.used is not None:
-            note_rewind(snapshot, volume, chosen.used.used_at)
+            note_rewind(volume, chosen.used.used_at)
 
 
 def _joined_again(volume: Volume, found: Sequence[Candidate]) -> Candidate | None:
@@ -352,7 +350,7 @@ def _move(snapshot: Snapshot, volume: Volume, node: Node, now: float, waited: fl
     if not primary.HasField("leaving_since"):
         together = [other for other in siblings(snapshot, volume) if other.home.next_node_id == target.id]
         if not all(
-            _has_arrived(node, target, each, now) and not _awaits_comparison(snapshot, node, target, each)
+            _has_arrived(node, target, each, now) and not _awaits_comparison(node, target, each)
             for each in (volume, *together)
         ):
             primary.ClearField("stopping_first")
@@ -366,7 +364,7 @@ def _move(snapshot: Snapshot, volume: Volume, node: Node, now: float, waited: fl
 
 def _is_held(snapshot: Snapshot, node: Node, volumes: Sequence[Volume], now: float) -> bool:
     """Whether the tasks of these volumes must keep serving for now: in a drain, or as members of a quorum."""
-    is_drain = node.spec.availability == AVAILABILITY_DRAIN and has_defaults(snapshot.cluster, STOP_RULE)
+    is_drain = node.spec.availability == AVAILABILITY_DRAIN
     return any(
         holding_on(snapshot, task, now)
         for volume in volumes
@@ -386,8 +384,7 @@ def _tasks_with(snapshot: Snapshot, volume: Volume, node_id: str) -> Iterator[Ta
 def _stop_tasks(snapshot: Snapshot, volume: Volume, node: Node, together: Sequence[Volume], now: float) -> float:
     """Stops the next services of a volume that is ready to move. With the last ones, it begins to leave."""
     primary = volume.home
-    has_time = has_defaults(snapshot.cluster, features.GRACEFUL_MOVES) and not _is_emergency(node)
-    primary.stopping_first[:] = stopping_first(snapshot, [volume, *together]) if has_time else []
+    primary.stopping_first[:] = [] if _is_emergency(node) else stopping_first(snapshot, [volume, *together])
     if primary.stopping_first:
         return now + HOLD_CHECK_INTERVAL
     primary.leaving_since.CopyFrom(timestamp(now))
@@ -399,8 +396,6 @@ def _may_keep_lease(snapshot: Snapshot, volume: Volume, node: Node | None, waite
     """Whether the volume's tasks stop for a move, as planned, and their grace periods last."""
     primary = volume.home
     if node is None or has_lost(node, volume) or node.status.HasField("unfit") or primary.promoted_node_id:
-        return False
-    if min(features.level_of(snapshot.cluster), level_of_node(node.description)) < features.GRACEFUL_MOVES:
         return False
     is_moving = bool(primary.next_node_id) and primary.HasField("leaving_since")
     return is_moving and volume.spec.copies.HasField("failover") and waited < stop_time(snapshot, volume)
@@ -430,10 +425,9 @@ def _has_arrived(node: Node, target: Node, volume: Volume, now: float) -> bool:
     return (is_recent or own.sent_ahead_to == target.id) and not own.problem
 
 
-def _awaits_comparison(snapshot: Snapshot, node: Node, target: Node, volume: Volume) -> bool:
+def _awaits_comparison(node: Node, target: Node, volume: Volume) -> bool:
     """Whether the tasks must keep running on `node`, until it has compared the target's copy with the volume."""
-    levels = features.level_of(snapshot.cluster), level_of_node(node.description), level_of_node(target.description)
-    return min(levels) >= COMPARISONS and not _is_emergency(node) and report_of(node, volume).compared_with != target.id
+    return not _is_emergency(node) and report_of(node, volume).compared_with != target.id
 
 
 def _is_emergency(node: Node) -> bool:

@@ -10,12 +10,11 @@ from __future__ import annotations
 from copy import deepcopy
 
 from swarm.basics.clock import seconds_of, timestamp
-from swarm.rules.feature_levels import READ_BACK, has_defaults, level_of_node
 from swarm.specs.storage.backups import left_behind, read_back_of
 from swarm.v1.types_pb2 import NODE_STATE_READY, BackupStatus, Cluster, ReadBack
 
 from orchestrator.core.controllers.volumes.backups import Subject, obstacle
-from orchestrator.core.store import Snapshot, features
+from orchestrator.core.store import Snapshot
 
 PARTS = 30
 DEFAULT_PERIOD = 30 * 24 * 3600.0  # seconds
@@ -24,11 +23,11 @@ KEPT_DAMAGED = 5  # earlier targets whose damage is remembered
 
 def interval_of(cluster: Cluster | None) -> float:
     """The seconds between two parts. 0 if backups are not read back."""
-    if cluster is None or features.level_of(cluster) < READ_BACK:
+    if cluster is None:
         return 0.0
     if cluster.spec.HasField("backup_read_back"):
         return seconds_of(cluster.spec.backup_read_back) / PARTS
-    return DEFAULT_PERIOD / PARTS if has_defaults(cluster, READ_BACK) else 0.0
+    return DEFAULT_PERIOD / PARTS
 
 
 def progress_of(subject: Subject) -> ReadBack:
@@ -46,7 +45,7 @@ def can_read(snapshot: Snapshot, subject: Subject) -> bool:
     node = snapshot.nodes.get(subject.home.node_id)
     if node is None or left_behind(subject, node.id):
         return False
-    return node.status.state == NODE_STATE_READY and level_of_node(node.description) >= READ_BACK
+    return node.status.state == NODE_STATE_READY
 
 
 def is_due(progress: ReadBack, interval: float, now: float) -> bool:

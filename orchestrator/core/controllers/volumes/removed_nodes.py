@@ -19,15 +19,13 @@ from orchestrator.core.scheduler.volumes.members import quorum_using
 from orchestrator.core.scheduler.volumes.placement import set_primary, users_of
 from orchestrator.core.scheduler.volumes.primaries import has_single_slot, primaries_of
 from orchestrator.core.scheduler.volumes.remedies import volume_named
-from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of, features, kinds
+from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of, kinds
 
 
 def remember_volumes(snapshot: Snapshot, node: Node, now: float, *, given_up: bool) -> Iterator[tuple[str, Change]]:
     """The changes that go with the removal of a node, by volume. `given_up`: the operator has agreed to lose them.
 
     The member of a quorum waits anyway, because the other members must be prepared before it starts empty."""
-    if features.level_of(snapshot.cluster) < features.CONTENTS:
-        return
     primary_here = {volume.spec.name for volume in snapshot.table(kinds.VOLUME) if volume.home.node_id == node.id}
     for name in sorted(primary_here | {used.name for used in node.description.used_volumes}):
         volume, found = copy_of(volume_named(snapshot, name)), candidates(snapshot, name)

@@ -20,24 +20,24 @@ from swarm.v1.types_pb2 import NODE_STATE_READY, GivenVolumes, Node, Task
 from orchestrator.core.queries.clones import clone_owning
 from orchestrator.core.scheduler.volumes.primaries import local_volumes
 from orchestrator.core.scheduler.volumes.remedies import volume_named
-from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, features, kinds
+from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.states import has_run
 from orchestrator.core.store.tables import reported_volumes
 
 MAX_UNREPORTED = 64  # names in a record that the node does not report; the oldest go first
 
 
-def record_of(snapshot: Snapshot, node: Node) -> GivenVolumes | None:
+def record_of(node: Node) -> GivenVolumes | None:
     """The node's record. A ready node that has none yet is given what it has reported. None: its next report is its first."""
     if node.HasField("given"):
         return node.given
-    return GivenVolumes(names=sorted(_held(node))) if _is_kept(snapshot) and _is_ready(node) else None
+    return GivenVolumes(names=sorted(_held(node))) if _is_ready(node) else None
 
 
 def after_report(snapshot: Snapshot, old: Node, new: Node) -> GivenVolumes | None:
     """The record of a node whose description or state changes. None if it has none yet."""
-    record, held = record_of(snapshot, old), _held(new)
-    if record is None and not (_is_kept(snapshot) and _is_ready(new)):
+    record, held = record_of(old), _held(new)
+    if record is None and not _is_ready(new):
         return None
     names = list(record.names) if record is not None else []
     added = held.difference(names)
@@ -51,7 +51,7 @@ def after_report(snapshot: Snapshot, old: Node, new: Node) -> GivenVolumes | Non
 def give(snapshot: Snapshot, node_id: str, names: Collection[str]) -> list[Change]:
     """Records volumes that the node may not have reported yet."""
     node = snapshot.nodes.get(node_id)
-    record = None if node is None else record_of(snapshot, node)
+    record = None if node is None else record_of(node)
     if node is None or record is None or not (added := set(names).difference(record.names)):
         return []
     changed = copy_of(node)
@@ -68,10 +68,6 @@ def before_forgetting(before: Snapshot, after: Snapshot, changes: Iterable[Chang
             by_node[task.node_id].append(task)
     mounted = {node_id: set(_mounted(before, node_id, tasks)) for node_id, tasks in sorted(by_node.items())}
     return [change for node_id, names in mounted.items() if names for change in give(after, node_id, names)]
-
-
-def _is_kept(snapshot: Snapshot) -> bool:
-    return features.level_of(snapshot.cluster) >= features.GIVEN_VOLUMES
 
 
 def _is_ready(node: Node) -> bool:

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.basics.clock import seconds_of, timestamp
 from swarm.rules.copy_comparisons import MAX_PATH
-from swarm.rules.feature_levels import COMPARISONS, COPY_SETS, Need
+from swarm.rules.feature_levels import Need
 from swarm.rules.volume_versions import latest
 from swarm.specs.scheduling.constraints import parse_constraint
 from swarm.specs.storage.volumes import binds, has_lost, has_primary, volume_mounts
@@ -45,7 +45,7 @@ from orchestrator.core.scheduler.volumes.contents import (
     terms_of,
 )
 from orchestrator.core.scheduler.volumes.writers import volume_names
-from orchestrator.core.store import Snapshot, features, kinds
+from orchestrator.core.store import Snapshot, kinds
 
 RECENT = 300.0  # seconds
 MISSING = "is missing on"  # between a volume and a node that is up
@@ -256,11 +256,11 @@ def set_primary(
         supersedes=latest((*volume.home.supersedes, volume.home.removed.contents.version.term, *terms_of(given_up))),
     )
     is_copy = not keeps_own and (contents_at is None or contents_at.ToNanoseconds())
-    if is_copy and features.level_of(snapshot.cluster) >= COMPARISONS:
+    if is_copy:
         primary.comparison.CopyFrom(_last_comparison(snapshot.nodes[node_id], volume))
     volume.home.CopyFrom(primary)
     if contents_at is not None:
-        note_rewind(snapshot, volume, primary.contents_at)
+        note_rewind(volume, primary.contents_at)
 
 
 def _last_comparison(node: Node, volume: Volume) -> CopyComparison:
@@ -272,7 +272,6 @@ def _last_comparison(node: Node, volume: Volume) -> CopyComparison:
     return comparison
 
 
-def note_rewind(snapshot: Snapshot, volume: Volume, to: Timestamp) -> None:
+def note_rewind(volume: Volume, to: Timestamp) -> None:
     """Records that the new primary node of the volume has its contents of an earlier time."""
-    if features.level_of(snapshot.cluster) >= COPY_SETS:
-        volume.rewind.CopyFrom(Rewind(to=to, at=volume.home.since))
+    volume.rewind.CopyFrom(Rewind(to=to, at=volume.home.since))

@@ -11,7 +11,6 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from swarm.basics.clock import seconds_of
 from swarm.basics.names import STACK_LABEL
-from swarm.rules.feature_levels import COPY_SETS, has_defaults
 from swarm.specs.storage.volumes import binds, volume_mounts
 from swarm.specs.templates import in_slot
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, Mount, Rewind, Service, Volume
@@ -19,7 +18,7 @@ from swarm.v1.types_pb2 import NODE_STATE_DOWN, Mount, Rewind, Service, Volume
 from orchestrator.core.scheduler.volumes.members import group_of, quorum_using
 from orchestrator.core.scheduler.volumes.placement import others_in_set, report_of, slots_of
 from orchestrator.core.scheduler.volumes.remedies import volume_named
-from orchestrator.core.store import Snapshot, features, kinds
+from orchestrator.core.store import Snapshot, kinds
 
 
 def _mounts(snapshot: Snapshot) -> Iterator[tuple[Service, int, str, Mount]]:
@@ -47,7 +46,7 @@ def _related(snapshot: Snapshot) -> Mapping[str, frozenset[str]]:
 def copy_sets(snapshot: Snapshot) -> Mapping[str, str]:
     """The value of `Volume.copy_set` by volume id, for the volumes that are not alone. It is the lowest id in the set."""
     copied = [each for each in snapshot.table(kinds.VOLUME) if each.spec.copies.count and each.home.node_id]
-    if len(copied) <= 1 or features.level_of(snapshot.cluster) < COPY_SETS:
+    if len(copied) <= 1:
         return {}
     related, sets = _related(snapshot), defaultdict(list)
     for volume in copied:
@@ -61,8 +60,7 @@ def promoted_with(snapshot: Snapshot, volume: Volume) -> Sequence[Volume]:
 
     If the volume has a lease, the operator does not confirm that its node is off. Then the others need a lease too."""
     node = snapshot.nodes.get(volume.home.node_id)
-    others = others_in_set(snapshot, volume) if has_defaults(snapshot.cluster, COPY_SETS) else ()
-    others = [each for each in others if not quorum_using(snapshot, each)]
+    others = [each for each in others_in_set(snapshot, volume) if not quorum_using(snapshot, each)]
     return [each for each in others if report_of(node, each).leased or not report_of(node, volume).leased]
 
 

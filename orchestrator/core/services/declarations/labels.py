@@ -1,26 +1,14 @@
-"""Checks the labels `swarm.quorum` and `swarm.singleton` of a changed service."""
+"""Warns about the labels `swarm.quorum` and `swarm.singleton` of a changed service."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
 from swarm.basics.names import QUORUM_LABEL, SINGLETON_LABEL
-from swarm.rules.feature_levels import DECLARATIONS
 from swarm.specs.networking.networks import partner_of
-from swarm.specs.scheduling.declarations import OFF, declaration_of, is_singleton, quorum_of, text_of
+from swarm.specs.scheduling.declarations import OFF, is_singleton, quorum_of, text_of
 from swarm.specs.scheduling.modes import is_autoscaled, is_job, replicas_of
 from swarm.v1.types_pb2 import ServiceSpec
-
-from orchestrator.core.store import Snapshot, features
-
-
-def check_declarations(snapshot: Snapshot, spec: ServiceSpec, known: ServiceSpec) -> None:
-    """Raises FailedPrecondition if the service gains a label that some managers would ignore.
-
-    Older clients and Git sources do not know that it needs a feature level."""
-    if (label := declaration_of(spec)) and label != declaration_of(known):
-        what = f'service "{spec.name}": the label {label}'
-        features.check_writable(DECLARATIONS, features.level_of(snapshot.cluster), what)
 
 
 def label_warnings(spec: ServiceSpec, known: ServiceSpec) -> Iterator[str]:
