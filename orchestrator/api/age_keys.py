@@ -16,7 +16,7 @@ from swarm.v1 import teams_pb2 as teams
 from orchestrator.api.calls import Calls, Context
 from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.queries.lookup import find
-from orchestrator.core.store import Change, Snapshot, Update, copy_of, features, kinds
+from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds
 from orchestrator.core.teams.admission import owning_team
 from orchestrator.core.teams.sources import check_stack_name
 
@@ -30,8 +30,8 @@ class AgeKeyCalls(Calls):
     async def GetAgeKey(self, request: teams.GetAgeKeyRequest, context: Context) -> teams.GetAgeKeyResponse:
         from pyrage import x25519
 
-        snapshot, caller, reference = await self._read(), current_peer(), request.reference
-        features.check_writable(features.AGE_KEYS, features.level_of(snapshot.cluster), "a key for SOPS")
+        await self._read()
+        caller, reference = current_peer(), request.reference
         if is_member(caller) and not reference:
             if len(caller.teams) > 1:
                 raise InvalidArgument(f"name one of your teams: {', '.join(sorted(caller.teams))}")

@@ -38,7 +38,7 @@ from orchestrator.core.objects import backups
 from orchestrator.core.objects.encryption import check_encryption_change
 from orchestrator.core.services.guard_warnings import console_warnings, trusted_warnings
 from orchestrator.core.services.routes import check_secrets
-from orchestrator.core.store import Change, Snapshot, Update, copy_of, features
+from orchestrator.core.store import Change, Snapshot, Update, copy_of
 from orchestrator.core.store.hidden import without_hidden
 from orchestrator.core.teams.sight import hide_private
 from orchestrator.features.findings.network.encryption import mesh_progress
@@ -86,8 +86,6 @@ class ClusterCalls(Calls):
             if request.spec.data_path_port != cluster.spec.data_path_port:
                 raise InvalidArgument("data_path_port: only `swarm init` chooses it; it cannot change")
             before = require_cluster(snapshot).spec
-            if (defaults := request.spec.defaults_level) > before.defaults_level:  # older managers refuse such a spec
-                features.check_writable(defaults, features.level_of(cluster), f"defaults level {defaults}")
             cluster.spec.CopyFrom(request.spec)
             if before.HasField("encryption") and not request.spec.HasField("encryption"):
                 cluster.spec.encryption.CopyFrom(before.encryption)  # the client does not know it

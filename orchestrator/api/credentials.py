@@ -17,7 +17,7 @@ from swarm.v1 import types_pb2
 from swarm.v1.node_pb2_grpc import ImagesStub
 
 from orchestrator.core.objects.logins import check_login_spec, check_registry
-from orchestrator.core.store import Snapshot, features, kinds
+from orchestrator.core.store import Snapshot, kinds
 
 # All logins together must fit into one message to a node.
 CHECK_TIMEOUT = 25.0  # seconds for the agent to ask a registry
@@ -45,15 +45,10 @@ async def ask_registry(login: types_pb2.LoginSpec, agent: grpc.aio.Channel) -> N
         raise FailedPrecondition(f"{found}; --no-check stores the login without asking the registry") from error
 
 
-def check_service_login(snapshot: Snapshot, login: types_pb2.LoginSpec) -> list[str]:
-    """Checks the login that came with a service. If it cannot be stored yet, clears it and returns a warning."""
+def check_service_login(login: types_pb2.LoginSpec) -> None:
+    """Checks the login that came with a service. Raises InvalidArgument."""
     check_registry(login.name)
     check_login_spec(login)
-    if features.level_of(snapshot.cluster) >= features.LOGINS:
-        return []
-    name = login.name
-    login.Clear()
-    return [f"the login for {name} cannot be stored until every manager runs the new version; nodes use their own"]
 
 
 def own_auth(snapshot: Snapshot, service_id: str, login: types_pb2.LoginSpec, registry: str) -> str:

@@ -45,7 +45,7 @@ from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.identity.monitoring import set_monitoring
 from orchestrator.core.queries.lookup import find, find_node, find_service
 from orchestrator.core.services.quotas import team_usage
-from orchestrator.core.store import Snapshot, Store, Transactions, features, kinds
+from orchestrator.core.store import Snapshot, Store, Transactions, kinds
 from orchestrator.core.store.threads import in_thread
 from orchestrator.core.teams.sight import Sight, seen_by, seen_service_ids
 from orchestrator.features.findings import Observed, all_findings
@@ -207,7 +207,7 @@ class OverviewService(OverviewServicer):
         self, request: overview_pb2.ListAuditRequest, context: Context
     ) -> overview_pb2.ListAuditResponse:
         await self.audit.flush()
-        features.check_writable(features.AUDIT, features.level_of((await self._read()).cluster), "the audit log")
+        await self._read()
         return await asyncio.to_thread(list_audit, self.store.audit.all(), request)
 
     async def ReportAudit(
@@ -258,8 +258,7 @@ class EventRecorder:
         await retry(lambda: self._attempt(request), backoff=_RECORDING, rng=self.rng)
 
     async def record_audit(self, records: Sequence[AuditRecord]) -> None:
-        """Like `record`. Raises FailedPrecondition if the swarm's feature level has no audit log."""
-        features.check_writable(features.AUDIT, self.transactions.level(), "the audit log")
+        """Like `record`, for the audit log."""
         request = overview_pb2.RecordEventRequest(audit=records, request_id=self.ids())
         await retry(lambda: self._attempt(request), backoff=_RECORDING, rng=self.rng)
 

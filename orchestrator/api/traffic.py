@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from swarm.basics.errors import SwarmError
-from swarm.rules.traffic import PLACEHOLDER, WINDOW, add_service
+from swarm.rules.traffic import WINDOW, add_service
 from swarm.v1.traffic_pb2 import Traffic, TrafficRequest
 from swarm.v1.traffic_pb2_grpc import NodeProxyStub
 from swarm.v1.types_pb2 import Node
@@ -43,6 +43,5 @@ async def read_traffic(
             continue
         found.seconds = max(found.seconds, response.seconds)
         for service_id, traffic in response.services.items():
-            traffic.tasks.pop(PLACEHOLDER, None)  # older agents count it
             add_service(found.services[service_id], traffic)
     return found

@@ -12,7 +12,6 @@ from swarm.basics.clock import Clock, timestamp
 from swarm.basics.errors import FailedPrecondition, SwarmError, Unavailable, kind_named
 from swarm.host.restic import DATA_TIMEOUT
 from swarm.rpc.streams import converse
-from swarm.rules.feature_levels import BACKUP_SETS, level_of_node
 from swarm.v1.control_pb2 import Backup, BackupRepository
 from swarm.v1.node_pb2 import BackUpTogetherRequest, BackUpTogetherResponse
 from swarm.v1.node_pb2_grpc import NodeVolumesStub
@@ -20,7 +19,7 @@ from swarm.v1.types_pb2 import BackupSet, Node, Volume
 
 from orchestrator.api.nodes.agents import AgentChannel, call_agent
 from orchestrator.core.controllers.volumes.backup_dates import next_date
-from orchestrator.core.controllers.volumes.backup_sets import DueSet, has_sets
+from orchestrator.core.controllers.volumes.backup_sets import DueSet
 from orchestrator.core.controllers.volumes.backups import repository_of
 from orchestrator.core.store import Snapshot, Store
 from orchestrator.core.store.tables import node_name
@@ -54,34 +53,20 @@ class BackupSets:
 
     async def make(self, snapshot: Snapshot, due: DueSet) -> Attempt:
         """If the volumes cannot be captured together, each gets a backup of its own. That is better than none."""
-        nodes = [snapshot.nodes[each.home.node_id] for each in due.volumes]
-        older = next((node for node in nodes if not _knows_sets(snapshot, node)), None)
         outcomes: dict[str, Outcome] = {}
-        if older is None:
-            label, failures = await self._together(snapshot, due, outcomes)
-            if not failures:
-                is_complete = not due.is_partial and all(each.backup is not None for each in outcomes.values())
-                return Attempt(outcomes, label if is_complete else None)
-            if len(due.volumes) == 1:
-                return Attempt({due.volumes[0].spec.name: Outcome(error=failures[0])})
-            problem = str(min(failures, key=lambda each: isinstance(each, _Interrupted)))
-        else:
-            problem = f'node "{node_name(older)}" runs an older version; upgrade it'
+        label, failures = await self._together(snapshot, due, outcomes)
+        if not failures:
+            is_complete = not due.is_partial and all(each.backup is not None for each in outcomes.values())
+            return Attempt(outcomes, label if is_complete else None)
+        if len(due.volumes) == 1:
+            return Attempt({due.volumes[0].spec.name: Outcome(error=failures[0])})
         for volume in due.volumes:
             if volume.spec.name not in outcomes:
-                outcomes[volume.spec.name] = await self._alone(snapshot, due.stack, volume)
+                alone = await self.make(snapshot, DueSet(due.stack, [volume], is_partial=True))
+                outcomes |= alone.outcomes
+        cause = min(failures, key=lambda each: isinstance(each, _Interrupted))
         is_explained = any(each.error for each in outcomes.values())
-        return Attempt(outcomes, set_problem=problem if has_sets(snapshot) and not is_explained else "")
-
-    async def _alone(self, snapshot: Snapshot, stack: str, volume: Volume) -> Outcome:
-        node = snapshot.nodes[volume.home.node_id]
-        if _knows_sets(snapshot, node):
-            return (await self.make(snapshot, DueSet(stack, [volume], is_partial=True))).outcomes[volume.spec.name]
-        try:
-            agent, request = NodeVolumesStub(self.agent_channel(node)), repository_of(snapshot, volume)
-            return Outcome(await call_agent(node, lambda _: agent.BackUp(request, timeout=DATA_TIMEOUT)))
-        except SwarmError as error:
-            return Outcome(error=error)
+        return Attempt(outcomes, set_problem="" if is_explained else str(cause))
 
     async def _together(
         self, snapshot: Snapshot, due: DueSet, outcomes: dict[str, Outcome]
@@ -118,10 +103,6 @@ class BackupSets:
 
         await asyncio.gather(*(on_node(snapshot.nodes[id_]) for id_ in node_ids))
         return label, failures
-
-
-def _knows_sets(snapshot: Snapshot, node: Node) -> bool:
-    return has_sets(snapshot) and level_of_node(node.description) >= BACKUP_SETS
 
 
 def _repositories(snapshot: Snapshot, due: DueSet, volumes: Sequence[Volume]) -> list[BackupRepository]:

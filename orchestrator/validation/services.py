@@ -15,7 +15,7 @@ from swarm.v1 import types_pb2 as types
 def check_kernel_names(spec: types.ServiceSpec, *, known: types.ServiceSpec) -> None:
     """Raises InvalidArgument for a capability or sysctl that every node would refuse.
 
-    Names in `known`, the stored spec, pass. Older versions accepted them, and their services must still take updates."""
+    Names in `known`, the stored spec, pass. A service that has one must still take updates."""
     new, old = spec.task.container, known.task.container
     stored = {capability_name(word) for word in (*old.capabilities_add, *old.capabilities_drop)}
     for word in (*new.capabilities_add, *new.capabilities_drop):

@@ -6,8 +6,7 @@ import math
 from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple
 
-from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, SwarmError, Unavailable
-from swarm.rules.feature_levels import level_of_node
+from swarm.basics.errors import DeadlineExceeded, SwarmError, Unavailable
 from swarm.specs.images.platforms import architecture_of
 from swarm.v1 import types_pb2 as types
 from swarm.v1.node_pb2 import ImageRequest, InspectImageRequest, InspectImageResponse, RemoveImageRequest
@@ -16,7 +15,7 @@ from swarm.v1.teams_pb2 import ImageRights
 
 from orchestrator.api.nodes.agents import AgentChannel, call_agent, call_agents
 from orchestrator.core.images import catalog
-from orchestrator.core.store import Snapshot, features
+from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 
 CALL_TIMEOUT = 30.0  # seconds
@@ -38,8 +37,6 @@ async def variant_on(
     """Describes an image of the node, which is its holder. Raises NotFound, FailedPrecondition.
 
     Raises Unavailable if the node does not answer. It has only just made the image, so the client should try again."""
-    if level_of_node(node.description) < features.IMAGES:
-        raise FailedPrecondition(f'node "{node_name(node)}" cannot send images to other nodes; update its swarmd')
     found = await call_agent(node, lambda node: _inspect(node, image_id, channel, CALL_TIMEOUT, rights), Unavailable)
     return _variant(node, found)
 

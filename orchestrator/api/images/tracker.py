@@ -15,10 +15,9 @@ from typing import Any
 
 import grpc
 from swarm.basics.clock import Clock
-from swarm.basics.errors import FailedPrecondition, PermissionDenied, SwarmError
+from swarm.basics.errors import PermissionDenied, SwarmError
 from swarm.concurrency.cancellation import cancel_and_wait, raise_if_cancelled
 from swarm.rpc.servers import current_peer
-from swarm.rules.feature_levels import FINISH_UPGRADE
 from swarm.specs.images.references import parse_image_reference, swarm_name
 from swarm.v1 import image_peers_pb2 as messages
 from swarm.v1.image_peers_pb2_grpc import ImagePeersStub, ImageTrackerServicer, ImageTrackerStub
@@ -30,7 +29,7 @@ from orchestrator.core.images import catalog
 from orchestrator.core.images.tracker import Advice, Key, Tracker, period_for
 from orchestrator.core.images.tracker_rights import is_alike, likely_holders, may_have, variant_for
 from orchestrator.core.queries.advice import reference
-from orchestrator.core.store import Snapshot, features
+from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 
 log = logging.getLogger(__name__)
@@ -214,10 +213,7 @@ class TrackerService(ImageTrackerServicer):
         return messages.PermitImagesResponse()
 
     def _member(self, node_id: str) -> Node:
-        snapshot = self.snapshot()
-        if features.level_of(snapshot.cluster) < features.IMAGES:
-            raise FailedPrecondition(f"nodes send no images to each other yet; {FINISH_UPGRADE}")
-        node = snapshot.nodes.get(node_id)
+        node = self.snapshot().nodes.get(node_id)
         if node is None:
             raise PermissionDenied("only nodes of this swarm get its images")
         return node

@@ -14,7 +14,6 @@ from collections.abc import Iterable, Sequence
 
 from swarm.basics.errors import FailedPrecondition
 from swarm.basics.names import DISK_FULL
-from swarm.rules.feature_levels import PRODUCTION_FIRST, level_of_node
 from swarm.specs.images.platforms import architecture_of, runs_on
 from swarm.specs.scheduling.constraints import parse_constraint
 from swarm.v1 import types_pb2 as types
@@ -56,8 +55,6 @@ def _best(nodes: Iterable[types.Node], preferred_id: str = "", *, by_memory: boo
         and (_is_active(node) or node.id == preferred_id)
         and not any(problem.kind == DISK_FULL for problem in node.description.problems)
     ]
-    # An older node reports no shortage, whatever it has.
-    by_memory = by_memory and all(level_of_node(node.description) >= PRODUCTION_FIRST for node in fitting)
 
     def rank(node: types.Node) -> tuple[bool, int, bool, int, str]:
         shortage = node.description.memory_shortage if by_memory else 0

@@ -92,7 +92,7 @@ def _agent_port(node: types.Node) -> int:
 async def _try(snapshot: Snapshot, paths: Iterable[Path], connect: Connect) -> tuple[dict[Path, list[str]], set[str]]:
     """Returns the result of each attempt ("" if it connected), and the nodes whose agent did not answer.
 
-    The paths of these nodes have no results, nor have those of agents that are too old."""
+    The paths of these nodes have no results."""
     by_sender: dict[str, list[Path]] = defaultdict(list)
     for path in paths:
         by_sender[path.sender].append(path)

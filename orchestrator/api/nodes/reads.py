@@ -1,7 +1,7 @@
 """Reads from the agents of many nodes: first through their sessions, then at their ports.
 
-A connection costs ten times as much as a message in a session. But the sessions need not bring every result: a node may be
-older or have no session, and a read may fail or be too large. Those nodes get an ordinary call, which also finds out what is
+A connection costs ten times as much as a message in a session. But the sessions need not bring every result: a node may have
+no session, and a read may fail or be too large. Those nodes get an ordinary call, which also finds out what is
 wrong with them.
 """
 

@@ -24,7 +24,7 @@ from orchestrator.api.plugins import changes
 from orchestrator.api.services.image_configs import REGISTRY_TIMEOUT
 from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.queries.lookup import find_node
-from orchestrator.core.store import Change, Snapshot, features, kinds
+from orchestrator.core.store import Change, Snapshot, kinds
 
 POLL_PERIOD = 0.2  # seconds
 
@@ -87,7 +87,6 @@ class PluginCalls(TrustCalls):
     async def _resolve_plugin(self, image: str) -> plugins.PluginSpec:
         """Asks the registry for the digest and the configuration. Raises SwarmError."""
         snapshot = await self._read()
-        features.check_writable(features.PLUGINS, features.level_of(snapshot.cluster), "a plugin")
         auth = own_auth(snapshot, "", LoginSpec(), registry_of(image, require_cluster(snapshot).spec.default_registry))
         request = ImageRequest(reference=image, registry_auth=auth, with_config=True)
         agent = ImagesStub(self.agent_channel(find_node(snapshot, self.node_id)))

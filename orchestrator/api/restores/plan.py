@@ -8,7 +8,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from swarm.basics.clock import seconds_of
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarm.basics.names import STACK_LABEL, some_of
-from swarm.rules.feature_levels import BACKUP_SETS
 from swarm.specs.storage.backup_sets import is_one_moment, mixed_moments, set_of
 from swarm.text.advice import swarmctl
 from swarm.v1.control_pb2 import Backup, RestoreStackRequest
@@ -27,7 +26,7 @@ from orchestrator.core.scheduler.volumes.members import Seat, seat_of, volumes_b
 from orchestrator.core.scheduler.volumes.placement import copies_of, is_lost, report_of, to_allow_users, users_of
 from orchestrator.core.scheduler.volumes.primaries import has_single_slot
 from orchestrator.core.scheduler.volumes.remedies import volume_named
-from orchestrator.core.store import Snapshot, features, kinds
+from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.tables import node_name
 from orchestrator.features.delivery.releases.contents import captured, drift, stack_of
 from orchestrator.stacks.states import has_served
@@ -36,7 +35,6 @@ from orchestrator.stacks.states import has_served
 def plan_restore(snapshot: Snapshot, request: RestoreStackRequest) -> StackRestore:
     """Raises SwarmError."""
     name, chosen = request.name, {each.name: each.backup for each in request.volumes}
-    features.check_writable(BACKUP_SETS, features.level_of(snapshot.cluster), "the restore of a stack")
     if not services_of(snapshot, name):
         raise NotFound(f'stack "{name}" has no services; deploy it first')
     if node := awaited_node(snapshot):

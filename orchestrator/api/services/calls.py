@@ -66,6 +66,11 @@ WATCH_DELAY_PER_TASK = 1e-4  # seconds between updates for each task of the serv
 SpecRequest = control_pb2.CreateServiceRequest | control_pb2.UpdateServiceRequest
 
 
+def _check_login(request: SpecRequest) -> None:
+    if request.HasField("login"):
+        check_service_login(request.login)
+
+
 def _released(snapshot: Snapshot, request: SpecRequest) -> Snapshot:
     """The state in which the routes that the request takes are free."""
     return snapshot.with_changes(release_routes(snapshot, request.spec)) if request.take_routes else snapshot
@@ -105,7 +110,7 @@ class ServiceCalls(TrustCalls):
             await off_loop_if_large(request, partial(create, self.store.snapshot()))
             await check_ports_free(self.store.snapshot(), request.spec.ports, self.agent_channel)
             warnings += await self._check_routes(request, types_pb2.ServiceSpec())
-        warnings += self._check_login(request)
+        _check_login(request)
         warnings += await self._pin(request, None)
         service = require_written(await self._write_spec(request, "", create, warnings))
         return control_pb2.CreateServiceResponse(service=service, warnings=warnings)
@@ -151,7 +156,8 @@ class ServiceCalls(TrustCalls):
     async def _update_service(
         self, request: control_pb2.UpdateServiceRequest, user: str
     ) -> control_pb2.UpdateServiceResponse:
-        warnings = self._check_login(request)
+        _check_login(request)
+        warnings: list[str] = []
         if request.take_routes and (request.rollback or request.promote or not request.version):
             raise InvalidArgument("take_routes: only an update with a spec and a version can take routes")
         current = find_service(self.store.snapshot(), request.reference)
@@ -206,7 +212,7 @@ class ServiceCalls(TrustCalls):
             types_pb2.Service,
             request.request_id,
             lambda snapshot: requests.stop_or_start(
-                snapshot, find_service(snapshot, request.reference), request, self.clock.wall()
+                find_service(snapshot, request.reference), request, self.clock.wall()
             ),
         )
         return control_pb2.UpdateServiceResponse(
@@ -274,7 +280,7 @@ class ServiceCalls(TrustCalls):
     async def _check_spec(self, spec: types_pb2.ServiceSpec) -> None:
         """Turns the spec's route labels into routes, and validates the spec.
 
-        Older clients send routes as labels, so the check of the request's feature level has not seen them."""
+        The check of the request's feature level has not seen the routes that came as labels."""
         take_labels(spec)
         if spec.routes:
             await off_loop_if_large(spec, partial(check_managers, spec, self.forwarder.level()))
@@ -385,9 +391,6 @@ class ServiceCalls(TrustCalls):
             return own.resolved
 
         return resolve if takes_names(self.store.snapshot()) else None
-
-    def _check_login(self, request: SpecRequest) -> list[str]:
-        return check_service_login(self.store.snapshot(), request.login) if request.HasField("login") else []
 
     async def RemoveService(self, request: control_pb2.RemoveRequest, context: Context) -> control_pb2.RemoveResponse:
         warnings: list[str] = []

@@ -37,7 +37,6 @@ from swarm.identity.peers import LOCAL_PEER, Peer
 from swarm.rpc import reads
 from swarm.rpc.cancellable_stream import CancellableStream
 from swarm.rpc.streams import in_parts
-from swarm.rules.feature_levels import level_of_node
 from swarm.rules.log_lines import Line, LineReader, LineWriter, Source, grep_filter, in_order
 from swarm.rules.task_causes import cause_of
 from swarm.v1 import control_pb2, node_pb2, types_pb2
@@ -49,7 +48,7 @@ from orchestrator.api.nodes.agents import MAX_CONCURRENT, AgentChannel, Concurre
 from orchestrator.api.nodes.parts import PART_INTERVAL
 from orchestrator.api.nodes.reads import AgentReader, AskSessions, no_sessions
 from orchestrator.core.queries.lookup import find_service_or_task, name_of_task
-from orchestrator.core.store import Snapshot, Store, features
+from orchestrator.core.store import Snapshot, Store
 from orchestrator.core.store.states import is_live, is_wanted
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.store.threads import in_thread
@@ -111,7 +110,7 @@ class LogStream:
 
     async def records(self) -> AsyncIterator[control_pb2.LogRecord]:
         """Yields all records. With `follow`, ends when the services or the task are gone. Raises NotFound, InvalidArgument."""
-        keep = grep_filter(self.request.grep)  # older agents send all lines
+        grep_filter(self.request.grep)  # refuses a bad pattern before the nodes get it
         self._find_subject(seen_by(self.store.snapshot(), self.caller))
         writer = LineWriter(self.request)
         async with CancellableStream(self._lines()) as batches:
@@ -119,7 +118,7 @@ class LogStream:
                 if isinstance(batch, control_pb2.LogRecord):
                     yield batch
                     continue
-                for record in writer.records(keep(self._visible(batch))):
+                for record in writer.records(self._visible(batch)):
                     yield record
 
     def _visible(self, lines: list[Line]) -> list[Line]:
@@ -162,17 +161,6 @@ class LogStream:
             async for new in self._following(readers):
                 yield new
 
-    def _search_notices(self, snapshot: Snapshot, readers: Sequence[NodeLogs]) -> list[str]:
-        """A notice about the nodes on which only the last lines were searched.
-
-        An older agent applies `tail` before this manager filters its lines."""
-        if not self.request.grep or self.request.tail <= 0:
-            return []
-        nodes = filter(None, (snapshot.nodes.get(reader.node_id) for reader in readers))
-        older = sorted({node_name(node) for node in nodes if level_of_node(node.description) < features.LOG_SEARCH})
-        searched = f"only the last {self.request.tail} lines of each log were searched"
-        return [f"{searched} on {some_of(older)}, because swarmd is older there"] if older else []
-
     def _new_readers(self, snapshot: Snapshot) -> list[NodeLogs]:
         """Readers for the tasks that have none yet."""
         found = []
@@ -188,7 +176,7 @@ class LogStream:
             return [], []
         reference = "" if self._unknown is None else self.request.reference
         request = node_pb2.FindLogsRequest(service_ids=self._services(snapshot), reference=reference)
-        nodes = {node.id: node for node in snapshot.nodes if level_of_node(node.description) >= features.LOG_ARCHIVES}
+        nodes = {node.id: node for node in snapshot.nodes}
         responses, _ = await self._agents.read(
             reads.FIND_LOGS, ((node, request) for node in nodes.values()), RECORD_TIMEOUT
         )
@@ -254,7 +242,6 @@ class LogStream:
         async def open_archived() -> None:
             archived, notices = await self._archive_readers(snapshot)
             self._has_archived = bool(archived)
-            notices += self._search_notices(snapshot, [*readers, *archived])
             if notices:
                 found(Line(0, Source("", "", "", notice=notice), b"") for notice in notices)
             await self._open(archived, group, found)

@@ -8,7 +8,6 @@ from swarm.basics.clock import timestamp
 from swarm.basics.errors import InvalidArgument
 from swarm.basics.ids import IdSource
 from swarm.basics.names import is_volume_name
-from swarm.rules.feature_levels import DRAINS_IN_TURN, has_defaults
 from swarm.specs.scheduling.modes import replicas_of, set_replicas
 from swarm.specs.services import check_service_spec
 from swarm.v1 import control_pb2, types_pb2
@@ -32,7 +31,7 @@ from orchestrator.core.services.edits import with_edits
 from orchestrator.core.services.gate import Admitted
 from orchestrator.core.services.verdicts import outcomes
 from orchestrator.core.services.volume_changes import mount_warnings
-from orchestrator.core.store import Change, Snapshot, Update, copy_of, features, kinds
+from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.tables import node_name
 
 MAX_PREVIEWED = 1000  # replaced or removed tasks in the response to a dry run
@@ -120,13 +119,12 @@ def set_stopped(service: types_pb2.Service, stopped: bool) -> list[Change]:
 
 
 def stop_or_start(
-    snapshot: Snapshot, service: types_pb2.Service, request: control_pb2.SetServiceStoppedRequest, now: float
+    service: types_pb2.Service, request: control_pb2.SetServiceStoppedRequest, now: float
 ) -> list[Change]:
     """Stops or starts a service like `set_stopped`, and also handles a stop for a restore.
 
     Raises FailedPrecondition, InvalidArgument."""
-    is_for_restore = request.stopped and request.restored_volume
-    if not is_for_restore or features.level_of(snapshot.cluster) < features.RESTORE_STOPS:
+    if not (request.stopped and request.restored_volume):
         return set_stopped(service, request.stopped)
     check_updatable(service, service.meta.version)
     if not is_volume_name(request.restored_volume):
@@ -145,8 +143,7 @@ def plan_of(snapshot: Snapshot, references: Iterable[str], now: float) -> Plan:
     named = [find(snapshot, kinds.SERVICE, reference) for reference in references]
     services = named or list(snapshot.services)
     # Without the label it is only a guess that slots replicate each other, so the user has to name the service.
-    guesses = bool(named) and has_defaults(snapshot.cluster, DRAINS_IN_TURN)
-    with_volumes = {service.id for service in services if guesses or is_member(snapshot, service)}
+    with_volumes = {service.id for service in services if named or is_member(snapshot, service)}
     return plan_moves(snapshot, services, now, with_volumes=with_volumes)
 
 

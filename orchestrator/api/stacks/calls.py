@@ -26,7 +26,6 @@ from swarm.concurrency.retry import retry
 from swarm.identity.authorization import is_member
 from swarm.identity.peers import Peer
 from swarm.rpc.servers import current_peer
-from swarm.rules.feature_levels import DATA_UPGRADES, has_defaults
 from swarm.specs.https.proxies import PROXY_PORTS
 from swarm.specs.https.routes import take_labels
 from swarm.specs.networking.ports import port_key
@@ -47,7 +46,7 @@ from orchestrator.core.controllers.volumes.backup_sets import volumes_with_backu
 from orchestrator.core.images.trust import added_by_specs, has_rules
 from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.services.databases import is_database
-from orchestrator.core.store import Create, Snapshot, features, kinds
+from orchestrator.core.store import Create, Snapshot, kinds
 from orchestrator.core.store.hidden import without_hidden
 from orchestrator.core.store.threads import in_thread
 from orchestrator.core.teams.admission import owning_team
@@ -104,7 +103,6 @@ class StackCalls(ServiceCalls):
         if release := self._submitted_by(request.request_id):
             return await self._begun(release)
         snapshot = await self._read()
-        features.check_writable(features.RELEASES, features.level_of(snapshot.cluster), "a release")
         prepare = partial(_prepared, caller=current_peer(), request=request)
         stack, lost, to_check = await in_thread(snapshot, prepare, about=request)
         checked = await self.CheckStack(to_check, context)
@@ -235,7 +233,7 @@ class StackCalls(ServiceCalls):
         snapshot, slots = self.store.snapshot(), asyncio.Semaphore(MAX_PINNING)
         logins = {each.service: each.login for each in request.logins}
         failures: dict[str, SwarmError] = {}
-        is_push = bool(current_peer().followed_stack) and has_defaults(snapshot.cluster, DATA_UPGRADES)
+        is_push = bool(current_peer().followed_stack)
 
         async def pin(spec: ServiceSpec) -> list[str]:
             stored, resolve = service_named(snapshot, spec.name), request.resolve_image.get(spec.name, "always")
@@ -360,7 +358,7 @@ def _check_request(snapshot: Snapshot, request: control.DeployStackRequest, stac
     if not set(request.resolve_image.values()) <= {"always", "changed", "never"}:
         raise InvalidArgument("resolve_image: the values are always, changed and never")
     for each in request.logins:
-        check_service_login(snapshot, each.login)
+        check_service_login(each.login)
     for kind in KINDS:
         for spec in stack.specs(kind):
             if kind != "volume" and not stack.owns(spec):

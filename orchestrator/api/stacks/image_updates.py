@@ -18,7 +18,6 @@ from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, SwarmError
 from swarm.basics.ids import IdSource
 from swarm.concurrency.cancellation import run_shielded
 from swarm.concurrency.supervision import Supervisor
-from swarm.rules.feature_levels import REQUESTS, has_defaults
 from swarm.specs.images.registries import registry_of
 from swarm.v1.audit_pb2 import Actor
 from swarm.v1.control_pb2 import DeployStackRequest, UpdateServiceRequest
@@ -155,8 +154,7 @@ class ImageUpdates(StackCalls):
             if changed is None or not is_same or team_of(current, changed) != team:
                 raise FailedPrecondition("the stack was changed meanwhile; the next poll tries again")
             beginning.check_size(current, stack)
-            rehearses = source.spec.rehearse and has_defaults(current.cluster, REQUESTS)  # it once meant only commits
-            asked = DeployStackRequest(name=name, rehearse=RehearsalSpec() if rehearses else None)
+            asked = DeployStackRequest(name=name, rehearse=RehearsalSpec() if source.spec.rehearse else None)
             made = deploying.deploy(
                 current, stack, options, now, request=asked, ids=ids, trigger=StackRequest.TRIGGER_IMAGE
             )

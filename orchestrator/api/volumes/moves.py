@@ -11,7 +11,6 @@ from collections.abc import Sequence
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarm.basics.ids import IdSource
 from swarm.basics.names import some_of
-from swarm.rules.feature_levels import FINISH_UPGRADE, level_of_node
 from swarm.specs.scheduling.declarations import quorum_of
 from swarm.specs.scheduling.modes import mode_name
 from swarm.specs.storage.volumes import DRIVER, has_primary
@@ -32,7 +31,6 @@ from orchestrator.core.scheduler.volumes.companions import linked_services
 from orchestrator.core.scheduler.volumes.contents import candidates, conflict_on, on_node
 from orchestrator.core.scheduler.volumes.members import caution, is_own_volume
 from orchestrator.core.scheduler.volumes.placement import (
-    NEEDS,
     copies_of,
     default_copy,
     is_gone,
@@ -48,7 +46,7 @@ from orchestrator.core.scheduler.volumes.primaries import command_to_empty, comm
 from orchestrator.core.scheduler.volumes.remedies import remedy_commands, volume_named
 from orchestrator.core.scheduler.volumes.sets import promoted_with
 from orchestrator.core.scheduler.volumes.waits import Way
-from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of, features, kinds
+from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.states import is_live, is_wanted
 from orchestrator.core.store.tables import node_name
 
@@ -69,7 +67,7 @@ def promote(
     if is_gone(snapshot, volume):  # its tasks may still have the files open
         check_idle(snapshot, snapshot.nodes[primary.node_id], name)
     node = _node_to_promote(snapshot, volume, request)
-    _check_can_receive(node)
+    _check_ready(node)
     found = candidates(snapshot, name, also=node.id)
     copies, has_copy = copies_of(snapshot, volume), on_node(found, node.id, own=False) is not None
     is_own = not request.empty and (request.own or not has_copy)
@@ -77,8 +75,6 @@ def promote(
     if (request.empty and (request.own or is_kept_copy)) or (is_own and not on_node(found, node.id, own=True)):
         having = some_of([node_name(copy.node) for copy in copies]) or "no node"
         raise FailedPrecondition(f'copies of volume "{name}" are on: {having}; --empty is for a node without one')
-    if not primary.node_id or primary.conflict or not (request.empty or (is_kept_copy and not is_own)):
-        _check_can_choose(snapshot, node, overrides_copy=is_own and has_copy)
     if not primary.node_id:
         _check_can_be_primary(snapshot, volume, node)
     together = _promoted_together(snapshot, volume, node)
@@ -124,13 +120,6 @@ def _node_to_promote(
             f'volume "{volume.spec.name}" {problem}; to continue: {remedy_commands(snapshot, volume)}'
         )
     return copy.node
-
-
-def _check_can_choose(snapshot: Snapshot, node: types_pb2.Node, *, overrides_copy: bool) -> None:
-    if features.level_of(snapshot.cluster) < features.CONTENTS:
-        raise FailedPrecondition(f"this choice needs the newest version on every manager; {FINISH_UPGRADE}")
-    if overrides_copy and level_of_node(node.description) < features.CONTENTS:
-        raise FailedPrecondition(f'node "{node_name(node)}" runs a version that would take its copy; update it')
 
 
 def _check_can_be_primary(snapshot: Snapshot, volume: types_pb2.Volume, node: types_pb2.Node) -> None:
@@ -195,9 +184,7 @@ def move(
         moves = [Move(task, node.id) for task in tasks if task.node_id != node.id]
         response.tasks.extend(each.task for each in moves)
         return [*begin_moves(snapshot, moves, now, ids)], response
-    if features.level_of(snapshot.cluster) < NEEDS.level:
-        raise FailedPrecondition(f"volumes can move when every manager runs this version; {FINISH_UPGRADE}")
-    _check_can_receive(node)
+    _check_ready(node)
     changes: list[Change] = []
     for name, (user, source) in volumes.items():
         if allow := to_allow(user, node):
@@ -215,7 +202,7 @@ def move(
                 else _advice_without_primary(snapshot, user, name)
             )
             raise FailedPrecondition(f'volume "{name}" {where_lost(snapshot, changed)}; wait for it, or: {remedy}')
-        _check_can_receive(snapshot.nodes[changed.home.node_id])
+        _check_ready(snapshot.nodes[changed.home.node_id])
         changed.home.next_node_id, changed.home.rate = node.id, request.rate
         changed.home.ClearField("leaving_since")
         response.volumes.append(changed)
@@ -250,7 +237,7 @@ def follow_drain(
         here = (volume for volume in snapshot.table(kinds.VOLUME) if volume.home.node_id == node.id)
         return [change for volume in here for change in _stay(copy_of(volume))]
     is_asked = drains and (not drained or spec == node.spec)  # a repeated drain moves what had no target before
-    if not is_asked or not _can_send(node) or features.level_of(snapshot.cluster) < NEEDS.level:
+    if not is_asked or node.status.state != types_pb2.NODE_STATE_READY:
         return []
     changes: list[Change] = []
     for service_id, slot in sorted({(task.service_id, task.slot) for task in snapshot.tasks.on_node(node.id)}):
@@ -309,10 +296,6 @@ def _names(snapshot: Snapshot, service: types_pb2.Service, slot: int) -> dict[st
         tasks = list(snapshot.tasks.of_service(service.id))
         slots = sorted({task.slot for task in list(filter(is_wanted, tasks)) or tasks}) or [1]
     return {in_slot(source, service.spec.name, each): source for each in slots for source in sources}
-
-
-def _can_send(node: types_pb2.Node) -> bool:
-    return node.status.state == types_pb2.NODE_STATE_READY and level_of_node(node.description) >= NEEDS.level
 
 
 def _movable(
@@ -403,8 +386,6 @@ def _tasks_of(snapshot: Snapshot, reference: str) -> tuple[types_pb2.Service, in
     return service, 0, [task for task in snapshot.tasks.of_service(service.id) if is_live(task)]
 
 
-def _check_can_receive(node: types_pb2.Node) -> None:
+def _check_ready(node: types_pb2.Node) -> None:
     if node.status.state != types_pb2.NODE_STATE_READY:
         raise FailedPrecondition(f'node "{node_name(node)}" is down')
-    if level_of_node(node.description) < NEEDS.level:
-        raise FailedPrecondition(f'node "{node_name(node)}" runs a version that cannot copy volumes; update it')

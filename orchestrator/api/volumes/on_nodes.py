@@ -18,7 +18,6 @@ from swarm.host.restic import METADATA_TIMEOUT
 from swarm.identity.peers import Peer
 from swarm.rpc import reads
 from swarm.rpc.streams import first_of, relayed
-from swarm.rules.feature_levels import level_of_node
 from swarm.rules.volume_versions import Relation, compare
 from swarm.specs.storage.volumes import DRIVER, copy_holders, driver_name, plugin_of
 from swarm.specs.syntax.fields import label_matches
@@ -35,8 +34,8 @@ from orchestrator.core.objects.volumes import check_dispensable, check_idle, mou
 from orchestrator.core.queries.lookup import find_node, name_of_task
 from orchestrator.core.queries.standby import may_serve_original
 from orchestrator.core.scheduler.volumes.contents import candidates, on_node
-from orchestrator.core.scheduler.volumes.placement import NEEDS, copies_of, is_gone, is_lost, report_of
-from orchestrator.core.store import Snapshot, features, kinds
+from orchestrator.core.scheduler.volumes.placement import copies_of, is_gone, is_lost, report_of
+from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.tables import node_name, reported_volumes
 from orchestrator.core.teams.sight import Sight
 
@@ -88,7 +87,7 @@ class NodeVolumes:
             await self._check_unshared(snapshot, find_node(snapshot, request.node), name)
         else:
             check_removable(snapshot, f'volume "{name}"', lambda user: mounts_volume(user.task, name))
-            nodes = snapshot.nodes if is_volume_name(name) else ()  # older versions declared names of one letter
+            nodes = snapshot.nodes if is_volume_name(name) else ()  # a stored volume may have a name of one letter
         for node in nodes:
             check_idle(snapshot, node, name)
             if request.node or name in reported_volumes(node):
@@ -179,14 +178,8 @@ class NodeVolumes:
         start, node = first.start, await self._holder(snapshot, first.start)
         if node.status.state == types_pb2.NODE_STATE_DOWN:
             raise FailedPrecondition(f'node "{node_name(node)}" is down; choose another one with --node')
-        if start.staged and level_of_node(node.description) < NEEDS.level:
-            raise FailedPrecondition(
-                f'node "{node_name(node)}" runs a version that cannot restore like this; update it'
-            )
         if start.restore and not start.staged:
             check_idle(snapshot, node, start.name, ", or add --restart")
-        if start.HasField("copy_at") and level_of_node(node.description) < features.CONTENTS:
-            raise FailedPrecondition(f'node "{node_name(node)}" runs a version that cannot read its copies; update it')
         if start.backup_id:
             source = backed_up(snapshot, start.backup_of or start.name)
             start.repository.CopyFrom(repository(snapshot, source.spec.backups, source.spec.name))

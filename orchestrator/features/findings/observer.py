@@ -11,7 +11,6 @@ from functools import partial
 from swarm.basics.clock import Clock
 from swarm.concurrency.timers import sleep_about
 from swarm.rpc.silence import Examine, Silence
-from swarm.rules.feature_levels import EXAMINED_SILENCE, has_defaults
 from swarm.rules.traffic import WINDOW
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.site_certificates_pb2 import SiteProblem
@@ -143,7 +142,7 @@ class Observer:
     def _silent_nodes(self) -> dict[str, str]:
         """Their addresses by their ids. None on a follower, because its leader answers `status`."""
         snapshot, leadership = self._store.snapshot(), self._consensus.leadership()
-        if (leadership.leader_id and not leadership.is_leader) or not has_defaults(snapshot.cluster, EXAMINED_SILENCE):
+        if leadership.leader_id and not leadership.is_leader:
             return {}
         lost = lost_managers(self._consensus.status())
         nodes = filter(None, map(snapshot.nodes.get, {*snapshot.nodes.ids_in(NODE_STATE_DOWN), *lost}))

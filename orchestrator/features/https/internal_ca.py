@@ -21,7 +21,7 @@ from swarm.v1.types_pb2 import SiteKeys
 
 from orchestrator.core.identity.authority import CA_VALIDITY, DAY, begin_certificate, key_pem
 from orchestrator.core.identity.membership import require_cluster
-from orchestrator.core.store import Change, Snapshot, Update, copy_of, features
+from orchestrator.core.store import Change, Snapshot, Update, copy_of
 
 VALIDITY = 90 * DAY
 # Browsers read only the alternative name, and a domain may be too long for a common name.
@@ -29,11 +29,10 @@ _SITE = x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, "swarm site")])
 
 
 def missing_keys(snapshot: Snapshot, now: float) -> list[Change]:
-    """Creates the internal CA and the ACME account's key, unless they exist. Raises FailedPrecondition during an upgrade."""
+    """Creates the internal CA and the ACME account's key, unless they exist."""
     cluster = require_cluster(snapshot)
     if cluster.site_keys.ca_pem:
         return []
-    features.check_writable(features.ROUTES, features.level_of(cluster), "the internal CA")
     key, account = _new_key(), _new_key()
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"Internal CA of swarm {cluster.id}")])
     certificate = (

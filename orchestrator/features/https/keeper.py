@@ -110,7 +110,7 @@ class CertificateKeeper:
                 await asyncio.sleep(WRITE_DELAY)
 
     async def _keep_up(self) -> None:
-        """A swarm that never had a route gets no keys, so nothing is written below their feature level."""
+        """A swarm that never had a route gets no keys."""
         snapshot = self.store.snapshot()
         if all_routed(snapshot) or snapshot.table(kinds.SITE_CERTIFICATE):
             await self.transactions.update(lambda newest: internal_ca.missing_keys(newest, self.clock.wall()))

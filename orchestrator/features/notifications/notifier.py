@@ -26,7 +26,7 @@ from orchestrator.core.consensus import Consensus, ConsensusStatus
 from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.queries.lookup import find
 from orchestrator.core.queries.standby import is_on_standby
-from orchestrator.core.store import Snapshot, Store, Transactions, Update, copy_of, features, kinds
+from orchestrator.core.store import Snapshot, Store, Transactions, Update, copy_of, kinds
 from orchestrator.core.store.threads import in_thread
 from orchestrator.features.findings.observer import Observer
 from orchestrator.features.findings.teams import member_of, seen_findings
@@ -85,8 +85,6 @@ class Notifier:
         cluster, owner = require_cluster(snapshot), _owner(snapshot, team)
         if url:
             webhook.check_url(url)
-            level = features.TEAM_NOTIFICATIONS if team else features.NOTIFICATIONS
-            features.check_writable(level, features.level_of(cluster), "a URL for notifications")
         chosen = url or owner.notifications.url
         if not chosen:
             flag = f" --team {team}" if team else ""

@@ -211,7 +211,7 @@ def test_a_service_starts_again_if_the_client_of_a_restore_is_gone() -> None:
 
     def stop_for_restore(seconds: int) -> None:
         request = SetServiceStoppedRequest(stopped=True, restored_volume="data", lease_seconds=seconds)
-        if changes := stop_or_start(world.snapshot, world.snapshot.services[db], request, world.now):
+        if changes := stop_or_start(world.snapshot.services[db], request, world.now):
             world.commit("api", changes)
 
     for _ in range(4):

@@ -21,7 +21,7 @@ from orchestrator.core.controllers.modes import mode_of
 from orchestrator.core.controllers.progress import measure
 from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.services.update_defaults import monitor_period
-from orchestrator.core.store import Snapshot, features
+from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_serving
 from orchestrator.features.delivery.clones import stages
 from orchestrator.features.delivery.releases.contents import service_named
@@ -128,14 +128,14 @@ def _worst_allowed(state: Rehearsal, production: int, before: int) -> int:
     return min(_rank(production), _rank(before), _SERVER_ERROR if is_excused else _CLIENT_ERROR)
 
 
-def record_answers(snapshot: Snapshot, state: Rehearsal, judged: Iterable[Verdict]) -> None:
+def record_answers(state: Rehearsal, judged: Iterable[Verdict]) -> None:
     """Notes in `state` how each route answers before the update, and which failed routes succeed after the rollback.
 
     Such a success proves the way back. The failure had another cause, such as a gap in the network."""
     statuses = {each.route: each.status for each in judged}
     if state.stage == Rehearsal.STAGE_PREVIOUS:
         state.answers.update(statuses)
-    elif state.stage == Rehearsal.STAGE_ROLLBACK and features.level_of(snapshot.cluster) >= features.RECOVERED_ROUTES:
+    elif state.stage == Rehearsal.STAGE_ROLLBACK:
         recovered = [route for route in broken_routes(state) if _rank(statuses.get(route, 0)) == _GOOD]
         state.recovered_routes.extend(recovered)
 

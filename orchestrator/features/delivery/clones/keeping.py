@@ -35,7 +35,6 @@ from orchestrator.core.store.jobs import Job, run_jobs
 from orchestrator.core.store.tables import node_name
 from orchestrator.features.delivery.clones import images, rehearsals, removal
 from orchestrator.features.delivery.clones.answers import questions
-from orchestrator.features.delivery.clones.volumes import is_one_instant
 from orchestrator.features.delivery.releases.carrying import NODE_RETRIES, Carrier
 from orchestrator.features.delivery.releases.history import Commits, end
 from orchestrator.stacks.states import has_outcome
@@ -160,7 +159,7 @@ class CloneKeeper:
         nodes = [snapshot.nodes[id_] for id_ in sorted({each.node_id for each in stack.copy.volumes})]
 
         async def clone_all() -> list[str]:
-            barrier = asyncio.Barrier(len(nodes) if is_one_instant(snapshot, stack.copy) else 1)
+            barrier = asyncio.Barrier(1 if stack.copy.from_backups else len(nodes))
             backups = await self._choose_backups(stack) if stack.copy.from_backups else {}
             async with first_failure() as group:
                 clone = partial(self._clone, stack, barrier=barrier, backups=backups, is_alone=len(nodes) == 1)

@@ -12,7 +12,6 @@ from itertools import chain
 from swarm.basics.clock import seconds_of, timestamp
 from swarm.basics.errors import Conflict, DeadlineExceeded, FailedPrecondition, InternalError, SwarmError, Unavailable
 from swarm.basics.ids import IdSource
-from swarm.rules.feature_levels import REQUESTS
 from swarm.specs.scheduling.schedules import next_firing
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
@@ -21,10 +20,9 @@ from swarm.v1.stacks_pb2 import Rehearsal, Release
 from orchestrator.core.controllers.stall_reason import stall_reason
 from orchestrator.core.queries.clones import is_filled, stack_named
 from orchestrator.core.queries.gaps import gap_ends
-from orchestrator.core.queries.requests import keeps_requests
 from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.queries.standby import is_on_standby
-from orchestrator.core.store import Create, Snapshot, Update, copy_of, features
+from orchestrator.core.store import Create, Snapshot, Update, copy_of
 from orchestrator.core.store.states import is_unplaceable, is_wanted
 from orchestrator.features.delivery.clones import proofs, removal, reports, stages
 from orchestrator.features.delivery.clones.answers import broken_routes, record_answers, unready, verdicts
@@ -66,8 +64,7 @@ def begin(snapshot: Snapshot, stack: Stack, options: ReleaseOptions, now: float,
         raise FailedPrecondition(f'the clone "{name}" would not be of the team of stack "{stack.name}"; rename one')
     check_unused_name(snapshot, name)
     if not state.spec.leaves_data and (left := left_data(snapshot, stack, prune=bool(made.pruning))):
-        consent = "with --yes, or " if keeps_requests(snapshot) else ""  # older clients never send it
-        raise DeadlineExceeded(f"{left[0]}; if you want that, deploy {consent}without a rehearsal")
+        raise DeadlineExceeded(f"{left[0]}; if you want that, deploy with --yes, or without a rehearsal")
     new = previous if state.is_scheduled else stack
     history.set_contents(made, new)
 
@@ -78,7 +75,7 @@ def begin(snapshot: Snapshot, stack: Stack, options: ReleaseOptions, now: float,
     warnings += plan_volumes(snapshot, name, clone, [*first.services, *second.services], is_member=bool(made.team))
     if clone.from_backups:
         proofs.check_restorable(snapshot, clone, previous.services)
-        if not state.is_scheduled and features.level_of(snapshot.cluster) >= REQUESTS:
+        if not state.is_scheduled:
             trial = beginning.deploy(snapshot, stack, candidates.options_of(made), now, ids=ids)
             state.is_unchanged = not trial.is_new
         if any(spec.clone.restore.args for spec in previous.services):
@@ -184,7 +181,7 @@ def _advance(snapshot: Snapshot, rehearsal: Release, answers: Mapping[str, int],
         if (line := f"  waiting, because {wrong.text}") not in rehearsal.steps[-MAX_REASONS:]:
             rehearsal.steps.append(line)
         return []
-    record_answers(snapshot, state, judged)
+    record_answers(state, judged)
     reason = wrong.text if wrong else reports.failure(snapshot, rehearsal)
     if has_served(release) and not wrong:
         lines = (*reports.tried(snapshot, rehearsal), *(each.text for each in judged))

@@ -8,7 +8,7 @@ from swarm.basics.clock import seconds_of
 from swarm.basics.errors import FailedPrecondition, ResourceExhausted, SwarmError
 from swarm.basics.ids import IdSource
 from swarm.basics.names import DISK_FILLING, DISK_FULL, STACK_LABEL, is_superseded_volume
-from swarm.rules.feature_levels import YIELDING_CLONES, has_defaults
+from swarm.rules.feature_levels import delays_cleanup
 from swarm.specs.storage.volumes import volume_mounts
 from swarm.specs.storage.writers import source_of
 from swarm.specs.templates import in_slot
@@ -18,7 +18,7 @@ from swarm.v1.types_pb2 import NODE_STATE_DOWN, NODE_STATE_READY, Node, VolumeSp
 from orchestrator.core.queries.clones import is_filled
 from orchestrator.core.queries.gaps import gap_ends
 from orchestrator.core.queries.stacks import services_of
-from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, features, kinds
+from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.states import is_ended
 from orchestrator.core.store.tables import node_name, reported_volumes
 from orchestrator.features.delivery.clones.images import unpublished
@@ -52,7 +52,7 @@ def why_abandoned(snapshot: Snapshot, stack: stacks.Stack, now: float) -> SwarmE
         if is_lost(snapshot.nodes.get(node_id), now) and not is_filled(clone):
             name = snapshot.nodes.name_of(node_id)
             return FailedPrecondition(f'the volumes of {clone.source} were not copied: node "{name}" is down')
-    if not has_defaults(snapshot.cluster, YIELDING_CLONES):
+    if delays_cleanup(snapshot.cluster):
         return None
     for node in snapshot.nodes:
         if _lacks_disk(node, stack):
@@ -83,8 +83,7 @@ def next_changes(snapshot: Snapshot, stack: stacks.Stack, now: float, ids: IdSou
     if not stack.removing:
         marked = copy_of(stack)
         marked.removing = True
-        if features.level_of(snapshot.cluster) >= YIELDING_CLONES:
-            marked.volumes.extend(_volume_names(snapshot, stack))
+        marked.volumes.extend(_volume_names(snapshot, stack))
         return [Update(marked), *forget_releases(snapshot, name)]
     draft = Draft(snapshot, stacks.Release(), now, ids)
     draft.prune(Stack(name))

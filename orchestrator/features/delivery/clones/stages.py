@@ -20,7 +20,6 @@ from zlib import crc32
 from swarm.basics.errors import FailedPrecondition, NotFound
 from swarm.basics.ids import IdSource
 from swarm.basics.names import HOOK_LABEL, STACK_LABEL
-from swarm.rules.feature_levels import REQUESTS
 from swarm.specs.commands import arguments_for, command_job
 from swarm.specs.scheduling.modes import is_job, replicas_of
 from swarm.specs.storage.writers import written_data
@@ -30,7 +29,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import Rehearsal, Release
 
 from orchestrator.core.queries.clones import stack_named
-from orchestrator.core.store import Snapshot, Update, copy_of, features, kinds
+from orchestrator.core.store import Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.states import is_unplaceable, is_wanted
 from orchestrator.core.teams.authors import check_author
 from orchestrator.features.delivery.releases import beginning
@@ -93,9 +92,8 @@ def commands(snapshot: Snapshot, rehearsal: Release, stage: Stage) -> dict[str, 
         return checks
     if stage == Rehearsal.STAGE_PREVIOUS_CHECK:
         earlier = (each.rehearsal for each in snapshot.releases.rehearsals_of(rehearsal.stack))
-        have_passed = any(each.released_as == state.previous and checks_of(each.spec) == checks for each in earlier)
-        if have_passed or features.level_of(snapshot.cluster) < REQUESTS:
-            return {}
+        if any(each.released_as == state.previous and checks_of(each.spec) == checks for each in earlier):
+            return {}  # the previous release has passed these checks
     return {name: command for name, command in checks.items() if name in previous and name not in state.failed_checks}
 
 

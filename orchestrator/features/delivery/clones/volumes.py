@@ -9,7 +9,6 @@ from functools import partial
 
 from swarm.basics.errors import AlreadyExists, FailedPrecondition, PermissionDenied
 from swarm.basics.names import STACK_LABEL, is_superseded_volume
-from swarm.rules.feature_levels import CLONES, YIELDING_CLONES, level_of_node
 from swarm.specs.containers.task_parts import containers_of
 from swarm.specs.scheduling.constraints import parse_constraint
 from swarm.specs.scheduling.modes import current_replicas, most_replicas, replicas_of
@@ -81,17 +80,7 @@ def plan_volumes(
             clone.volumes.add(source=source, name=own, node_id=node.id)
     if clone.from_backups and not clone.volumes and not clone.rehearsal_id:
         raise FailedPrecondition(f'no volume of stack "{clone.source}" has backups; give it `x-backups`')
-    if len({each.node_id for each in clone.volumes}) > 1 and not (
-        clone.from_backups or is_one_instant(snapshot, clone)
-    ):
-        warnings.append("the volumes of different nodes show different instants, until these nodes are upgraded")
     return warnings
-
-
-def is_one_instant(snapshot: Snapshot, clone: StackCopy) -> bool:
-    """Whether all nodes can copy their volumes at the same instant."""
-    levels = (level_of_node(snapshot.nodes[each.node_id].description) for each in clone.volumes)
-    return not clone.from_backups and all(level >= YIELDING_CLONES for level in levels)
 
 
 def _check_data(snapshot: Snapshot, service: types.Service) -> None:
@@ -204,8 +193,6 @@ def _obstacles(snapshot: Snapshot, node: types.Node, mounting: Sequence[types.Se
         yield "that node is down; wait for it, or clone fewer replicas (`x-clone`) or the backups (--from-backups)"
     if node.spec.availability in (types.AVAILABILITY_DRAIN, types.AVAILABILITY_PAUSE):
         yield "that node takes no new tasks; make it active"
-    if level_of_node(node.description) < CLONES:
-        yield "its version cannot do that; upgrade it"
     for spec in mounting:  # its tasks would start elsewhere, with an empty volume
         for text in constraints_of(snapshot, spec):
             if not parse_constraint(text).allows(node):

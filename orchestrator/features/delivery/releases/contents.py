@@ -11,7 +11,7 @@ from swarm.v1.sources_pb2 import Source
 from swarm.v1.stacks_pb2 import Release, StackContents
 from swarm.v1.types_pb2 import Service
 
-from orchestrator.core.store import Snapshot, features, kinds
+from orchestrator.core.store import Snapshot, kinds
 from orchestrator.stacks.messages import from_contents
 from orchestrator.stacks.model import CurrentObjects, Kind, Stack
 from orchestrator.stacks.states import has_served
@@ -31,7 +31,6 @@ def current_objects(snapshot: Snapshot) -> CurrentObjects:
         secrets=newest(kinds.SECRET),
         configs=newest(kinds.CONFIG),
         services=newest(kinds.SERVICE),
-        feature_level=features.level_of(snapshot.cluster),
     )
 
 

@@ -29,7 +29,6 @@ from orchestrator.core.store import (
     Update,
     copy_of,
     earliest,
-    features,
     kinds,
     merge_changes,
 )
@@ -124,10 +123,9 @@ class History:
         release.number = self.last.number + 1 if self.releases else 1
         touched = {spec.name for spec in stack.services}
         is_whole = release.pruning and release.source != stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK
-        may_overlap = features.level_of(self.snapshot.cluster) >= features.PARALLEL_RELEASES
         for other in self.unfinished:
             own = changed_by(other) - taken_from(other, self.releases).keys()
-            if not may_overlap or is_whole or (own and own <= touched):
+            if is_whole or (own and own <= touched):
                 self.edit(other).ClearField("pruning")
                 if not has_outcome(other):
                     end(self.edit(other), stacks.RELEASE_STATE_SUPERSEDED, Conflict(f"{with_user(release)} began"))

@@ -8,7 +8,6 @@ from typing import NamedTuple
 from swarm.basics.clock import seconds_of
 from swarm.basics.errors import Conflict, InternalError, SwarmError
 from swarm.basics.ids import IdSource
-from swarm.rules.feature_levels import DATA_UPGRADES
 from swarm.specs.scheduling.modes import is_job
 from swarm.text.advice import swarmctl
 from swarm.v1 import stacks_pb2 as stacks
@@ -17,7 +16,7 @@ from swarm.v1.stacks_pb2 import Release
 from orchestrator.core.objects.snapshots import ask_for_snapshots
 from orchestrator.core.queries.clones import is_filled, stack_named
 from orchestrator.core.services.databases import expected_role
-from orchestrator.core.store import Change, Snapshot, copy_of, features
+from orchestrator.core.store import Change, Snapshot, copy_of
 from orchestrator.features.delivery.releases.contents import by_name, captured, current_objects
 from orchestrator.features.delivery.releases.crashes import is_watched, reassess
 from orchestrator.features.delivery.releases.data import interrupted_jobs, is_opening_data, keep_databases
@@ -148,7 +147,7 @@ def _is_overtaken(history: History, release: Release, stack: Stack) -> bool:
 def _note_roles(release: Release, after: Snapshot) -> None:
     """Records which services are databases. That depends on the others of the stack, so all must be written."""
     for service in release.services:
-        if service.decides and service.id in after.services and features.level_of(after.cluster) >= DATA_UPGRADES:
+        if service.decides and service.id in after.services:
             service.role = str(expected_role(after, after.services[service.id]))
 
 

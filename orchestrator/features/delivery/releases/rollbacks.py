@@ -7,7 +7,6 @@ from dataclasses import replace
 
 from swarm.basics.errors import SwarmError
 from swarm.basics.names import some_of
-from swarm.rules.feature_levels import OWN_CHANGES
 from swarm.specs.https.routes import route_secrets
 from swarm.specs.scheduling.modes import is_job
 from swarm.specs.storage.writers import common_data
@@ -16,7 +15,7 @@ from swarm.v1.stacks_pb2 import Release
 
 from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.services.verdicts import last_served
-from orchestrator.core.store import Snapshot, features, kinds
+from orchestrator.core.store import Snapshot, kinds
 from orchestrator.features.delivery.releases.contents import by_name, captured, current_objects, differences, stack_of
 from orchestrator.features.delivery.releases.data import downgrade_warnings, fallback_of, with_version
 from orchestrator.features.delivery.releases.history import History, end
@@ -59,9 +58,7 @@ def undo(history: History, failed: Release, error: SwarmError) -> None:
     if one_way or not (stack.services and _has_written(history.snapshot, failed, before, since)):
         end(failed, stacks.RELEASE_STATE_FAILED, error)
         return
-    release = _going_back(
-        history.ran[-1], undoing(history.snapshot, failed, _asked_by(failed)), stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK
-    )
+    release = _going_back(history.ran[-1], undoing(failed, _asked_by(failed)), stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK)
     spared = _untouched(history, failed, named_by(failed))
     current = {service.spec.name for service in services_of(history.snapshot, history.name)}
     stack.services = [spec for spec in stack.services if spec.name in current or _has_removed(failed, spec.name)]
@@ -103,9 +100,7 @@ def _keep_later_versions(history: History, stack: Stack, spared: Collection[str]
 def recover(history: History, rollback: Release, error: SwarmError, broken: Collection[str]) -> None:
     """Ends a rollback. The `broken` services get the specs again that worked before it, for example with a new password."""
     snapshot, stack = history.snapshot, stack_of(history.snapshot, rollback)
-    release = _going_back(
-        rollback, undoing(snapshot, rollback, _asked_by(rollback)), stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK
-    )
+    release = _going_back(rollback, undoing(rollback, _asked_by(rollback)), stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK)
     specs, recovered = {spec.name: spec for spec in stack.services}, list[str]()
     for entry in rollback.services:
         if entry.name in broken and (worked := fallback_of(snapshot, rollback, entry)):
@@ -148,10 +143,9 @@ def _keep_objects_of_others(history: History, failed: Release, stack: Stack) -> 
             stack.external += [(kind, obj.spec.name) for obj in older]
 
 
-def undoing(snapshot: Snapshot, failed: Release, options: ReleaseOptions) -> ReleaseOptions:
+def undoing(failed: Release, options: ReleaseOptions) -> ReleaseOptions:
     """The options for a rollback that undoes only this release, and not what commands have changed since it began."""
-    has_edits = features.level_of(snapshot.cluster) >= OWN_CHANGES
-    return replace(options, keeps_edits_since=kept_since(failed)) if has_edits else options
+    return replace(options, keeps_edits_since=kept_since(failed))
 
 
 def _asked_by(release: Release) -> ReleaseOptions:

@@ -8,7 +8,6 @@ from dataclasses import replace
 from swarm.basics.errors import Conflict, DeadlineExceeded, FailedPrecondition, PermissionDenied, SwarmError
 from swarm.basics.ids import IdSource
 from swarm.basics.names import some_of
-from swarm.rules.feature_levels import RELEASE_RULES, REQUESTS, has_defaults
 from swarm.text.advice import swarmctl
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.stacks_pb2 import Rehearsal, Release, StackRequest
@@ -37,7 +36,7 @@ def conclude(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) 
     ledger, state = Ledger(snapshot, rehearsal.stack), rehearsal.rehearsal
     request, risk = ledger.get(rehearsal.request), rehearsal.error
     if request.trigger in UNATTENDED:
-        if not state.way_back and has_defaults(snapshot.cluster, REQUESTS):
+        if not state.way_back:
             risk = f"there may be no way back: release {state.previous} fails before the update"
     elif risk and not state.spec.one_way:
         raise DeadlineExceeded(f"{risk}; split the migration, or accept that with `stack deploy --one-way`")
@@ -84,11 +83,11 @@ def approve(
     return Submitted(ledger.commits(ids, preceded_by([Update(held)], commits)), held)
 
 
-def newer_changes(snapshot: Snapshot, request: StackRequest, changed: Sequence[str]) -> list[str]:
+def newer_changes(request: StackRequest, changed: Sequence[str]) -> list[str]:
     """A reason to wait, if users have `changed` what the request would overwrite. Raises Conflict for an image update."""
     if changed and request.trigger == StackRequest.TRIGGER_IMAGE:
         raise Conflict("the stack was changed meanwhile, so the image is rehearsed again")
-    if changed and has_defaults(snapshot.cluster, RELEASE_RULES):
+    if changed:
         since = "while it waited" if request.stage == StackRequest.STAGE_WAITING else "after it began"
         return [f"a user changed or rolled back {some_of(changed)} {since}, and it would undo that"]
     return []
@@ -111,10 +110,10 @@ def _release(ledger: Ledger, record: Release, risks: list[str], now: float, ids:
         request, stack = ledger.get(record.request), stack_of(snapshot, record)
         stack.uncounted = list(record.uncounted)
         changed = changed_since(snapshot, request, stack, prune=bool(record.pruning))
-        if risks := [*risks, *newer_changes(snapshot, request, changed)]:
+        if risks := [*risks, *newer_changes(request, changed)]:
             hold(snapshot, request, record, risks)
             return []
-        one_way = state.way_back == Rehearsal.WAY_BACK_FAILS and has_defaults(snapshot.cluster, RELEASE_RULES)
+        one_way = state.way_back == Rehearsal.WAY_BACK_FAILS
         options = replace(candidates.options_of(record), one_way=one_way, uncounted=())
         keep_replicas(stack, CurrentObjects(services=services_of(snapshot, stack.name)))
         begun = deploy_with_policy(snapshot, stack, options, now, ids)

@@ -8,14 +8,12 @@ from itertools import chain
 
 from swarm.basics.errors import FailedPrecondition
 from swarm.basics.ids import IdSource
-from swarm.rules.feature_levels import OWN_CHANGES, RELEASE_RULES, REQUESTS, has_defaults
 from swarm.v1.control_pb2 import DeployStackRequest
 from swarm.v1.stacks_pb2 import Author, Rehearsal, Release, ReleaseCheck, StackRequest
 
 from orchestrator.core.queries.clones import stack_named
-from orchestrator.core.queries.requests import keeps_requests
 from orchestrator.core.queries.stacks import services_of
-from orchestrator.core.store import Change, Snapshot, features
+from orchestrator.core.store import Change, Snapshot
 from orchestrator.features.delivery.clones import rehearsals
 from orchestrator.features.delivery.clones.settings import is_in_use, lasting_settings, with_policy
 from orchestrator.features.delivery.releases import candidates
@@ -51,10 +49,10 @@ def deploy(
         stack = replace(stack, services=deepcopy(stack.services), uncounted=request.uncounted)
         keep_replicas(stack, CurrentObjects(services=services_of(snapshot, stack.name)))
     entry = _entry(ledger, trigger, options, now)
-    request = with_policy(snapshot, _with_authors(snapshot, request, options.author(trigger)))
+    request = with_policy(snapshot, _with_authors(request, options.author(trigger)))
     changes, options = lasting_settings(snapshot, request, stack, options, now, ids=ids)
     is_request = not request.rehearse.only
-    options = replace(options, request=entry.number if is_request and keeps_requests(snapshot) else 0)
+    options = replace(options, request=entry.number if is_request else 0)
     if is_request and request.HasField("policy"):
         options = replace(options, policy=request.policy)
     made = _begin(snapshot.with_changes(changes), entry, stack, options, now, request=request, ids=ids)
@@ -65,15 +63,14 @@ def deploy(
     return submitted(ledger, entry, made, ids)
 
 
-def _with_authors(snapshot: Snapshot, request: DeployStackRequest, author: Author) -> DeployStackRequest:
+def _with_authors(request: DeployStackRequest, author: Author) -> DeployStackRequest:
     """Returns a copy of the request in which each check has `author`.
 
     It sets the author even if that is empty, which marks an administrator."""
     request = deepcopy(request)
     for check in (*request.policy.checks, *request.rehearse.checks, *request.scheduled.spec.checks):
         check.ClearField("author")
-        if features.level_of(snapshot.cluster) >= RELEASE_RULES:
-            check.MergeFrom(ReleaseCheck(author=author))
+        check.MergeFrom(ReleaseCheck(author=author))
     return request
 
 
@@ -90,18 +87,18 @@ def _begin(
     """Takes the first step of a request: holds it for approval, begins its rehearsal, or begins its release."""
     name, prune, asks_rehearsal = stack.name, bool(options.pruning), request.HasField("rehearse")
     made = deploy_with_policy(snapshot, stack, options, now, ids)
-    risks, may_wait = [], entry.trigger in UNATTENDED and keeps_requests(snapshot)
+    risks, may_wait = [], entry.trigger in UNATTENDED
     if may_wait and stack_named(snapshot, name).policy.rehearse and not asks_rehearsal:
         risks.append("it turns rehearsals off, because its files lack `x-release.rehearse` or misspell it")
     if not (made.is_new or risks or request.rehearse.only):
         return made
     rehearses = asks_rehearsal and is_in_use(snapshot, name, now, ids)
-    options = replace(options, rehearsal=Rehearsal(spec=request.rehearse, is_skipped=not rehearses))
-    if features.level_of(snapshot.cluster) >= OWN_CHANGES:
-        options = replace(options, uncounted=request.uncounted)
-    if may_wait and (rehearses or risks or has_defaults(snapshot.cluster, REQUESTS)):
+    options = replace(
+        options, rehearsal=Rehearsal(spec=request.rehearse, is_skipped=not rehearses), uncounted=request.uncounted
+    )
+    if may_wait:
         risks += left_data(snapshot, stack, prune=prune)
-    if risks := [*risks, *newer_changes(snapshot, entry, changed_since(snapshot, entry, stack, prune=prune))]:
+    if risks := [*risks, *newer_changes(entry, changed_since(snapshot, entry, stack, prune=prune))]:
         history, held = History(snapshot, name, ids), candidates.numbered(snapshot, name, options, ids)
         history.adopt(now)
         history.set_contents(held, stack)

@@ -10,7 +10,6 @@ from swarm.v1.stacks_pb2 import RELEASE_STATE_PENDING, Release, StackRequest
 
 from orchestrator.core.controllers.progress import measure
 from orchestrator.core.controllers.stall_reason import stall_reason
-from orchestrator.core.queries.requests import keeps_requests
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.audit import AuditLog
 from orchestrator.features.delivery.clones import rehearsals
@@ -21,7 +20,7 @@ from orchestrator.features.delivery.requests.states import record_of
 def described(snapshot: Snapshot, name: str, now: float, audit: AuditLog) -> Iterator[StackRequest]:
     """Yields the stack's requests, the newest first, with details of what they wait for.
 
-    A request from before level 9 has no stage if its records are gone, and is left out."""
+    A stored request without a stage is left out: its records are gone."""
     for request in reversed(Ledger(snapshot, name).requests):
         record = record_of(snapshot, name, request)
         if record and request.stage == StackRequest.STAGE_REHEARSING:
@@ -30,7 +29,7 @@ def described(snapshot: Snapshot, name: str, now: float, audit: AuditLog) -> Ite
             request.detail = _waiting_for(snapshot, record, now)
         elif record and request.stage == StackRequest.STAGE_WAITING and (changes := _changes(audit, request, record)):
             request.detail += f"; the changes: {some_of(changes)}"
-        if request.stage and keeps_requests(snapshot):
+        if request.stage:
             yield request
 
 

@@ -12,7 +12,7 @@ from swarm.v1.sources_pb2 import Source
 from swarm.v1.stacks_pb2 import Release, StackRequest
 
 from orchestrator.core.queries.clones import stack_named
-from orchestrator.core.queries.requests import keeps_requests, open_rehearsals
+from orchestrator.core.queries.requests import open_rehearsals
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds, merge_changes
 from orchestrator.features.delivery.releases import candidates
 from orchestrator.features.delivery.releases.history import Commits, saved, stack_changes
@@ -60,7 +60,7 @@ class Ledger:
 
     def began(self, request: StackRequest) -> str:
         """Returns the reason to give to the requests that `request` supersedes."""
-        return f"request {request.number} began" if keeps_requests(self.snapshot) else "a later request began"
+        return f"request {request.number} began"
 
     def supersede(self, is_overtaken: Callable[[Release], bool], reason: str) -> None:
         """Ends the chosen ones among the rehearsals that may still become a release. Their requests follow."""

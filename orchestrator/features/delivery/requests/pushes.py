@@ -1,4 +1,4 @@
-"""Derives the deployments of a source from their requests. Clients and older managers read those. Pure."""
+"""Derives the deployments of a source from their requests. Clients read those. Pure."""
 
 from __future__ import annotations
 

@@ -9,7 +9,6 @@ from dataclasses import replace
 from swarm.basics.clock import seconds_of
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarm.basics.ids import IdSource
-from swarm.rules.feature_levels import RELEASE_RULES, REQUESTS, has_defaults
 from swarm.specs.comparison import RESTART, changed_settings
 from swarm.text.advice import swarmctl
 from swarm.v1 import stacks_pb2 as stacks
@@ -17,7 +16,6 @@ from swarm.v1.stacks_pb2 import Release, StackRequest
 from swarm.v1.types_pb2 import UPDATE_STATE_ROLLBACK_STARTED, ServiceSpec
 
 from orchestrator.core.queries.clones import stack_named
-from orchestrator.core.queries.requests import keeps_requests, open_rehearsals
 from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.queries.update_status import is_automatic_rollback
 from orchestrator.core.store import Snapshot, copy_of
@@ -31,9 +29,9 @@ from orchestrator.features.delivery.releases.rollbacks import undoing
 from orchestrator.features.delivery.requests.deploying import submitted
 from orchestrator.features.delivery.requests.ledger import Ledger
 from orchestrator.features.delivery.requests.pushes import note_rollback
-from orchestrator.features.delivery.requests.states import is_unsubmitted, record_of, with_shared_outcome
+from orchestrator.features.delivery.requests.states import record_of, with_shared_outcome
 from orchestrator.stacks.model import Stack
-from orchestrator.stacks.states import OPEN_STAGES, has_failed, has_outcome, has_run, has_served
+from orchestrator.stacks.states import has_failed, has_outcome, has_run, has_served
 
 SCRIPT_DELAY = 30.0  # seconds in which a script runs its rollback; a release that began meanwhile is not its target
 _AUTOMATIC = stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK
@@ -72,17 +70,16 @@ def roll_back(
         history.adopt(now)
     if not history.releases:
         raise NotFound(f"nothing found in stack: {name}")
-    has_rules, user = has_defaults(snapshot.cluster, RELEASE_RULES), options.user
+    user = options.user
     is_disarmed = not number and _is_disarmed(ledger, history, user, now, if_failed=if_failed)
     target = _numbered(history, number) if number else None if is_disarmed else joined or _previous(history, now)
     if if_failed or (not number and _is_own_unserved(ledger, history, user)):
-        options = undoing(snapshot, history.last, options)
+        options = undoing(history.last, options)
 
-    has_work = is_unsubmitted(ledger.push) or bool(open_rehearsals(snapshot, name))
     request = ledger.add(StackRequest.TRIGGER_ROLLBACK, options, now)
-    options = replace(options, request=request.number if keeps_requests(snapshot) else 0)
-    # With the rules, other requests continue, and then wait because their base has changed.
-    ledger.supersede(lambda each: not has_rules or (is_disarmed and each.actor.user == user), ledger.began(request))
+    options = replace(options, request=request.number)
+    # Other requests continue, and then wait because their base has changed.
+    ledger.supersede(lambda each: is_disarmed and each.actor.user == user, ledger.began(request))
     if target is None:
         made = staying(snapshot, name)
     else:
@@ -95,8 +92,8 @@ def roll_back(
                 raise FailedPrecondition(f"{risk}; {advice}")
             options = replace(options, warnings=[*options.warnings, risk])
         made = beginning.roll_back(history, target, options, now, dry_run=dry_run)
-    if ledger.source.id and (target or (has_work and not has_rules)):
-        note_rollback(ledger.source, (target or history.last).number)
+    if ledger.source.id and target:
+        note_rollback(ledger.source, target.number)
         made.release.warnings.append("a rollback pauses following; to continue: " + swarmctl("source resume {}", name))
     return made if dry_run else submitted(ledger, request, made, ids)
 
@@ -125,9 +122,7 @@ def _is_disarmed(ledger: Ledger, history: History, user: str, now: float, *, if_
     if last.state == stacks.RELEASE_STATE_SUPERSEDED and _is_last_deployer(ledger, history, user):
         return True  # what runs is the change of another command
     if not if_failed:
-        if has_defaults(snapshot.cluster, RELEASE_RULES):
-            return _follows_own_failure(ledger, history, user, now)
-        return _follows_any_failure(ledger, history, user)
+        return _follows_own_failure(ledger, history, user, now)
     if _is_own_unserved(ledger, history, user):
         return False
     is_failure = last.source == stacks.RELEASE_SOURCE_DEPLOY and last.state == stacks.RELEASE_STATE_FAILED
@@ -149,24 +144,6 @@ def _follows_own_failure(ledger: Ledger, history: History, user: str, now: float
     later = (each for each in history.releases if seconds_of(each.meta.created_at) > ended_at)
     later = (each for each in later if has_outcome(each) or now > ended_at + SCRIPT_DELAY)
     return not any(each.source in _ASKED and each.state != stacks.RELEASE_STATE_ROLLED_BACK for each in later)
-
-
-def _follows_any_failure(ledger: Ledger, history: History, user: str) -> bool:
-    """Whether the last request has left no release of its own, whoever made it.
-
-    This rule applies without the defaults of level 9."""
-    snapshot, last = ledger.snapshot, history.last
-    if last.source == _AUTOMATIC or not has_served(last) or last.id not in snapshot.releases:
-        return last.source == _AUTOMATIC and (has_served(last) or bool(last.kept))
-    rehearsals = (each for each in snapshot.releases.rehearsals_of(ledger.name) if not each.rehearsal.spec.only)
-    rehearsed = {each.request for each in rehearsals if each.meta.created_index > last.meta.created_index}
-    for each in reversed(ledger.requests if keeps_requests(snapshot) else []):
-        is_idle = (each.trigger, each.stage) == (StackRequest.TRIGGER_ROLLBACK, StackRequest.STAGE_UNCHANGED)
-        if not is_idle and (each.number in rehearsed or each.stage not in OPEN_STAGES):
-            is_newer = seconds_of(each.created_at) >= seconds_of(last.meta.created_at)
-            counts = is_newer and (each.user == user or has_defaults(snapshot.cluster, REQUESTS))
-            return each.number in rehearsed or (each.stage == StackRequest.STAGE_FAILED and counts)
-    return bool(rehearsed)
 
 
 def _numbered(history: History, number: int) -> Release:

@@ -13,7 +13,6 @@ from typing import NamedTuple
 
 from swarm.basics.errors import FailedPrecondition, PermissionDenied, SwarmError
 from swarm.network.subnets import is_public
-from swarm.rules.feature_levels import WHOLE_CHECKOUTS, has_defaults
 from swarm.specs.https.proxies import PROXY_PORTS
 from swarm.specs.teams.egress import METADATA, is_open
 from swarm.specs.teams.limits import task_limits
@@ -57,12 +56,10 @@ async def _poll(snapshot: Snapshot, source: Source, known_commit: str, workspace
     spec, server = source.spec, server_of(source.spec.url)
     job = {name: getattr(spec, name) for name in ("url", "branch", "path", "username", "password", "ssh_key", "ca_pem")}
     job |= {"known_hosts": spec.known_hosts or source.status.known_hosts, "known_commit": known_commit}
-    job["is_whole"] = has_defaults(snapshot.cluster, WHOLE_CHECKOUTS)  # an unused submodule may refuse a commit
     team = team_of(snapshot, source)
     addresses = _allowed(snapshot, team, await _resolved(team, server.host), server.port)
     sandbox = Sandbox(server.host, server.port, addresses)
-    if job["is_whole"]:
-        sandbox.tunnel = partial(lfs_addresses, snapshot, team, addresses)
+    sandbox.tunnel = partial(lfs_addresses, snapshot, team, addresses)
     code = None
     try:
         if workspace is not None:

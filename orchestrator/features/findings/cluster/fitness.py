@@ -19,7 +19,6 @@ from orchestrator.features.findings.network.paths import MESH_PORTS
 
 UNFIT: Kind = "unfit"
 _SPARED = {
-    Unfitness.SPARED_OLD_DEFAULTS: "this swarm has the defaults of an earlier version",
     Unfitness.SPARED_TOO_MANY: "too few other nodes are fit",
     Unfitness.SPARED_LAST_PROXY: "it has the last proxy",
 }
@@ -38,9 +37,9 @@ def unfit_finding(snapshot: Snapshot, node: Node) -> Finding | None:
     unfit, name = node.status.unfit, node_name(node)
     problem, advice = f"is unfit: {why_unfit(node)}", _repair(snapshot, node)
     if unfit.spared:
-        problem += f". It stays in service, because {_SPARED[unfit.spared]}"
-        if unfit.spared == Unfitness.SPARED_OLD_DEFAULTS:
-            advice += ". To take unfit nodes out of service: " + swarmctl("swarm update --defaults-level 8")
+        problem += ". It stays in service"
+        if reason := _SPARED.get(unfit.spared):
+            problem += f", because {reason}"
     elif node.description.HasField("fault"):
         problem += ". It counts as down until that has ended"
     else:

@@ -8,7 +8,6 @@ from typing import NamedTuple
 
 from swarm.basics.clock import seconds_of
 from swarm.rules import reports
-from swarm.rules.feature_levels import LIMITED_GARBAGE, has_defaults
 from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
 
@@ -17,7 +16,7 @@ from orchestrator.core.images import catalog
 from orchestrator.core.images.publishing import MAX_IMAGES, MAX_NAMES
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.tables import node_name
-from orchestrator.features.findings.finding import NOTE, WARNING, finding
+from orchestrator.features.findings.finding import finding
 from orchestrator.validation.capacity import MAX_LOGINS, MAX_PLUGINS, MAX_SOURCES
 from orchestrator.validation.trust import MAX_RULES
 
@@ -34,12 +33,11 @@ class Usage(NamedTuple):
 
 def limit_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
     """`now` is the wall-clock time."""
-    severity = WARNING if has_defaults(snapshot.cluster, LIMITED_GARBAGE) else NOTE
     for name, what, used, limit, advice in _usages(snapshot, now):
         if used >= limit * NEAR:
             state = "reached" if used >= limit else "nearly reached"
             problem = f"is {state}: there are {used:,} {what}, and {limit:,} are allowed"
-            yield finding("limit", name, "near-limit", problem, advice, severity=severity)
+            yield finding("limit", name, "near-limit", problem, advice)
 
 
 def _usages(snapshot: Snapshot, now: float) -> Iterator[Usage]:

@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from swarm.basics.clock import seconds_of
 from swarm.basics.names import some_of
 from swarm.rpc.silence import Silence
-from swarm.rules.feature_levels import FAILED_REQUESTS, has_defaults
 from swarm.rules.task_causes import why_unfit
 from swarm.text.advice import quotation, swarmctl
 from swarm.v1 import types_pb2 as types
@@ -48,8 +47,7 @@ def manager_findings(snapshot: Snapshot, observed: Observed, now: float) -> Iter
     if consensus.leader_id and observed.has_just_started:
         problem = "The managers have just started, and do not know yet whether the nodes and services work"
         advice = "wait a few seconds for the nodes' reports, and look again"
-        severity = WARNING if has_defaults(snapshot.cluster, FAILED_REQUESTS) else NOTE
-        yield finding("swarm", "", "just-started", problem, advice, severity=severity)
+        yield finding("swarm", "", "just-started", problem, advice)
     yield from _lost(snapshot, observed, now)
     yield from _without_vote(snapshot, consensus, now)
     yield from _too_few(snapshot, consensus)

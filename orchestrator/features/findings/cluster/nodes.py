@@ -8,7 +8,6 @@ from collections.abc import Iterator, Sequence
 from swarm.basics.clock import is_ahead, seconds_of
 from swarm.basics.names import DISK_FULL, MEMORY_RAN_OUT, NO_MEMORY_RESERVE
 from swarm.rpc.silence import Silence
-from swarm.rules.feature_levels import FIREWALL, level_of_node
 from swarm.rules.task_causes import has_left, has_only_lost_tunnels, is_out_of_service
 from swarm.text.advice import swarmctl
 from swarm.v1 import types_pb2 as types
@@ -50,13 +49,6 @@ def _of_node(snapshot: Snapshot, observed: Observed, node: types.Node) -> Iterat
     yield from _host_problems(snapshot, node, observed.problems.get(node.id, ()))
     if node.status.state == types.NODE_STATE_READY:
         yield from _port_conflicts(node)
-        if (
-            snapshot.cluster is not None
-            and snapshot.cluster.spec.firewall
-            and level_of_node(node.description) < FIREWALL
-        ):
-            problem = "runs a version that does not know --firewall, so its cluster ports are not protected"
-            yield finding("node", node_name(node), "firewall", problem, swarmctl("swarm upgrade"))
         if observed.losses.get(node.id, 0) >= FLAPS and node.spec.availability != types.AVAILABILITY_DRAIN:
             drain = swarmctl("node update --availability drain {}", reference(snapshot, node))
             yield finding(

@@ -17,7 +17,7 @@ from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.core.controllers.mesh import awaited_nodes
 from orchestrator.core.queries.advice import reported_advice
-from orchestrator.core.queries.mesh_keys import cannot_encrypt, is_too_old, key_for_tasks
+from orchestrator.core.queries.mesh_keys import cannot_encrypt, key_for_tasks
 from orchestrator.core.queries.task_networks import needs_ingress
 from orchestrator.core.queries.tunnels import has_ipv6_tunnel, has_keys
 from orchestrator.core.store import Snapshot
@@ -55,13 +55,10 @@ def mesh_progress(snapshot: Snapshot) -> MeshProgress | None:
 
 def inability(snapshot: Snapshot, node: types.Node) -> Finding | None:
     """Why a node of a swarm with a mesh cannot create its keys. None if it can."""
-    if is_too_old(node):
-        reason, advice = "its version is too old", swarmctl("swarm upgrade")
-    elif node.description.mesh.error:
-        reason, _, advice = node.description.mesh.error.partition("; ")
-        advice = reported_advice(snapshot, node, advice)
-    else:
+    if not node.description.mesh.error:
         return None
+    reason, _, advice = node.description.mesh.error.partition("; ")
+    advice = reported_advice(snapshot, node, advice)
     effect = (
         "cannot create its next key" if has_keys(node) else "cannot encrypt, so it is cut off from encrypted networks"
     )

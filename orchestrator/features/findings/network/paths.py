@@ -9,7 +9,6 @@ from typing import NamedTuple
 from swarm.basics.clock import seconds_of
 from swarm.basics.names import AGENT_PORT, ENROLMENT_PORT, VXLAN_PORT, WIREGUARD_PORTS, some_of
 from swarm.network.addresses import split_address, with_default_port
-from swarm.rules.feature_levels import TUNNEL_ECHO, level_of_node
 from swarm.rules.task_causes import has_only_lost_tunnels
 from swarm.text.advice import swarmctl
 from swarm.v1 import types_pb2 as types
@@ -17,7 +16,7 @@ from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.core.queries.addresses import lost_address
 from orchestrator.core.queries.tunnels import SETTLED, has_ipv6_tunnel, has_keys, tunnel_address
-from orchestrator.core.store import Snapshot, features
+from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 from orchestrator.features.findings.finding import OpenKind, finding
 
@@ -78,8 +77,6 @@ def reported_paths(snapshot: Snapshot, now: float) -> dict[Path, str]:
             return True
         return node.status.state == types.NODE_STATE_READY and now - seconds_of(node.status.since) >= SETTLED
 
-    # Older nodes do not answer the probes of tunnels, and the reports about them last a few seconds beyond their upgrade.
-    level = features.level_of(snapshot.cluster)
     ingress = snapshot.networks.ingress()  # the probes of tunnels use it
     tunnel_port = (snapshot.cluster or types.Cluster()).spec.data_path_port or VXLAN_PORT
     found = {}
@@ -96,10 +93,7 @@ def reported_paths(snapshot: Snapshot, now: float) -> dict[Path, str]:
                 path = path._replace(port=0, use=MESH_MTU if closed.only_large else MESH)
                 counts = has_keys(node) and has_keys(target)
             else:
-                answers = min(level, level_of_node(target.description)) >= TUNNEL_ECHO
-                counts = (
-                    answers and closed.port == tunnel_port and not (has_ipv6_tunnel(node) or has_ipv6_tunnel(target))
-                )
+                counts = closed.port == tunnel_port and not (has_ipv6_tunnel(node) or has_ipv6_tunnel(target))
             if counts:
                 found[path] = closed.error
     return found

@@ -44,9 +44,7 @@ def floating_findings(snapshot: Snapshot) -> Iterator[Finding]:
                 "swarm update --proxy-constraint {}", [*implied, f"node.id!={node.id}"]
             )
             problem = f"cannot hold the floating address: {reason}"
-            yield finding(
-                "node", node_name(node), EXCLUDED, problem, advice if node.behind_nat else swarmctl("swarm upgrade")
-            )
+            yield finding("node", node_name(node), EXCLUDED, problem, advice)
     by_holders: dict[tuple[str, ...], list[str]] = {}  # they move together, so they usually share one finding
     for address in addresses:
         node_ids = tuple(node.id for node in proxies if address in node.description.proxy_addresses)

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from swarm.basics.names import some_of
-from swarm.rules.feature_levels import level_of_node
 from swarm.rules.task_causes import cannot_run_proxy
 from swarm.specs.https.console import ENABLE
 from swarm.specs.https.proxies import (
@@ -21,12 +20,12 @@ from swarm.specs.https.proxies import (
 from swarm.specs.scheduling.constraints import parse_constraint
 from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
-from swarm.v1.types_pb2 import NODE_ROLE_MANAGER, NODE_STATE_DOWN, Cluster, Node
+from swarm.v1.types_pb2 import NODE_ROLE_MANAGER, NODE_STATE_DOWN, Cluster
 
 from orchestrator.core.queries.advice import reference, references
 from orchestrator.core.queries.proxies import proxy_nodes
-from orchestrator.core.queries.routes import all_routed, closed_logins, console_service
-from orchestrator.core.store import Snapshot, features
+from orchestrator.core.queries.routes import all_routed, closed_logins
+from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 from orchestrator.features.findings.finding import CRITICAL, NOTE, Observed, finding
 from orchestrator.features.https.records import dns_names
@@ -40,7 +39,7 @@ def proxy_findings(snapshot: Snapshot) -> Iterator[Finding]:
     alive = [node for node in proxy_nodes(snapshot) if node.status.state != NODE_STATE_DOWN]
     if missing or (alive and all(map(cannot_run_proxy, alive))):
         yield from unserved_routes(snapshot, "")  # the finding about the nodes has the advice
-    yield from _login_findings(snapshot, alive)
+    yield from _login_findings(snapshot)
     if snapshot.cluster is not None:
         yield from _forgeable(snapshot, snapshot.cluster)
         yield from _changed_names(snapshot, snapshot.cluster)
@@ -95,16 +94,10 @@ def record_findings(snapshot: Snapshot, observed: Observed) -> Iterator[Finding]
             yield finding("node", node_name(node), "proxy-dns", "has no known public address for DNS", advice)
 
 
-def _login_findings(snapshot: Snapshot, proxies: list[Node]) -> Iterator[Finding]:
+def _login_findings(snapshot: Snapshot) -> Iterator[Finding]:
     for service in snapshot.services.routed():
         if not service.stopped and (problem := closed_logins(snapshot, service.spec)):
             yield finding("service", service.spec.name, "no-console", problem, ENABLE)
-    if not console_service(snapshot):
-        return
-    for node in proxies:
-        if level_of_node(node.description) < features.USERS:
-            problem = "has a proxy, but its swarmd is too old for the console"
-            yield finding("node", node_name(node), "no-console", problem, swarmctl("swarm upgrade"))
 
 
 def unserved_routes(snapshot: Snapshot, advice: str) -> Iterator[Finding]:
@@ -129,18 +122,12 @@ def missing_proxies(snapshot: Snapshot) -> Iterator[Finding]:
     proxy = snapshot.cluster.spec.proxy
     selected = [node for node in snapshot.nodes if is_proxy_node(snapshot.cluster, node)]
     # After an election, nodes are neither ready nor down for a moment.
-    alive = [node for node in selected if node.status.state != NODE_STATE_DOWN]
-    if any(level_of_node(node.description) >= features.ROUTES for node in alive):
+    if any(node.status.state != NODE_STATE_DOWN for node in selected):
         return
-    names = some_of(sorted(map(node_name, alive or selected))) if selected else ""
     others = f"choose other nodes: {to_choose_proxies(snapshot)}"
-    if alive:
-        reason, advice = f"the swarmd of {names} is too old", swarmctl("swarm upgrade")
-    elif selected:
-        reason, advice = (
-            "all proxy nodes are down",
-            f"bring back {references(snapshot, (node.id for node in selected))}, or {others}",
-        )
+    if selected:
+        reason = "all proxy nodes are down"
+        advice = f"bring back {references(snapshot, (node.id for node in selected))}, or {others}"
     else:
         reason = f"no node meets {' and '.join(proxy.constraints or DEFAULT_CONSTRAINTS)}"
         can_label = any(parse_constraint(text).key.startswith("node.labels.") for text in proxy.constraints)

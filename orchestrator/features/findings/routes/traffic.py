@@ -12,7 +12,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 
 from swarm.basics.clock import seconds_of
-from swarm.rules.feature_levels import FAILED_REQUESTS, has_defaults
 from swarm.rules.traffic import MIN_REQUESTS, WINDOW, count, errors, total
 from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
@@ -21,7 +20,7 @@ from swarm.v1.types_pb2 import Task
 
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_serving
-from orchestrator.features.findings.finding import CRITICAL, NOTE, WARNING, Failing, Requests, finding
+from orchestrator.features.findings.finding import CRITICAL, WARNING, Failing, Requests, finding
 
 MIN_UNANSWERED = 3  # requests that suffice if no task has answered at all; somebody who tries a new site sends no more
 CLEARED_BELOW = 0.25  # share of 5xx; the gap to one half keeps the finding from flapping
@@ -112,11 +111,5 @@ def traffic_findings(snapshot: Snapshot, failing: Mapping[str, Failing]) -> Iter
         elif seen.is_silent:
             problem += ", because its tasks do not respond"
             advice = f"check that they listen on the route's port, on all addresses; {advice}"
-        severity = _severity(snapshot, found)
+        severity = CRITICAL if found.is_mostly or 2 * seen.failed > seen.total else WARNING
         yield finding("service", name, "server-errors", problem, advice, severity=severity, since=found.since)
-
-
-def _severity(snapshot: Snapshot, found: Failing) -> str:
-    if not found.is_mostly and not has_defaults(snapshot.cluster, FAILED_REQUESTS):
-        return NOTE
-    return CRITICAL if found.is_mostly or 2 * found.requests.failed > found.requests.total else WARNING

@@ -6,7 +6,6 @@ import shlex
 from collections.abc import Iterable, Iterator
 
 from swarm.basics.clock import seconds_of
-from swarm.rules.feature_levels import YIELDING_CLONES, has_defaults
 from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.stacks_pb2 import Stack
@@ -59,7 +58,7 @@ def without_alerts_of_clones(snapshot: Snapshot, findings: Iterable[Finding]) ->
         clone = _clone_of(snapshot, found)
         if clone is not None and clone.copy.rehearsal_id and found.type != "stack":
             continue
-        if clone is not None and has_defaults(snapshot.cluster, YIELDING_CLONES):
+        if clone is not None:
             found.severity, found.note = NOTE, True
         yield found
 

@@ -7,7 +7,6 @@ from collections.abc import Iterator
 
 from swarm.basics.clock import seconds_of, timestamp
 from swarm.basics.names import some_of
-from swarm.rules.feature_levels import BACKUP_SETS, EXPECTED_TASKS, has_defaults
 from swarm.specs.scheduling.schedules import show_time
 from swarm.specs.storage.backups import left_behind
 from swarm.text.advice import swarmctl
@@ -16,12 +15,12 @@ from swarm.v1.stacks_pb2 import Stack, StackRestore
 from swarm.v1.types_pb2 import Volume
 
 from orchestrator.core.controllers.volumes.backup_dates import backed_up_at
-from orchestrator.core.controllers.volumes.backup_sets import groups, has_sets, last_complete
+from orchestrator.core.controllers.volumes.backup_sets import groups, last_complete
 from orchestrator.core.controllers.volumes.backups import due_at, obstacle, subjects
 from orchestrator.core.queries.restores import awaited_by, is_half_restored, is_running, stopped_for
 from orchestrator.core.queries.standby import is_on_standby
 from orchestrator.core.store import Snapshot, kinds
-from orchestrator.features.findings.finding import CRITICAL, NOTE, WARNING, Kind, finding
+from orchestrator.features.findings.finding import CRITICAL, NOTE, Kind, finding
 
 LATE = 3600.0  # seconds after its planned time at which a backup counts as missing
 
@@ -68,8 +67,7 @@ def set_findings(snapshot: Snapshot) -> Iterator[Finding]:
             name, rest = first.spec.name, some_of([each.spec.name for each in others])
             problem = f"was not backed up at one instant with {rest}, so a restore would mix moments: {why}"
             advice = "remove the cause; then: " + swarmctl("volume backups --now {}", name)
-            severity = WARNING if has_defaults(snapshot.cluster, BACKUP_SETS) else NOTE
-            yield finding("volume", name, "backup-partial", problem, advice, severity=severity)
+            yield finding("volume", name, "backup-partial", problem, advice)
 
 
 def restore_findings(snapshot: Snapshot) -> Iterator[Finding]:
@@ -93,7 +91,7 @@ def _restoring(snapshot: Snapshot, stack: Stack) -> Finding:
     if not stopped and stack.restore.stage == StackRestore.STAGE_FETCHING:
         problem = "is being restored; its services run while the swarm fetches its backups"
         return finding("stack", name, "restoring", problem, "", severity=NOTE)
-    severity = CRITICAL if stopped and has_defaults(snapshot.cluster, EXPECTED_TASKS) else NOTE
+    severity = CRITICAL if stopped else NOTE
     problem = f"is down for its restore, which waits until {awaited_by(snapshot, stack)}"
     return finding("stack", name, "restoring", problem, "wait, because it starts again by itself", severity=severity)
 
@@ -101,7 +99,7 @@ def _restoring(snapshot: Snapshot, stack: Stack) -> Finding:
 def backup_ages(snapshot: Snapshot, now: float) -> list[BackupAge]:
     """The oldest first, and then the swarm's state. A stack with several schedules counts with its oldest set."""
     times: dict[str, float] = {}
-    for owner, volumes in groups(snapshot) if has_sets(snapshot) else ():
+    for owner, volumes in groups(snapshot):
         times[owner.name] = min(times.get(owner.name, math.inf), last_complete(volumes, now))
     found = sorted(times.items(), key=lambda pair: pair[1])
     if snapshot.cluster is not None and snapshot.cluster.spec.backups.target:

@@ -10,7 +10,6 @@ from typing import NamedTuple
 
 from swarm.basics.clock import seconds_of
 from swarm.rules.copy_comparisons import differing_files, is_overdue, kept_volumes, shown_path, where_kept
-from swarm.rules.feature_levels import COMPARISONS, has_defaults
 from swarm.specs.scheduling.schedules import show_time
 from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
@@ -126,7 +125,6 @@ def _overdue(snapshot: Snapshot, volume: Volume, copies: Sequence[Copy], now: fl
             "comparison-overdue",
             "was not compared with " + ", or with ".join(map(_since_when, late)),
             f"look for the cause in the log of swarmd on {reference(snapshot, primary)}; slow disks delay a comparison",
-            severity=WARNING if has_defaults(snapshot.cluster, COMPARISONS) else NOTE,
         )
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from swarm.basics.names import STACK_LABEL, some_of, superseded_volume
-from swarm.rules.feature_levels import DATA_UPGRADES, has_defaults
 from swarm.specs.scheduling.declarations import quorum_of
 from swarm.specs.scheduling.modes import is_job
 from swarm.specs.storage.writers import written_volumes
@@ -41,7 +40,7 @@ def anonymous_data_findings(snapshot: Snapshot) -> Iterator[Finding]:
             f"has data in an anonymous volume at {some_of(targets)}, and loses it at the next update or restart",
             f"first save the data (a dump, or `{swarmctl('cp TASK:PATH DIRECTORY')}`), then mount a named volume there; "
             "if it may be lost, mount a tmpfs",
-            severity=WARNING if has_defaults(snapshot.cluster, DATA_UPGRADES) and not is_meant else NOTE,
+            severity=NOTE if is_meant else WARNING,
         )
 
 

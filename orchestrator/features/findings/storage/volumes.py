@@ -10,7 +10,6 @@ from collections.abc import Iterable, Iterator
 from swarm.basics.clock import seconds_of
 from swarm.basics.names import is_superseded_volume, some_of, superseded_volume
 from swarm.rules.copy_comparisons import last_compared
-from swarm.rules.feature_levels import COMPARISONS, level_of_node
 from swarm.rules.volume_versions import Relation, compare
 from swarm.specs.scheduling.leases import TAKEOVER_DELAY
 from swarm.specs.scheduling.schedules import show_time
@@ -47,7 +46,7 @@ from orchestrator.core.scheduler.volumes.remedies import (
     volume_named,
 )
 from orchestrator.core.scheduler.volumes.sets import ahead_of, failover_time
-from orchestrator.core.store import Snapshot, features, kinds
+from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.faults import STRICT, Faults
 from orchestrator.core.store.tables import node_name
 from orchestrator.features.findings.finding import CRITICAL, NOTE, STEP, WARNING, Kind, finding
@@ -138,7 +137,7 @@ def _lost(snapshot: Snapshot, volume: types.Volume) -> Finding:
         advice = f"wait for that, or {advice}"
         if since:
             where += f" at {show_time(since + max(TAKEOVER_DELAY, failover_time(snapshot, volume)), '', seconds=True)}"
-    if features.level_of(snapshot.cluster) >= COMPARISONS and (best := copy or default_copy(snapshot, volume)):
+    if best := copy or default_copy(snapshot, volume):
         which = "that copy" if copy else f"its copy on {node_name(best.node)}"
         where += f"; {which} dates from {_time(best)}, and {last_compared(best.held.comparison)}"
     severity = CRITICAL if copy is None else WARNING
@@ -304,7 +303,7 @@ def other_contents(snapshot: Snapshot, name: str, node_id: str) -> Iterator[Find
         is_older = relation is Relation.OLDER
         if not used.empty:
             what = "older" if is_older else "may have writes of its own"
-            if is_older and other is not None and not other.contents.compared and _compares(snapshot, node):
+            if is_older and other is not None and not other.contents.compared:
                 is_older, what = False, "older, but not compared with the volume"
             if relation is Relation.SUPERSEDED and quorum_using(snapshot, volume_named(snapshot, name)):
                 is_older, what = True, "given up when the member was replaced"
@@ -326,10 +325,6 @@ def other_contents(snapshot: Snapshot, name: str, node_id: str) -> Iterator[Find
             + swarmctl("volume rm --node {} {}", older[0] if len(older) == 1 else "NODE", name),
             severity=NOTE,
         )
-
-
-def _compares(snapshot: Snapshot, node: types.Node) -> bool:
-    return min(features.level_of(snapshot.cluster), level_of_node(node.description)) >= COMPARISONS
 
 
 def _set_aside(snapshot: Snapshot) -> Iterator[Finding]:

@@ -6,12 +6,11 @@ from collections.abc import Iterator
 
 from swarm.basics.clock import seconds_of
 from swarm.basics.names import some_of
-from swarm.rules.feature_levels import MEMORY_KILLS, has_defaults
 from swarm.specs.scheduling.schedules import show_time
 from swarm.specs.syntax.wording import memory
 from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
-from swarm.v1.types_pb2 import MemoryKills, Service, Task
+from swarm.v1.types_pb2 import Service
 
 from orchestrator.core.queries.advice import origin_of
 from orchestrator.core.store import Snapshot
@@ -29,7 +28,7 @@ def memory_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
         killed = [
             (task, kills)
             for task in snapshot.tasks.of_service(service.id)
-            if (kills := _kills(task)).count and task.revision_id == service.revision_id
+            if (kills := task.status.memory_kills).count and task.revision_id == service.revision_id
             if now - seconds_of(kills.last_at) < MENTIONED_FOR
         ]
         if not killed:
@@ -44,15 +43,8 @@ def memory_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
             f"ran out of memory on {nodes}: the kernel killed {count} of its processes, the last at "
             f"{show_time(last, '')}. " + (f"Its limit is {memory(limit)}" if limit else "It has no limit"),
             _advice(snapshot, service, limit),
-            severity=WARNING if count >= REPEATED and has_defaults(snapshot.cluster, MEMORY_KILLS) else NOTE,
+            severity=WARNING if count >= REPEATED else NOTE,
         )
-
-
-def _kills(task: Task) -> MemoryKills:
-    """Older agents report only the kill that made a task fail."""
-    status = task.status
-    is_uncounted = status.container.out_of_memory and not status.memory_kills.count
-    return MemoryKills(count=1, last_at=status.at) if is_uncounted else status.memory_kills
 
 
 def _advice(snapshot: Snapshot, service: Service, limit: int) -> str:

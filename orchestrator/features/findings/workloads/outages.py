@@ -6,7 +6,6 @@ from collections.abc import Iterator, Sequence
 
 from swarm.basics.clock import seconds_of
 from swarm.basics.names import UNFINISHED_DEPLOY, task_name
-from swarm.rules.feature_levels import EXPECTED_TASKS, has_defaults
 from swarm.specs.scheduling.modes import is_job
 from swarm.text.advice import swarmctl
 from swarm.v1 import types_pb2 as types
@@ -19,7 +18,7 @@ from orchestrator.core.queries.servers import is_public, is_server
 from orchestrator.core.queries.update_status import IN_PROGRESS
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import has_run, is_live, is_unready, is_wanted
-from orchestrator.features.findings.finding import CRITICAL, NOTE, WARNING, finding
+from orchestrator.features.findings.finding import CRITICAL, NOTE, finding
 
 STALLED_AFTER = 600.0  # seconds
 RESTART = 20.0  # seconds in which a restarted task may become ready, beyond the start period of its health check
@@ -37,12 +36,11 @@ def why_down(
     """Why no task runs although the controllers want one. Empty if the service is not down. `now` is the wall-clock time."""
     if counts.running or not counts.left or not counts.expected or is_job(service.spec):
         return ""
-    has_clients, last = is_public(service), _last_run(tasks)
-    is_missed = is_server(service, tasks) if has_defaults(snapshot.cluster, EXPECTED_TASKS) else has_clients
-    if last is not None and last.status.state == types.TASK_STATE_COMPLETE and not is_missed:
+    last = _last_run(tasks)
+    if last is not None and last.status.state == types.TASK_STATE_COMPLETE and not is_server(service, tasks):
         return ""  # it is used like a job, with a restart delay
     age = now - seconds_of(service.meta.created_at)
-    if last is None and age <= (FIRST_START if has_clients else start_timeout(service)):
+    if last is None and age <= (FIRST_START if is_public(service) else start_timeout(service)):
         return ""
     if service.waiting:
         return "it waits for another service"
@@ -50,25 +48,20 @@ def why_down(
     return stall_reason(snapshot, service, now) or state
 
 
-def abandoned_findings(
-    snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], counts: Counts
-) -> Iterator[Finding]:
+def abandoned_findings(service: types.Service, tasks: Sequence[types.Task], counts: Counts) -> Iterator[Finding]:
     """Tasks that nothing will start: they have exited with 0, or their global service fits no node."""
-    name, last = service.spec.name, _last_run(tasks)
+    name = service.spec.name
     if service.stopped or is_job(service.spec) or UNFINISHED_DEPLOY in service.spec.task.placement.constraints:
         return
     explain = swarmctl("service explain {}", name)
     if not counts.abandoned:
-        if mode_of(service).follows_nodes and not counts.desired and last is None:
+        if mode_of(service).follows_nodes and not counts.desired and _last_run(tasks) is None:
             yield finding("service", name, "no-node", "has no task, because no node can run it", explain, severity=NOTE)
         return
-    is_problem = has_defaults(snapshot.cluster, EXPECTED_TASKS) or (is_public(service) and not counts.left)
     stop = f"If it is not needed: {swarmctl('service stop {}', name)}"
     if not counts.desired:
-        node = None if last is None else snapshot.nodes.get(last.node_id)
-        is_lost = node is not None and node.status.state == types.NODE_STATE_DOWN
-        advice, severity = f"`{explain}` says why. {stop}", CRITICAL if is_problem or is_lost else NOTE
-        yield finding("service", name, "down", "is down: no node can run it", advice, severity=severity)
+        advice = f"`{explain}` says why. {stop}"
+        yield finding("service", name, "down", "is down: no node can run it", advice, severity=CRITICAL)
         return
     completed = (each for each in tasks if is_wanted(each) and each.status.state == types.TASK_STATE_COMPLETE)
     task = max(completed, key=lambda each: seconds_of(each.status.recorded_at), default=None)
@@ -78,10 +71,10 @@ def abandoned_findings(
     advice, since = swarmctl("service restart {}", name), seconds_of(task.status.recorded_at)
     if counts.left or counts.running:
         problem = f"lacks tasks ({counts.running} of {counts.expected} running): {why}"
-        yield finding("service", name, "exited", problem, advice, severity=WARNING if is_problem else NOTE, since=since)
+        yield finding("service", name, "exited", problem, advice, since=since)
     else:
-        advice, severity = f"start it with `{advice}`. {stop}", CRITICAL if is_problem else NOTE
-        yield finding("service", name, "down", f"is down: {why}", advice, severity=severity, since=since)
+        advice = f"start it with `{advice}`. {stop}"
+        yield finding("service", name, "down", f"is down: {why}", advice, severity=CRITICAL, since=since)
 
 
 def _last_run(tasks: Sequence[types.Task]) -> types.Task | None:

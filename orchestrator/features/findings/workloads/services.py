@@ -8,7 +8,6 @@ from swarm.basics.clock import seconds_of
 from swarm.basics.errors import InvalidArgument
 from swarm.basics.names import some_of, task_name
 from swarm.rules import task_causes
-from swarm.rules.feature_levels import level_of_node
 from swarm.specs.https.routes import route_name
 from swarm.specs.images.references import parse_image_reference
 from swarm.specs.scheduling.declarations import quorum_of
@@ -117,7 +116,7 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
         )
     else:
         yield from _progress(snapshot, service, tasks, found, now)
-    yield from abandoned_findings(snapshot, service, tasks, found)
+    yield from abandoned_findings(service, tasks, found)
     may_be_held = found.healthy < found.left or service.spec.mode.HasField("global")  # `left` omits drained nodes
     if (may_be_held or is_member(snapshot, service)) and (hold := lasting_hold(snapshot, service, now)):
         yield finding("service", name, "held", f"waits: {hold.reason}", hold.advice)
@@ -274,12 +273,9 @@ def _left_data(
 
 
 def _may_have(snapshot: Snapshot, node_id: str, names: Sequence[str]) -> bool:
-    """Whether the node may still have one of these volumes. Older agents do not say."""
+    """Whether the node may still have one of these volumes."""
     node = snapshot.nodes.get(node_id)
-    return node is not None and (
-        level_of_node(node.description) < placement.NEEDS.level
-        or any(used.name in names for used in node.description.used_volumes)
-    )
+    return node is not None and (any(used.name in names for used in node.description.used_volumes))
 
 
 def _running(counts: Counts) -> str:

@@ -16,7 +16,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.teams_pb2 import TeamSpec
 
-from orchestrator.core.store import Snapshot, features
+from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_wanted
 from orchestrator.core.store.tables import node_name
 from orchestrator.features.findings.finding import CRITICAL, NOTE, WARNING, finding
@@ -54,7 +54,7 @@ def _of_its_nodes(snapshot: Snapshot, service: types.Service, reports: Reports) 
 
 
 def _offer(cluster: types.Cluster | None) -> Iterator[Finding]:
-    if cluster and cluster.feature_level >= features.TEAM_LIMITS and not cluster.spec.HasField("team_limits"):
+    if cluster and not cluster.spec.HasField("team_limits"):
         yield finding(
             "swarm",
             "",

@@ -90,12 +90,12 @@ class Checkout:
             if not self._git("rev-list", "-1", "--ignore-missing", self.commit, "--"):
                 raise Failed(f"the server lacks its commit {self.commit[:7]}; push that") from None
 
-    def write(self, path: str = "", nesting: int = 0, *, is_whole: bool = True) -> str:
-        """Writes this directory of the commit, with submodules and LFS files if `is_whole`. Returns the id of its tree."""
+    def write(self, path: str = "", nesting: int = 0) -> str:
+        """Writes this directory of the commit, with its submodules and LFS files. Returns the id of its tree."""
         self._git("update-ref", "refs/fetched", self.commit)  # the next fetch tells the server that we have it
         tree = self._tree(path)
         entries = self._git("ls-tree", "-r", "-z", tree).split("\0")
-        submodules = list(self._submodules(entries, path)) if is_whole else []
+        submodules = list(self._submodules(entries, path))
         # Git neither removes the files of a submodule, nor rewrites a file whose attributes have changed.
         attributes = [each for each in entries if each.endswith(".gitattributes")]
         layout = _digest(repr((attributes, [each.directory for each in submodules])))
@@ -103,8 +103,7 @@ class Checkout:
             empty(self._directory)
         self._git("read-tree", "--reset", "-u", tree)
         self._record("layout", layout)
-        if is_whole:
-            self._write_large_files(path, [each.directory for each in submodules])
+        self._write_large_files(path, [each.directory for each in submodules])
         for submodule in submodules:
             self._write_submodule(*submodule, nesting + 1)
         return tree

@@ -51,7 +51,7 @@ def _check_out(job: dict[str, Any], credentials: Credentials, ref: str, result: 
         checkout = Checkout(remote, credentials, result["commit"], Path(), is_partial=bool(job["path"]))
         result["subject"] = checkout.fetch(ref)
         result["commit"] = checkout.commit
-        result["tree"] = checkout.write(job["path"], is_whole=job["is_whole"])
+        result["tree"] = checkout.write(job["path"])
     except OSError as error:
         if error.errno == errno.ENOSPC:
             raise TooLarge from None
