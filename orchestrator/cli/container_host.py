@@ -81,21 +81,6 @@ class ContainerHost:
     def _to_node(self, make_stub: Callable[[Any], Any]) -> Callable[[grpc.Channel], Any]:
         return lambda channel: make_stub(_ToNode(channel, self.node) if self.node else channel)
 
-    def has_defaults(self, level: int) -> bool:
-        """See `swarm.rules.feature_levels.has_defaults`. A worker's own daemon knows them too. A host in no swarm has none."""
-        if self._is_here:
-            from swarm.v1.node_pb2 import GetStateRequest
-            from swarm.v1.node_pb2_grpc import LocalNodeStub
-
-            state = self.session.daemon(LocalNodeStub).call(lambda stub: stub.GetState, GetStateRequest())
-            return bool(state.defaults_level >= level)
-        from swarm.rules.feature_levels import has_defaults
-        from swarm.v1.control_pb2 import GetClusterRequest
-
-        return has_defaults(
-            self.session.control().call(lambda stub: stub.GetCluster, GetClusterRequest()).cluster, level
-        )
-
     def find(self, reference: str) -> LocalContainer:
         """Raises NotFound, InvalidArgument if the beginning of an id means several."""
         from swarm.v1.containers_pb2 import ContainerRequest
@@ -117,7 +102,7 @@ def container_named(session: Session, node: str, reference: str) -> tuple[Contai
         return None
     try:
         container = host.find(reference)
-    except SwarmError as error:  # also if swarmd is older
+    except SwarmError as error:
         if isinstance(error, NotFound) and not session.has_managers:
             raise
         return None

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from swarm.basics.errors import FailedPrecondition, InvalidArgument, PermissionDenied
 from swarm.specs.teams.ownership import owns_name
 from swarm.v1.teams_pb2 import TeamSpec
 
@@ -19,9 +17,7 @@ if TYPE_CHECKING:
 
 
 def list_teams(managers: Caller[ControlStub]) -> list[TeamSpec]:
-    with suppress(FailedPrecondition, InvalidArgument, PermissionDenied):  # how older managers refuse a kind
-        return [team.spec for team in list_objects(managers, "team")]
-    return []
+    return [team.spec for team in list_objects(managers, "team")]
 
 
 def owner_of(teams: Iterable[TeamSpec], name: str) -> str:

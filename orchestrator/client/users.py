@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from swarm.basics.errors import FailedPrecondition, SwarmError, is_unknown_method
+from swarm.basics.errors import FailedPrecondition
 from swarm.network.addresses import split_address
-from swarm.rules.feature_levels import FINISH_UPGRADE, USER_LOGINS
 from swarm.v1 import control_pb2 as control
 from swarm.v1.types_pb2 import Cluster
 from swarm.v1.users_pb2 import Access, ListAccessRequest, UserSpec
@@ -26,22 +25,15 @@ def find_user(client: Session, name: str) -> UserSpec | None:
     return next((user.spec for user in list_objects(client.control(), "user") if user.spec.name == name), None)
 
 
-def list_access(managers: Caller[UsersStub]) -> Mapping[str, Access] | None:
-    """By user id. None if the managers are too old to say."""
-    try:
-        return dict(managers.call(lambda stub: stub.ListAccess, ListAccessRequest()).users)
-    except SwarmError as error:
-        if is_unknown_method(error):
-            return None
-        raise
+def list_access(managers: Caller[UsersStub]) -> Mapping[str, Access]:
+    """By user id."""
+    return dict(managers.call(lambda stub: stub.ListAccess, ListAccessRequest()).users)
 
 
 def login_address(client: Session, given: Sequence[str] | None = None) -> tuple[LoginAddress, Cluster]:
     """Managers often advertise private addresses. So the one by which this client reaches the swarm comes first."""
     managers = client.control()
     cluster = managers.call(lambda stub: stub.GetCluster, control.GetClusterRequest()).cluster
-    if cluster.feature_level < USER_LOGINS:
-        raise FailedPrecondition(f"the swarm is too old for users; {FINISH_UPGRADE}")
     if not given:
         members = managers.call(lambda stub: stub.GetInfo, control.GetInfoRequest()).raft.members
         given = [*client.manager_hosts(), *(split_address(member.address)[0] for member in members)]

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from swarm.basics.errors import SwarmError, is_unknown_method
 from swarm.specs.teams.ownership import owns_name
 from swarm.v1.control_pb2 import ServiceSummary
 from swarm.v1.teams_pb2 import ListTeamUsageRequest, TeamSpec, TeamUsage
@@ -40,7 +39,7 @@ class TeamDetails:
     services: Sequence[ServiceSummary]
     health: Health
     curves: Curves
-    usage: TeamUsage | None  # None: the managers have no leader, or are older
+    usage: TeamUsage | None  # None: the managers have no leader
     users: Users | None  # only administrators see users
 
 
@@ -62,14 +61,8 @@ def read_team(connections: Managers, reference: str, curves: CurveReader, now: f
 def _read_usage(connections: Managers, team: str) -> TeamUsage | None:
     if not _has_leader(connections):
         return None
-    try:
-        return connections.overview.call(
-            lambda stub: stub.ListTeamUsage, ListTeamUsageRequest(references=[team])
-        ).teams[0]
-    except SwarmError as error:
-        if is_unknown_method(error):
-            return None
-        raise
+    request = ListTeamUsageRequest(references=[team])
+    return connections.overview.call(lambda stub: stub.ListTeamUsage, request).teams[0]
 
 
 def _has_leader(connections: Managers) -> bool:

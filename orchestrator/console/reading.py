@@ -171,7 +171,7 @@ def read_cluster(connections: Managers, curves: CurveReader, usage: Usage, now: 
 
 def _forecast(connections: Managers) -> str:
     request = overview.ForecastRequest(brief=True, may_be_old=True)
-    with suppress(Unavailable, FailedPrecondition):  # older managers make none
+    with suppress(Unavailable, FailedPrecondition):  # the last one: the swarm is too large for a forecast
         return connections.overview.call(lambda stub: stub.GetForecast, request).summary
     return ""
 
@@ -209,9 +209,7 @@ def read_stack(connections: Managers, name: str, curves: CurveReader, now: float
     """Raises NotFound."""
     managers = connections.control
     services = read_services(managers, control.Filter(key="label", value=f"{STACK_LABEL}={name}"))
-    history = control.GetStackResponse()
-    with suppress(FailedPrecondition):  # older managers keep no releases
-        history = managers.call(lambda stub: stub.GetStack, control.GetRequest(reference=name))
+    history = managers.call(lambda stub: stub.GetStack, control.GetRequest(reference=name))
     if not services and not history.releases and not history.source.id:
         raise NotFound(f"nothing found in stack: {name}")
     findings = read_findings(connections)
@@ -220,7 +218,7 @@ def read_stack(connections: Managers, name: str, curves: CurveReader, now: float
 
 
 def read_release(managers: Caller[ControlStub], stack: str, number: int) -> ReleaseDetails:
-    """With the contents of both releases, unless the managers are older. Raises NotFound."""
+    """With the contents of both releases. Raises NotFound."""
 
     def read(*with_contents: int) -> ReleaseDetails:
         request = control.GetRequest(reference=stack, releases=with_contents)
@@ -245,18 +243,14 @@ def read_task(managers: Caller[ControlStub], reference: str) -> NamedTask:
 
 
 def read_routes(managers: Caller[ControlStub]) -> list[control.RouteSummary]:
-    with suppress(FailedPrecondition):  # older managers have no routes
-        return [summary for page in listed(managers, lambda stub: stub.ListRoutes) for summary in page.routes]
-    return []
+    return [summary for page in listed(managers, lambda stub: stub.ListRoutes) for summary in page.routes]
 
 
-def read_audit(connections: Managers, wanted: Mapping[str, str], before: int) -> overview.ListAuditResponse | None:
-    """A page of the records that match the filters. None if the swarm is too old to keep any."""
+def read_audit(connections: Managers, wanted: Mapping[str, str], before: int) -> overview.ListAuditResponse:
+    """A page of the records that match the filters."""
     filters = [control.Filter(key=key, value=value) for key, value in wanted.items()]
     request = overview.ListAuditRequest(filters=filters, limit=AUDIT_PAGE, before=before)
-    with suppress(FailedPrecondition):
-        return connections.overview.call(lambda stub: stub.ListAudit, request)
-    return None
+    return connections.overview.call(lambda stub: stub.ListAudit, request)
 
 
 def read_services(managers: Caller[ControlStub], *filters: control.Filter) -> list[control.ServiceSummary]:
@@ -269,18 +263,16 @@ def _tasks(managers: Caller[ControlStub], *filters: control.Filter) -> list[Name
 
 
 def _health(managers: Caller[ControlStub], *service_ids: str) -> dict[str, Points]:
-    with suppress(FailedPrecondition):  # managers of the previous version do not have this call
-        request = control.ListServiceHealthRequest(service_ids=service_ids)
-        response = managers.call(lambda stub: stub.ListServiceHealth, request)
-        return {each.service_id: each.points for each in response.services}
-    return {}
+    request = control.ListServiceHealthRequest(service_ids=service_ids)
+    response = managers.call(lambda stub: stub.ListServiceHealth, request)
+    return {each.service_id: each.points for each in response.services}
 
 
 def read_findings(connections: Managers) -> Sequence[overview.Finding] | None:
     """As in `status`: those of the leader, or of any manager if there is no leader. None if they are unknown."""
     _, _, leader_id = state_index(connections)
     request = overview.GetStatusRequest(stale=not leader_id)
-    with suppress(Unavailable, FailedPrecondition):  # the leader was lost a moment ago, or is of the first release
+    with suppress(Unavailable):  # the leader was lost a moment ago
         return connections.overview.call(lambda stub: stub.GetStatus, request).findings
     return None
 

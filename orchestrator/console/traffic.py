@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from swarm.basics.errors import FailedPrecondition, Unavailable
+from swarm.basics.errors import Unavailable
 from swarm.basics.names import and_more
 from swarm.rules.traffic import count, errors, summary, total
 from swarm.specs.https.routes import route_name
@@ -27,8 +27,8 @@ MANY_ERRORS = 0.05  # share of the requests
 
 
 def read_traffic(managers: Caller[OverviewStub]) -> Traffic | None:
-    """The last minute. None without a leader, and if the managers are of an earlier release."""
-    with suppress(Unavailable, FailedPrecondition):
+    """The last minute. None without a leader."""
+    with suppress(Unavailable):
         return managers.call(lambda stub: stub.GetTraffic, TrafficRequest())
     return None
 

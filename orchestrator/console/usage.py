@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple
 
-from swarm.basics.errors import FailedPrecondition, SwarmError
+from swarm.basics.errors import SwarmError
 from swarm.v1 import inside_pb2 as inside
 from swarm.v1.monitoring_pb2 import UsageHistory, UsageHistoryRequest
 
@@ -84,10 +84,7 @@ def read_history(session: Session, service_id: str = "", node: str = "") -> Usag
     """The figures of a service or a node in the last hours, or in `missing` why there are none."""
     request = UsageHistoryRequest(service_id=service_id, node=node)
     try:
-        session.control().check_level(request)
         return session.overview().call(lambda stub: stub.GetUsageHistory, request, timeout=ALL_NODES_TIMEOUT)
-    except FailedPrecondition:
-        return UsageHistory(missing=["This swarm keeps no history for charts until it is upgraded."])
     except SwarmError as error:
         return UsageHistory(missing=[str(error)])
 

@@ -183,12 +183,10 @@ def chosen(
     all_: bool = False,
     limit: int = 0,
     now: float = 0.0,
-    is_lenient: bool = False,
 ) -> list[containers.LocalContainer]:
     """The containers that a client wants to see, the newest first. Raises InvalidArgument and NoSuchContainer.
 
-    Without `all_`, a filter for a state or a `limit`, only running ones. `is_lenient` departs from Docker: the filters
-    `before` and `since` then imply `all_`, take the beginning of a name, and match nothing if they name no container."""
+    Without `all_`, a filter for a state or a `limit`, only running ones."""
     check_words(filters, "status", STATES)
     check_words(filters, "health", ("starting", "healthy", "unhealthy", "none"))
     for code in filters.get("exited", ()):
@@ -197,20 +195,18 @@ def chosen(
     has_name(filters)  # refuses a bad pattern even if there are no containers
     newest = sorted(found, key=lambda each: each.created_at.ToNanoseconds(), reverse=True)
     references = [*filters.get("before", ()), *filters.get("since", ())]
-    made = {name: at for name in references if (at := _created_at(name, newest, is_lenient=is_lenient)) is not None}
-    wants_all = all_ or limit > 0 or bool(filters.keys() & {"status", "exited"}) or (is_lenient and bool(references))
+    made = {name: _created_at(name, newest) for name in references}
+    wants_all = all_ or limit > 0 or bool(filters.keys() & {"status", "exited"})
     with parsing("filters"):
         matching = [each for each in newest if (wants_all or is_up(each)) and _is_wanted(each, filters, made, now)]
     return matching[: limit if limit > 0 else None]
 
 
-def _created_at(reference: str, found: Sequence[containers.LocalContainer], *, is_lenient: bool) -> int | None:
+def _created_at(reference: str, found: Sequence[containers.LocalContainer]) -> int:
     named = [each for each in found if each.name == reference.removeprefix("/")]
     for each in named or found:
-        if named or docker_id(each).startswith(reference) or (is_lenient and each.name.startswith(reference)):
+        if named or docker_id(each).startswith(reference):
             return each.created_at.ToNanoseconds()
-    if is_lenient:
-        return None
     raise NoSuchContainer(f"No such container: {reference[:200]}")
 
 

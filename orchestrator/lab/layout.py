@@ -276,7 +276,7 @@ class LabLayout:
             "number": self.number,
             "registry": self.registry,
             "owner": self.owner,
-            # Earlier releases refuse options that they do not know.
+            # The previous release refuses options that it does not know.
             "options": {name: value for name, value in asdict(self.options).items() if value},
             "nodes": [{**asdict(host), "run_dir": str(host.run_directory)} for host in self.hosts],
         }

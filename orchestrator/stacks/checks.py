@@ -9,16 +9,15 @@ from pathlib import PurePosixPath
 from swarm.basics.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, SwarmError
 from swarm.basics.names import CLONE_LABEL, PREDEFINED_NETWORKS, QUORUM_LABEL, some_of
 from swarm.network.mesh import asks_for_encryption
-from swarm.rules.feature_levels import DECLARATIONS, FINISH_UPGRADE, ONE_LINE_CHECKS, PODS, has_defaults
 from swarm.specs.containers.task_parts import configs_of, containers_of
 from swarm.specs.https.conflicts import route_conflicts
 from swarm.specs.https.secrets import check_contents
-from swarm.specs.networking.networks import RESERVED, partner_of
+from swarm.specs.networking.networks import RESERVED
 from swarm.specs.scheduling.modes import is_job, mode_name
 from swarm.specs.storage.replication import lookalikes
 from swarm.specs.storage.volumes import asks_to_spread, binds, plugin_of
 from swarm.specs.storage.writers import is_same_program
-from swarm.specs.templates import in_service, is_for_slot
+from swarm.specs.templates import in_service
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.stacks.handover import overlap, port_conflicts, taken_data
@@ -37,7 +36,6 @@ def refusals(stack: Stack, current: CurrentObjects, *, prune: bool) -> Iterator[
     yield from map(FailedPrecondition, failover_refusals(stack.services, stack.volumes))
     yield from _service_refusals(stack, current, prune=prune)
     yield from second_writers(stack, current, prune=prune)
-    yield from _sidecar_refusals(stack, current)
     for kind, name in dict.fromkeys(stack.external):
         if name not in current.by_name(kind):
             yield NotFound(
@@ -79,23 +77,12 @@ def policy_refusals(stack: Stack, current: CurrentObjects) -> Iterator[SwarmErro
         yield error
 
 
-def line_refusals(joined_commands: Iterable[str], cluster: types.Cluster | None) -> Iterator[SwarmError]:
+def line_refusals(joined_commands: Iterable[str]) -> Iterator[SwarmError]:
     """Refuses the commands on several lines. Their later lines would be arguments, so a check could pass without them."""
-    if has_defaults(cluster, ONE_LINE_CHECKS):
-        for place in joined_commands:
-            yield InvalidArgument(
-                f"{place}: the command has several lines; write it on one line, or as ['sh', '-ec', '…'] to run each"
-            )
-
-
-def _sidecar_refusals(stack: Stack, current: CurrentObjects) -> Iterator[SwarmError]:
-    """Before there are pods, a sidecar joins any replica."""
-    if not stack.has_manifests or current.has_level(PODS):
-        return
-    for spec in stack.services:
-        has_own_volume = any(is_for_slot(mount.source) for mount in spec.task.container.mounts)
-        if has_own_volume and partner_of(spec.task) and spec.mode.replicated.replicas > 1:
-            yield FailedPrecondition(f"sidecar {spec.name} could get the volume of another replica; {FINISH_UPGRADE}")
+    for place in joined_commands:
+        yield InvalidArgument(
+            f"{place}: the command has several lines; write it on one line, or as ['sh', '-ec', '…'] to run each"
+        )
 
 
 def _volume_refusals(stack: Stack, current: CurrentObjects) -> Iterator[SwarmError]:
@@ -193,7 +180,7 @@ def _network_refusals(stack: Stack, current: CurrentObjects, *, prune: bool) -> 
                 f'network "{spec.name}" was created without the option encrypted, and networks cannot change; name '
                 "another network, or leave the option out and run `swarmctl swarm update --encrypted`"
             )
-        elif fields and not becomes_attachable(spec, stored, current):
+        elif fields and not becomes_attachable(spec, stored):
             yield FailedPrecondition(
                 f'network "{spec.name}" differs from the files in {" and ".join(fields)}, and networks cannot change; '
                 "remove the stack first, or name another network"
@@ -326,8 +313,7 @@ def _ambiguous_names(stack: Stack, current: CurrentObjects) -> Iterator[str]:
 
 def notes(stack: Stack, current: CurrentObjects) -> Iterator[str]:
     yield from _bound_services(stack, current)
-    if current.has_level(DECLARATIONS):
-        yield from _undeclared_clusters(stack, current)
+    yield from _undeclared_clusters(stack, current)
 
 
 def _undeclared_clusters(stack: Stack, current: CurrentObjects) -> Iterator[str]:

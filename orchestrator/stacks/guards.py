@@ -36,9 +36,8 @@ Routes = Mapping[str, Sequence[Route]]  # by the name of their service
 class Transition:
     """The routes of all services while the steps of a plan run. Call `write` for each step, in their order."""
 
-    def __init__(self, current: Iterable[ServiceSpec], wanted: Routes, *, guards_new_routes: bool = True) -> None:
-        """`wanted` has no routes for a service that is removed. `guards_new_routes`: also protect the requests that reach no
-        task yet."""
+    def __init__(self, current: Iterable[ServiceSpec], wanted: Routes) -> None:
+        """`wanted` has no routes for a service that is removed."""
         self._present = {spec.name: spec for spec in current}
         self._routes: Routes = {name: spec.routes for name, spec in self._present.items()}
         self._wanted = wanted
@@ -47,7 +46,7 @@ class Transition:
         for prefix in prefixes(before, after):
             old, new = before.serving(prefix), after.serving(prefix)
             ends = [route for route in (old, new) if route is not None]
-            if ends and all(map(guards_of, ends)) and (guards_new_routes or old is not None):
+            if ends and all(map(guards_of, ends)):
                 self._ends[prefix] = ends
 
     def taken_by(self, spec: ServiceSpec) -> list[Prefix]:

@@ -9,11 +9,12 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from copy import deepcopy
 
-from swarm.basics.names import HOOK_LABEL, HOOK_WEIGHT_LABEL
+from swarm.basics.names import HOOK_LABEL, HOOK_WEIGHT_LABEL, some_of
 from swarm.specs.manifests import is_hook, is_of_manifest, phases_of
 from swarm.specs.scheduling.modes import is_job
 from swarm.v1 import types_pb2 as types
 
+from orchestrator.stacks.messages import size_problem
 from orchestrator.stacks.model import CurrentObjects, Stack
 
 Edge = tuple[str, types.ServiceDependency]  # the name of a service, and what it waits for
@@ -31,6 +32,21 @@ def order_hooks(stack: Stack, before: str, after: str = "") -> None:
     pairs += [(hook, spec) for hook in last for spec in workloads if not is_job(spec)]
     if pairs:
         _depend(stack, [*_edges(stack.services), *((spec.name, _dependency_on(other)) for spec, other in pairs)])
+
+
+def drop_phases(stack: Stack, current: CurrentObjects) -> list[str]:
+    """Turns the hooks into plain jobs if the stack is too large for a release, which would run them. Returns warnings."""
+    hooks = [spec.name for spec in stack.services if is_hook(spec)]
+    if not (hooks and size_problem(stack, current)):
+        return []
+    order_hooks(stack, "pre-install")
+    for spec in stack.services:
+        spec.labels.pop(HOOK_LABEL, None)
+        spec.labels.pop(HOOK_WEIGHT_LABEL, None)
+    return [
+        f"the hooks {some_of(hooks)} run whenever they change, and only those of pre-install run first; "
+        "phases need a stack with a history"
+    ]
 
 
 def keep_order(stack: Stack, current: CurrentObjects) -> None:

@@ -8,7 +8,6 @@ from dataclasses import dataclass, field
 from typing import Any, Literal
 
 from swarm.basics.names import STACK_LABEL
-from swarm.rules.feature_levels import STACK_RELEASES
 from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import ReleasePolicy
 
@@ -82,10 +81,6 @@ class CurrentObjects:
     configs: Sequence[types.Config] = ()
     services: Sequence[types.Service] = ()
     same_content: Collection[tuple[Kind, str]] = ()
-    feature_level: int | None = None  # None: the swarm has all features
-
-    def has_level(self, level: int) -> bool:
-        return True
 
     def objects(self, kind: Kind) -> Sequence[Any]:
         objects: Sequence[Any] = getattr(self, f"{kind}s")
@@ -106,11 +101,11 @@ def short_name(key: str) -> str:
     return key.replace(".", "-")
 
 
-def becomes_attachable(spec: types.NetworkSpec, stored: types.NetworkSpec, current: CurrentObjects) -> bool:
+def becomes_attachable(spec: types.NetworkSpec, stored: types.NetworkSpec) -> bool:
     """Whether that is the only change of a network. It is the only one that a release can make."""
     changed = deepcopy(stored)
     changed.attachable = True
-    return stored != spec == changed and current.has_level(STACK_RELEASES)
+    return stored != spec == changed
 
 
 def in_order(waits_for: Mapping[str, Collection[str]]) -> list[str]:

@@ -11,9 +11,8 @@ from copy import deepcopy
 from dataclasses import dataclass, replace
 from typing import Any, ClassVar
 
-from swarm.basics.errors import FailedPrecondition, SwarmError
+from swarm.basics.errors import SwarmError
 from swarm.basics.names import CLONE_LABEL, STACK_LABEL
-from swarm.rules.feature_levels import CREATES_BIND_SOURCES, FINISH_UPGRADE, TAKES_ROUTES
 from swarm.specs.containers.secret_variables import secrets_of
 from swarm.specs.containers.task_parts import configs_of, containers_of
 from swarm.specs.https.conflicts import RouteConflict, route_conflicts
@@ -39,7 +38,7 @@ from orchestrator.stacks.handover import (
 )
 from orchestrator.stacks.model import CurrentObjects, Kind, Stack, becomes_attachable
 
-BUILT = "com.docker.stack.built"  # label with the id of an image that stays on the host that built it
+BUILT = "com.docker.stack.built"  # stored services may have this label: the id of an image that only its builder has
 
 
 @dataclass(frozen=True)
@@ -139,18 +138,14 @@ def plan(stack: Stack, current: CurrentObjects, *, prune: bool = False) -> Plan:
     services = current.by_name("service")
     ordered = deployment_order(stack.services, [service.spec for service in services.values()])
     unused = removals(stack, current) if prune else []
-    if not current.has_level(CREATES_BIND_SOURCES):
-        ordered = [_without_created_sources(spec) for spec in ordered]
     routes = _transition(current, ordered, unused)
     handover = list(_handover(stack, ordered, services, unused, routes))
     objects = list(_object_steps(stack, current))
     # Subnets must be free before networks are created. Ports are freed as late as possible, so that they close only briefly.
     steps = [*handover, *objects] if any(step.kind == "network" for step in handover) else [*objects, *handover]
     ids = _ids_after(objects, current)
-    moved: list[Prefix] = []
     for spec in ordered:
         taken = routes.taken_by(spec)
-        moved += taken
         written = _with_routes(spec, routes.write(spec.name, spec.routes))
         if (stored := services.get(spec.name)) is None:
             steps.append(Create("service", written, taken))
@@ -160,7 +155,7 @@ def plan(stack: Stack, current: CurrentObjects, *, prune: bool = False) -> Plan:
     return Plan(
         [*steps, *_drops(routes, pruned)],
         pruned,
-        refusals=list(checks.refusals(stack, current, prune=prune)) or list(_unsafe_moves(current, moved)),
+        refusals=list(checks.refusals(stack, current, prune=prune)),
         warnings=list(checks.warnings(stack, current, prune=prune)),
         notes=list(checks.notes(stack, current)),
     )
@@ -185,7 +180,6 @@ def _transition(current: CurrentObjects, wanted: Sequence[types.ServiceSpec], re
     return Transition(
         (each.spec for each in current.by_name("service").values() if each.spec.labels.get(CLONE_LABEL) not in own),
         {**dict.fromkeys(_service_names(removed), ()), **{spec.name: spec.routes for spec in wanted}},
-        guards_new_routes=current.has_level(TAKES_ROUTES),
     )
 
 
@@ -197,24 +191,9 @@ def _service_names(removed: Sequence[Remove]) -> list[str]:
     return [step.stored.spec.name for step in removed if step.kind == "service" and not step.stored.removing]
 
 
-def _unsafe_moves(current: CurrentObjects, moved: Sequence[Prefix]) -> Iterator[SwarmError]:
-    if current.has_level(TAKES_ROUTES):
-        return
-    for prefix in moved:
-        yield FailedPrecondition(f"{prefix} would be open while it moves to another service; {FINISH_UPGRADE}")
-
-
 def _with_routes(spec: types.ServiceSpec, more: Iterable[Route]) -> types.ServiceSpec:
     made = deepcopy(spec)
     made.routes.extend(more)
-    return made
-
-
-def _without_created_sources(spec: types.ServiceSpec) -> types.ServiceSpec:
-    """Older managers would refuse the stack. A task whose host directory is missing says so."""
-    made = deepcopy(spec)
-    for mount in made.task.container.mounts:
-        mount.create_source = False
     return made
 
 
@@ -271,7 +250,7 @@ def _object_steps(stack: Stack, current: CurrentObjects) -> Iterator[Step]:
     for network in sorted(stack.networks, key=lambda spec: not spec.subnet):
         if network.name not in networks:
             yield Create("network", network)
-        elif becomes_attachable(network, networks[network.name].spec, current):
+        elif becomes_attachable(network, networks[network.name].spec):
             yield Update("network", networks[network.name], network, network)
     for volume in (*stack.volumes, *_of_further_slots(stack, current)):
         stored = volumes.get(volume.name)

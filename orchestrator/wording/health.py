@@ -9,7 +9,7 @@ from swarm.v1.overview_pb2 import Finding
 
 
 def expected_of(summary: ServiceSummary) -> int:
-    """How many tasks should be running. Older managers do not say."""
+    """How many tasks should be running. If none is expected, as in an unfinished deployment, the desired ones count."""
     return summary.expected or max(0, summary.desired - summary.completed)
 
 

@@ -352,7 +352,7 @@ def _prepared(
 def _check_request(snapshot: Snapshot, request: control.DeployStackRequest, stack: Stack) -> None:
     check_text("name", request.name, maximum=MAX_NAME, empty=False)
     beginning.check_size(snapshot, stack)
-    refuse(line_refusals(request.joined_commands, snapshot.cluster), NOTHING_DEPLOYED)
+    refuse(line_refusals(request.joined_commands), NOTHING_DEPLOYED)
     if not _COMMIT.fullmatch(request.commit):
         raise InvalidArgument(f"commit: {request.commit[:80]!r} is not the hash of a Git commit")
     if not set(request.resolve_image.values()) <= {"always", "changed", "never"}:

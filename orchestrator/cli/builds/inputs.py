@@ -15,7 +15,6 @@ from swarm.basics.errors import FailedPrecondition, InvalidArgument, MissingInpu
 from swarm.builds.limits import MAX_DOCKERFILE_BYTES, MAX_SECRET_BYTES
 from swarm.builds.patterns import Ignored, ignore_file_names, read_ignore_file
 from swarm.builds.urls import is_url
-from swarm.rules.feature_levels import IGNORED_FILE_TIMES, has_defaults
 from swarm.text.escaping import as_text
 from swarm.v1.builds_pb2 import BuildOptions
 
@@ -25,7 +24,7 @@ from orchestrator.client.builds.directories import Directory
 from orchestrator.client.builds.solving import Offer
 
 if TYPE_CHECKING:
-    from swarm.v1.types_pb2 import Cluster, LoginSpec
+    from swarm.v1.types_pb2 import LoginSpec
 
 STDIN = "-"
 IMAGE = "docker-image://"
@@ -53,10 +52,9 @@ class ImageBuild:
     output: Export | None = None
     project: str = ""  # the stack or image whose checkouts share the node's copy of the context, whatever their times
 
-    def of_project(self, name: str, cluster: Cluster) -> ImageBuild:
-        """Lets the build reuse the files of earlier checkouts, if the swarm has that default."""
-        is_shared = has_defaults(cluster, IGNORED_FILE_TIMES) and not self.options.no_cache
-        return replace(self, project=name) if is_shared else self
+    def of_project(self, name: str) -> ImageBuild:
+        """Lets the build reuse the files of earlier checkouts, unless it uses no cache."""
+        return self if self.options.no_cache else replace(self, project=name)
 
 
 @contextmanager

@@ -67,7 +67,7 @@ def plan_parts(
     except SwarmError:
         if publish or len(wanted) > 1:
             raise
-        return []  # a host without managers, or with older ones, still builds for a registry
+        return []  # a host without managers still builds for a registry
     if not publish and len(wanted) == 1 and not hosts_running(parse_platform(wanted[0]), hosts):
         return []  # the Dockerfile may cross-compile
     parts, warnings = choose_parts(wanted, image_hosts(client, placements) if len(hosts) > 1 else hosts)

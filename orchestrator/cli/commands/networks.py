@@ -170,7 +170,7 @@ def _found(
     except NotFound as missing:
         try:
             bridges.find(host, reference)
-        except (NotFound, Unavailable, FailedPrecondition, PermissionDenied):  # also an older swarmd, or a member
+        except (NotFound, Unavailable, FailedPrecondition, PermissionDenied):  # the last one: for a member
             raise missing from None
     return on_host(host)
 

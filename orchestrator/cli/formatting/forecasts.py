@@ -35,7 +35,7 @@ def get_forecast(managers: Caller[OverviewStub], request: ForecastRequest) -> Fo
 
 
 def note_forecast(managers: Caller[OverviewStub], stack: str = "") -> None:
-    """Prints the summary. The command has done its work, so it does not fail if the managers are older or busy."""
+    """Prints the summary. The command has done its work, so it does not fail if the managers are busy."""
     with suppress(SwarmError):
         if summary := get_forecast(managers, ForecastRequest(brief=True, stack=stack)).summary:
             for line in wrapped(f"Forecast: {summary}.", text_width()):

@@ -51,7 +51,7 @@ def image_auth(client: Session, image: str) -> str:
             return ""
         default = ""
         if not parse_image_reference(image).domain:
-            # Older daemons do not say which registry they would send the credentials to.
+            # Only a node of a swarm says which registry it would send the credentials to.
             known = [state.default_registry for state in client.states() if state.HasField("default_registry")]
             if not known:
                 return ""

@@ -6,7 +6,6 @@ from collections.abc import Collection, Iterable, Sequence
 
 from swarm.basics.errors import FailedPrecondition, SwarmError, Unavailable
 from swarm.basics.names import some_of
-from swarm.rules.feature_levels import OWN_IMAGES
 from swarm.specs.images.references import swarm_name
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import image_catalog_pb2 as catalog
@@ -21,20 +20,21 @@ from orchestrator.client.session import Session
 CALL_TIMEOUT = 60.0  # seconds
 
 
-def reachable_cluster(client: Session) -> Cluster:
-    """The swarm's settings, which decide where new images go. Empty on a worker and outside of a swarm.
+def reachable_cluster(client: Session) -> Cluster | None:
+    """The swarm's settings, which decide where new images go. None on a worker and outside of a swarm.
 
     Raises Unavailable if the managers do not respond: an image that stays here would be missing on other nodes."""
     try:
         managers = client.control()
     except FailedPrecondition:
-        return Cluster()
+        return None
     return cluster_of(managers)
 
 
 def can_publish(client: Session) -> bool:
     """Whether names without a registry mean the swarm's own images, and this client reaches its managers."""
-    return takes_images(reachable_cluster(client))
+    cluster = reachable_cluster(client)
+    return cluster is not None and takes_images(cluster)
 
 
 def cluster_of(managers: Managers) -> Cluster:
@@ -42,7 +42,7 @@ def cluster_of(managers: Managers) -> Cluster:
 
 
 def takes_images(cluster: Cluster) -> bool:
-    return cluster.feature_level >= OWN_IMAGES and not cluster.spec.default_registry
+    return not cluster.spec.default_registry
 
 
 def takes_patches(cluster: Cluster, names: Sequence[str]) -> bool:
@@ -61,7 +61,7 @@ def publish(
 ) -> str:
     """Publishes an image of the client's node under those of the names that have no registry. `image` is its id or a name.
 
-    Returns its digest in the swarm, or "" if it stays on the node. Expects `can_publish`.
+    Returns its digest in the swarm, or "" if all names have a registry. Expects `can_publish`.
     With `build_inputs`, that may be an earlier image (`PublishImageRequest`). With `node_id`, `image` must be an id."""
     own = [name for name in names if swarm_name(name)]
     if not own:
@@ -71,8 +71,7 @@ def publish(
     request = node.InspectImageRequest(reference=image)
     found = client.images().call(lambda stub: stub.Inspect, request, timeout=CALL_TIMEOUT)
     if not found.node_id:
-        output.note(f"Warning: {own[0]} stays on its host, whose swarmd is too old to send it to other nodes")
-        return ""
+        raise FailedPrecondition(f"{own[0]} is on a host that is not part of the swarm; choose another with --node")
     return publish_sources(client, own, [(found.node_id, found.image.id)], build_inputs, bases)
 
 

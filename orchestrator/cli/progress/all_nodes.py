@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Protocol, TypeVar
 
 from google.protobuf.message import Message
-from swarm.basics.errors import SwarmError, is_unknown_method
 from swarm.text.escaping import visible
 
 from orchestrator.cli.formatting import output
@@ -30,16 +29,11 @@ def answers(
     request: Message,
     timeout: float,
 ) -> Iterator[Any]:
-    """The responses of the method `in_parts`. Without it, or if the managers are older, the one response of `whole`."""
-    if in_parts is not None:
-        try:
-            yield from with_waiting_line(managers.stream(in_parts, lambda: request, timeout=timeout, resume=False))
-        except SwarmError as error:
-            if not is_unknown_method(error):
-                raise
-        else:
-            return
-    yield managers.call(whole, request, timeout=timeout)
+    """The responses of the method `in_parts`. Without it, the one response of `whole`."""
+    if in_parts is None:
+        yield managers.call(whole, request, timeout=timeout)
+    else:
+        yield from with_waiting_line(managers.stream(in_parts, lambda: request, timeout=timeout, resume=False))
 
 
 def with_waiting_line(parts: Iterable[PartT]) -> Iterator[PartT]:

@@ -125,8 +125,7 @@ _BESIDE = 13 + 6  # columns for the task's state, and for the characters around 
 def task_lines(tracker: Tracker, size: tuple[int, int]) -> list[tuple[str, str]]:
     """A line and its style for each task, only unfinished ones if not all fit. `size`: columns and lines of the terminal."""
     width, most = size[0], size[1] - 4
-    # Managers of the previous version do not report which tasks have arrived.
-    tasks = list(zip(tracker.latest.tasks, tracker.latest.arrived, strict=False))
+    tasks = list(zip(tracker.latest.tasks, tracker.latest.arrived, strict=True))
     hidden = 0
     if len(tasks) > most:
         unfinished = [pair for pair in tasks if not pair[1]]

@@ -25,10 +25,8 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.cli.formatting import output
 from orchestrator.cli.progress import last_lines
 from orchestrator.cli.progress.display import display
-from orchestrator.cli.progress.level1_managers import with_outcome
 from orchestrator.cli.progress.tracker import Tracker
 from orchestrator.client.caller import Caller
-from orchestrator.client.calls import task_pages
 from orchestrator.client.failover import Outage
 from orchestrator.wording import words
 
@@ -116,7 +114,7 @@ def wait(
         with shown, _alarm(timeout):
             watched = _watch(managers, service, request, timeouts or Timeouts(), shown.problem)
             for progress in [known] if known else watched:
-                for problem in tracker.feed(with_outcome(progress, service, lambda: _tasks(managers, service))):
+                for problem in tracker.feed(progress):
                     shown.problem(problem)
                 shown.show(tracker)
                 if tracker.has_finished:
@@ -166,7 +164,7 @@ def _after_pause(managers: Caller[ControlStub], service: types.Service, *, canar
 
 
 def _origin(managers: Caller[ControlStub], stack: str) -> Origin:
-    with contextlib.suppress(SwarmError):  # older managers know no sources, and the pause matters more than this error
+    with contextlib.suppress(SwarmError):  # the pause matters more than this error
         spec = managers.call(lambda stub: stub.GetStack, control.GetRequest(reference=stack)).source.spec
         return Origin(stack, is_followed=bool(spec.url), is_paused=spec.paused)
     return Origin(stack)
@@ -175,12 +173,6 @@ def _origin(managers: Caller[ControlStub], stack: str) -> Origin:
 def _is_update(tracker: Tracker) -> bool:
     """Whether only new tasks count, although old ones may serve meanwhile."""
     return tracker.latest.summary.service.update_status.state == types.UPDATE_STATE_UPDATING
-
-
-def _tasks(managers: Caller[ControlStub], service: types.Service) -> Iterator[types.Task]:
-    """All tasks of the service that the managers remember."""
-    for page in task_pages(managers, [control.Filter(key="service", value=service.id)]):
-        yield from page.tasks
 
 
 def _watch(

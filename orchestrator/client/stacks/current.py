@@ -22,7 +22,6 @@ if TYPE_CHECKING:
 
     from orchestrator.client.caller import Caller
 
-CHECKS_STACKS = 4  # the first feature level at which managers can check a stack
 CHECK_TIMEOUT = 30.0  # seconds; the managers ask the nodes about published ports
 
 
@@ -59,21 +58,14 @@ def read_swarm(managers: Caller[ControlStub], *wanted: control.Filter) -> tuple[
         volumes=objects(volumes),
         secrets=objects(stored_secrets),
         configs=objects(configs),
-        feature_level=settings.cluster.feature_level,
     )
     return current, settings.cluster
 
 
-def feature_level(managers: Caller[ControlStub]) -> int:
-    return managers.call(lambda stub: stub.GetCluster, control.GetClusterRequest()).cluster.feature_level
-
-
 def check_with_managers(
-    managers: Caller[ControlStub], stack: Stack, plan: Plan, current: CurrentObjects, built: Iterable[str] = ()
-) -> control.CheckStackResponse | None:
-    """What the managers would refuse, and which contents differ. None if the managers are too old to check that."""
-    if current.feature_level is not None and current.feature_level < CHECKS_STACKS:
-        return None
+    managers: Caller[ControlStub], stack: Stack, plan: Plan, built: Iterable[str] = ()
+) -> control.CheckStackResponse:
+    """What the managers would refuse, and which contents differ."""
     request = check_request(stack, plan, secrets.token_bytes(32))
     request.built_images.extend(built)
     return managers.call(lambda stub: stub.CheckStack, request, timeout=CHECK_TIMEOUT)

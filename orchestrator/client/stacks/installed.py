@@ -7,7 +7,6 @@ from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from swarm.basics.packing import unpacked
-from swarm.rules.feature_levels import AUTOSCALING
 from swarm.v1 import control_pb2 as control
 
 from orchestrator.client.stacks.current import of_stack, read_current
@@ -37,7 +36,7 @@ def read_installed(managers: Callable[[], Caller[ControlStub]], stack: str) -> I
 
     def may_autoscale(name: str) -> bool:
         service = find("service", name)
-        return current().has_level(AUTOSCALING) and (service is None or bool(service.spec.autoscale.max_replicas))
+        return service is None or bool(service.spec.autoscale.max_replicas)
 
     return Installed(
         has_service=lambda name: find("service", name) is not None,

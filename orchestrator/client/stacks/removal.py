@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from swarm.rules.feature_levels import STACK_RELEASES
 from swarm.v1.control_pb2 import RemoveRequest
 
 from orchestrator.client.objects import list_services, wait_until_gone
-from orchestrator.client.stacks.current import feature_level, of_stack, read_current
+from orchestrator.client.stacks.current import of_stack, read_current
 from orchestrator.client.stacks.target import RemoteTarget
 from orchestrator.stacks.execution import execute, remove_objects, service_removals
 from orchestrator.stacks.model import CurrentObjects, Stack
@@ -19,9 +18,8 @@ Say = Callable[[str], object]
 
 def forget_releases(target: RemoteTarget, names: Sequence[str]) -> None:
     """Comes first in the removal of whole stacks, so that no release restores anything."""
-    if feature_level(target.managers) >= STACK_RELEASES:
-        for name in names:
-            target.managers.call(lambda stub: stub.ForgetStack, RemoveRequest(reference=name))
+    for name in names:
+        target.managers.call(lambda stub: stub.ForgetStack, RemoveRequest(reference=name))
 
 
 def begin_removal(target: RemoteTarget, stack: Stack, say: Say) -> list[Remove]:

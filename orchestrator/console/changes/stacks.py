@@ -9,11 +9,10 @@ from typing import TYPE_CHECKING
 
 from swarm.basics.errors import NotFound
 from swarm.basics.names import some_of
-from swarm.rules.feature_levels import CLONES, RELEASE_RULES
 from swarm.v1 import control_pb2 as control
 
 from orchestrator.client.objects import RESOLVE_TIMEOUT, change_object
-from orchestrator.client.stacks.current import feature_level, of_stack, read_current
+from orchestrator.client.stacks.current import of_stack, read_current
 from orchestrator.client.stacks.removal import begin_removal, finish_removal, forget_releases
 from orchestrator.client.stacks.target import RemoteTarget
 from orchestrator.console.changes.effect import Change, Effect, Form, Report
@@ -36,11 +35,9 @@ def _roll_back_stack(session: Session, form: Form, dry_run: bool) -> Effect:
     target = next((release for release in stack.releases if release.number == number), None)
     if target is None:
         raise NotFound(f'stack "{name}" has no release {number}; choose one on the page of the stack')
-    warnings: list[str] = []
-    if (level := feature_level(managers)) >= CLONES or not dry_run:
-        request = control.RollBackStackRequest(name=name, number=number, dry_run=dry_run)
-        request.crosses_one_way = level >= RELEASE_RULES  # the user has confirmed the warning of the dry run
-        warnings += managers.call(lambda stub: stub.RollBackStack, request, timeout=RESOLVE_TIMEOUT).release.warnings
+    # Before the real rollback, the user has confirmed the dry run's warning about a one-way release.
+    request = control.RollBackStackRequest(name=name, number=number, dry_run=dry_run, crosses_one_way=True)
+    warnings = managers.call(lambda stub: stub.RollBackStack, request, timeout=RESOLVE_TIMEOUT).release.warnings
     since = {change for release in stack.releases if release.number > number for change in release.changes}
     lines = [
         f"Images: {images_of(target) or 'none'}",
@@ -72,9 +69,8 @@ def _remove(session: Session, form: Form, dry_run: bool) -> Effect:
         raise NotFound(f"nothing found in stack: {stack.name}")
     lines = [f"Removes {words.plural(len(names), kind)}: {some_of(names, MAX_NAMED)}" for kind, names in named.items()]
     stored = control.GetStackResponse()
-    if feature_level(managers) >= CLONES:
-        with suppress(NotFound):  # it has no releases
-            stored = managers.call(lambda stub: stub.GetStack, control.GetRequest(reference=stack.name))
+    with suppress(NotFound):  # it has no releases
+        stored = managers.call(lambda stub: stub.GetStack, control.GetRequest(reference=stack.name))
     is_clone = stored.stack.HasField("copy")
     lines.append("Its releases are lost, so no rollback can undo this")
     lines.append("It is a clone, so its volumes and images go too" if is_clone else "Its volumes stay")

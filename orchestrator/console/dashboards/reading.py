@@ -7,7 +7,7 @@ import threading
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, NamedTuple
 
-from swarm.basics.errors import FailedPrecondition, InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.v1.dashboards_pb2 import Dashboard, DashboardRequest
 
 from orchestrator.client.calls import ALL_NODES_TIMEOUT
@@ -57,10 +57,7 @@ class DashboardReader:
             if choice in self._kept:
                 return self._kept[choice][1]
         request = DashboardRequest(type=choice.type, name=choice.name, seconds=seconds_in(choice.span))
-        try:
-            found: Dashboard = managers.call(lambda stub: stub.GetDashboard, request, timeout=ALL_NODES_TIMEOUT)
-        except FailedPrecondition:
-            found = Dashboard(name=choice.name, notices=["This swarm has no dashboards until it is upgraded."])
+        found: Dashboard = managers.call(lambda stub: stub.GetDashboard, request, timeout=ALL_NODES_TIMEOUT)
         with self._lock:
             self._kept[choice] = now + (PERIOD if request.seconds <= DAY else LONG_PERIOD), found
         return found

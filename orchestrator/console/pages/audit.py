@@ -18,16 +18,15 @@ COLUMNS = ("Action", "Target", "User", "From", "Time", "Detail")
 _KINDS = {"change": DONE, "access": WAIT, "login": GOOD, "refusal": BAD}
 
 
-def audit_page(found: ListAuditResponse | None, wanted: Mapping[str, str]) -> Page:
-    """`found` is None if the swarm keeps no audit log. `wanted` has the filters."""
-    nothing = "This swarm keeps no audit log until it is upgraded." if found is None else "No record matches."
-    found = found or ListAuditResponse()
+def audit_page(found: ListAuditResponse, wanted: Mapping[str, str]) -> Page:
+    """`wanted` has the filters."""
+    rows = {str(record.number): _row(record, wanted) for record in found.records}
     older = link_button("Older", _path(wanted, before=str(found.records[-1].number))) if found.has_more else None
     return Page(
         TITLE,
         (
             heading(tag("h1", TITLE), _filters(wanted)),
-            table("audit", COLUMNS, {str(record.number): _row(record, wanted) for record in found.records}, nothing),
+            table("audit", COLUMNS, rows, "No record matches."),
             block("older", older),
         ),
     )

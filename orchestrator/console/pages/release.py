@@ -54,8 +54,6 @@ def release_page(details: ReleaseDetails) -> Page:
 def _changes(release: Release, before: Release | None) -> Iterator[Markup]:
     if before is None and release.number > 1:
         yield tag("li", "The stack keeps no earlier release that served, so there is nothing to compare with.")
-    elif not release.HasField("contents") and release.changes:
-        yield tag("li", "This swarm shows no details until it is upgraded.")
     else:
         before = before or Release()
         # The contents also have what other releases were trying meanwhile, and lack much until the release is written.

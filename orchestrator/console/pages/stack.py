@@ -20,7 +20,7 @@ from orchestrator.stacks.states import has_failed, has_outcome, has_served
 from orchestrator.wording.releases import CURRENT, changes_of, commit_of, images_of, outcome_of
 
 COLUMNS = ("Release", "Created", "User", "Commit", "New images", "Changes", "")
-_NO_RELEASES = "No releases yet. `swarmctl stack deploy` records them, once all managers support them."
+_NO_RELEASES = "No releases yet. `swarmctl stack deploy` records them."
 
 
 def stack_page(details: StackDetails, traffic: Traffic | None) -> Page:

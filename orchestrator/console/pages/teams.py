@@ -47,9 +47,7 @@ def team_page(details: TeamDetails, traffic: Traffic | None) -> Page:
             heading((above(("Teams", "teams")), tag("h1", f"Team {team.name}"))),
             Region("services", services or nothing, "ul", {"class": "services"}),
             tag("h2", "Quotas and limits"),
-            table(
-                "quotas", ("Resource", "Used", "Limit"), quotas, "The managers have no leader, or are too old to say."
-            ),
+            table("quotas", ("Resource", "Used", "Limit"), quotas, "The managers have no leader."),
             tag("h2", "Settings"),
             block("settings", facts((name, value) for name, value in _settings(team) if value)),
             *(() if details.users is None else _members(team, details.users)),

@@ -8,7 +8,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import aclosing
 from typing import Any, cast
 
-from swarm.basics.errors import FailedPrecondition, SwarmError, Unavailable, is_unknown_method
+from swarm.basics.errors import SwarmError, Unavailable
 from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.v1.builds_pb2 import BuildInput, BuildOptions, BuildOutput
 
@@ -64,12 +64,6 @@ async def converse(node: Node, options: BuildOptions, serve: Serve) -> AsyncGene
                 else:
                     channels[output.channel][0].received.put_nowait(output)
         raise Unavailable("the build was cut off; build again")
-    except FailedPrecondition as error:
-        if is_unknown_method(error):  # an upgrade has replaced the files, but the old daemon still runs
-            raise FailedPrecondition(
-                "the running swarmd is older than the installed one; restart it to build"
-            ) from error
-        raise
     finally:
         await cancel_and_wait(*(task for _, task in channels.values()))
         if unsent.empty():  # gRPC keeps waiting for the next input if the node ended the call

@@ -1,7 +1,4 @@
-"""Finds the containers of a node. Docker's clients expect those of tasks among them.
-
-An older `swarmd` ignores `tasks`. So during an upgrade, clients see only standalone containers until it has restarted.
-"""
+"""Finds the containers of a node. Docker's clients expect those of tasks among them."""
 
 from __future__ import annotations
 

@@ -6,9 +6,8 @@ import asyncio
 import shlex
 import time
 from collections.abc import AsyncGenerator
-from contextlib import suppress
 
-from swarm.basics.errors import FailedPrecondition, InvalidArgument
+from swarm.basics.errors import InvalidArgument
 from swarm.host.process import run
 from swarm.http.messages import Document
 from swarm.identity.authorization import Action, allowed, authorize
@@ -95,12 +94,10 @@ async def disk_usage(call: Call) -> Json:
     wanted = call.query.every("type") or ["container", "image", "volume", "build-cache"]
     response: Json = {"LayersSize": 0, "Images": [], "Containers": [], "Volumes": [], "BuildCache": []}
     if "build-cache" in wanted:
-        with suppress(FailedPrecondition):  # during an upgrade, the running swarmd may not have this call
-            records = (await call.node.images.ListBuildCache(ListBuildCacheRequest())).records
-            hidden = (
-                {} if allowed(acting.get(), Action.SEE_SENSITIVE) else {"Description": ""}
-            )  # it has build arguments
-            response["BuildCache"] = [build_cache.listed(record) | hidden for record in records]
+        records = (await call.node.images.ListBuildCache(ListBuildCacheRequest())).records
+        # A description has build arguments.
+        hidden = {} if allowed(acting.get(), Action.SEE_SENSITIVE) else {"Description": ""}
+        response["BuildCache"] = [build_cache.listed(record) | hidden for record in records]
     if "image" in wanted:
         registry = await default_registry(call)
         found = (await call.node.images.List(node.ListImagesRequest(nameless=True))).images

@@ -11,7 +11,6 @@ from swarm.basics.errors import (
     NotFound,
     NotManager,
     SwarmError,
-    is_unknown_method,
 )
 from swarm.http.messages import Document
 from swarm.specs.images.plugins import START_TIMEOUT, failure
@@ -119,7 +118,7 @@ async def _update(call: Call, request: plugins.UpdatePluginRequest) -> plugins.C
 
 def _has_none(error: SwarmError) -> bool:
     """Tools ask every engine for its plugins, so reads must not fail where no manager can know any."""
-    return isinstance(error, NotManager | ManagerLocked) or is_unknown_method(error)
+    return isinstance(error, NotManager | ManagerLocked)
 
 
 def _remote(call: Call) -> str:

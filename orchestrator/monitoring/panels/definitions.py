@@ -13,7 +13,7 @@ DAY = 86400
 
 _SERVICE, _NODE = 'service=~"$service"', 'instance=~"$node"'
 _FAILED = f'swarm_service_tasks_ended_total{{{_SERVICE}, state!="complete"}}'
-# Older managers, and the history from their time, have only the desired number.
+# The history that Prometheus has stored may have only the desired number.
 _EXPECTED = (
     f"max by (service) (swarm_service_tasks_expected{{{_SERVICE}}} or swarm_service_tasks_desired{{{_SERVICE}}})"
 )

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Annotated, Any
 
 import typer
-from swarm.basics.errors import InvalidArgument, NotFound, PermissionDenied, SwarmError, is_unknown_method
+from swarm.basics.errors import InvalidArgument, NotFound
 from swarm.network.addresses import join_address
-from swarm.rules.feature_levels import DOCKER_FILTERS
 from swarm.v1 import containers_pb2 as containers
 
 from orchestrator.cli.container_host import CALL_TIMEOUT, ContainerHost
@@ -30,13 +28,11 @@ from orchestrator.cli.invocation import (
 )
 from orchestrator.cli.progress.all_nodes import with_waiting_line
 from orchestrator.cli.startup.lazy import takes
-from orchestrator.client.calls import listed as listed_objects
 from orchestrator.client.session import Session
 from orchestrator.docker.containers import FILTERS, chosen, inspected, listed
 from orchestrator.wording import words
 
 COLUMNS = ("CONTAINER ID", "IMAGE", "COMMAND", "CREATED", "STATUS", "PORTS", "NAMES")
-MAX_CONCURRENT_NODES = 16
 ALL_NODES_TIMEOUT = 3 * CALL_TIMEOUT
 MAX_COMMAND = 20  # characters
 _KINDS = ("C", "A", "D")  # changed, added, deleted
@@ -71,17 +67,16 @@ def ps(context: typer.Context, *, options: PsFlags) -> None:
     client = session(context)
     limit = 1 if options.latest else options.last
     compares = bool(wanted.keys() & {"before", "since"})
-    is_lenient = compares and not ContainerHost(client, options.node).has_defaults(DOCKER_FILTERS)
     if options.all_nodes:
         parts = _of_all_nodes(client, options, in_parts=options.is_live and not (limit or compares))
     else:
-        parts = iter([[(options.node, _containers(client, options.node, options))]])
+        parts = iter([_of_one_node(client, options)])
 
     def items(by_node: ByNode) -> list[dict[str, Any]]:
         node_of = {each.id: node for node, found in by_node for each in found}
         by_id = {each.id: each for _, found in by_node for each in found}  # a resumed stream repeats them
         now = time.time()
-        found = chosen(by_id.values(), wanted, all_=options.every, limit=limit, now=now, is_lenient=is_lenient)
+        found = chosen(by_id.values(), wanted, all_=options.every, limit=limit, now=now)
         return [{**listed(each, now, sizes=options.size), "Node": node_of[each.id]} for each in found]
 
     output.print_list_in_parts(
@@ -103,44 +98,23 @@ def _of_all_nodes(client: Session, options: PsFlags, *, in_parts: bool) -> Itera
     )
     part: ByNode = []
     errors: dict[str, None] = {}
-    try:
-        for each in with_waiting_line(found) if in_parts else found:
-            if each.error:
-                errors[each.error] = None
-            elif each.containers:
-                part.append((each.node_name, each.containers))
-            elif in_parts:
-                yield part
-                part = []
-    except SwarmError as error:
-        if not is_unknown_method(error) and not isinstance(error, PermissionDenied):
-            raise
-        nodes = _all_nodes(client)  # older managers only relay a call to one node
-        with ThreadPoolExecutor(MAX_CONCURRENT_NODES) as threads:
-            part = list(threads.map(lambda node: (node, _containers(client, node, options)), nodes))
+    for each in with_waiting_line(found) if in_parts else found:
+        if each.error:
+            errors[each.error] = None
+        elif each.containers:
+            part.append((each.node_name, each.containers))
+        elif in_parts:
+            yield part
+            part = []
     yield part
     for sentence in errors:
         output.note(sentence)
 
 
-def _all_nodes(client: Session) -> list[str]:
-    responses = listed_objects(client.control(), lambda stub: stub.ListNodes)
-    return [node.spec.name or node.description.hostname or node.id for response in responses for node in response.nodes]
-
-
-def _containers(client: Session, node: str, options: PsFlags) -> Sequence[containers.LocalContainer]:
+def _of_one_node(client: Session, options: PsFlags) -> ByNode:
     request = containers.ListContainersRequest(sizes=options.size)
-    try:
-        return (
-            ContainerHost(client, node)
-            .containers.call(lambda stub: stub.List, request, timeout=CALL_TIMEOUT)
-            .containers
-        )
-    except SwarmError as error:
-        if not options.all_nodes:
-            raise
-        output.note(f"{node}: {error}")
-        return ()
+    found = ContainerHost(client, options.node).containers.call(lambda stub: stub.List, request, timeout=CALL_TIMEOUT)
+    return [(options.node, found.containers)]
 
 
 def _row(each: dict[str, Any], now: float, options: PsFlags) -> list[str | Cell]:

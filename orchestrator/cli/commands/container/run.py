@@ -23,8 +23,6 @@ from orchestrator.docker.run_settings import flags, new_container
 CREATE_TIMEOUT = 300.0  # seconds; a new volume gets the image's files
 START_TIMEOUT = 120.0
 ENGINE_FAILED = 125  # Docker's exit code
-# Agents of feature level 4 send these errors without their types.
-_LEVEL_4_ERRORS = {"the command is not in the image": 127, "the command cannot be executed": 126}
 
 Image = Annotated[str, typer.Argument(metavar="IMAGE", help="NAME[:TAG]", autocompletion=completion.names_of("image"))]
 Command = Annotated[list[str] | None, typer.Argument(metavar="[COMMAND] [ARG]…", help="Replaces the image's command")]
@@ -74,9 +72,7 @@ def run(context: typer.Context, image: Image, command: Command = None, *, option
 
 def exit_code(error: SwarmError) -> int:
     """Docker's code for a container that did not start."""
-    if isinstance(error, CommandNotFound | CommandNotExecutable):
-        return error.shell_code
-    return next((code for text, code in _LEVEL_4_ERRORS.items() if text in str(error)), ENGINE_FAILED)
+    return error.shell_code if isinstance(error, CommandNotFound | CommandNotExecutable) else ENGINE_FAILED
 
 
 def _run(context: typer.Context, image: str, command: list[str], options: RunFlags, given: Given) -> int:

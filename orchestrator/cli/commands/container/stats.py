@@ -181,7 +181,7 @@ class Usage:
         request = containers.ListContainersRequest()
         try:
             found = self._host.containers.call(lambda stub: stub.List, request).containers
-        except SwarmError:  # swarmd is older, or does not run
+        except SwarmError:  # swarmd does not run
             if not self._has_tasks:
                 raise
             return {}

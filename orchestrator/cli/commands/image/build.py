@@ -102,11 +102,10 @@ def build(
     wanted = _wanted(source, options)
     client = session(context)
     publishes = False
-    if options.push is None and options.tag:
-        cluster = reachable_cluster(client)
+    if options.push is None and options.tag and (cluster := reachable_cluster(client)):
         wanted.options.push, publishes = bool(cluster.spec.default_registry), takes_images(cluster)
         wanted.options.patch_layers = takes_patches(cluster, options.tag)
-        wanted = wanted.of_project(parse_image_reference(options.tag[0]).path, cluster)
+        wanted = wanted.of_project(parse_image_reference(options.tag[0]).path)
     progress = "quiet" if options.quiet else options.progress
     if parts := plan_parts(client, wanted, publish=publishes):
         joined = build_parts(client, wanted, parts, progress)

@@ -217,7 +217,8 @@ def import_(
     """Create an image from a root filesystem (tar)."""
     client = session(context)
     caller = client.images()
-    pushed = bool(reachable_cluster(client).spec.default_registry) if push is None else push
+    cluster = reachable_cluster(client) if push is None else None
+    pushed = bool(cluster.spec.default_registry if cluster else push)
     auth = registry_auth(client, reference, None) if pushed else ""
     with opened(archive) as stream, output.live_line(quiet=quiet) as progress:
 

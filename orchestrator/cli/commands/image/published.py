@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from swarm.basics.errors import FailedPrecondition, NotFound, Unavailable
-from swarm.rules.feature_levels import FINISH_UPGRADE, OWN_IMAGES
+from swarm.basics.errors import NotFound, OutcomeUnknown, Unavailable
 from swarm.specs.images.references import is_bare_id, swarm_name
 from swarm.v1 import image_catalog_pb2 as catalog
 
@@ -30,8 +29,6 @@ class _Line(NamedTuple):
 def list_published(client: Session, options: ListOptions) -> None:
     """Prints a line for each name, and for each image that lost its name and that revisions still use."""
     cluster = cluster_of(client.control())
-    if cluster.feature_level < OWN_IMAGES:
-        raise FailedPrecondition(f"the swarm keeps no images of its own yet; {FINISH_UPGRADE}")
     images = [each for page in listed(client.control(), lambda stub: stub.ListPublishedImages) for each in page.images]
     lines = sorted((_Line(name, each) for each in images for name in _names(each)), key=lambda line: line.name)
     if options.quiet or options.format == "full":
@@ -90,13 +87,11 @@ def unpublish(client: Session, reference: str, *, force: bool) -> str:
     managers = client.control()
     request = catalog.UnpublishImageRequest(name=reference, force=force)
     try:
-        if cluster_of(managers).feature_level < OWN_IMAGES:
-            return ""
         response = managers.call(lambda stub: stub.UnpublishImage, request, timeout=CALL_TIMEOUT)
     except NotFound:
         return ""
-    except Unavailable as error:  # a full disk may be the reason, so the host's image must still be removable
-        output.note(f"Warning: if the swarm has an image {reference}, it stays: {error}")
+    except (Unavailable, OutcomeUnknown) as error:  # a full disk may be the reason, so the host's image must still go
+        output.note(f"Warning: if the swarm has an image {reference}, it may stay: {error}")
         return ""
     for warning in response.warnings:
         output.note(f"Warning: {warning}")

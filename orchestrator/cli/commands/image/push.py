@@ -159,8 +159,7 @@ def _cannot_publish(client: Session) -> FailedPrecondition:
             "only managers accept images for the swarm; push there, with --node NODE for an image of this host"
         )
     return FailedPrecondition(
-        "this swarm keeps no images of its own, because it has a default registry, a manager of an earlier version, or an "
-        "upgrade that waits for `swarmctl swarm upgrade --finish`; "
+        "this swarm keeps no images of its own, because it has a default registry; "
         "`swarmctl image load` puts an image on a node, and `swarmctl image push` from there into a registry"
     )
 

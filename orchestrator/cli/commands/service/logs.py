@@ -105,10 +105,8 @@ def target_logs(context: typer.Context, target: ContainerOrTask, *, options: Tar
             getattr(request, name).CopyFrom(getattr(wanted, name))
     printer = Printer(replace(options, raw=True), colour=False)
     caller, method = host.logs
-    keep = grep_filter(options.grep)  # an older swarmd sends all lines
     for line in resumed_logs(caller, request, method):
-        if keep([line]):
-            printer.show(line)
+        printer.show(line)
 
 
 @takes(RangeFlags)

@@ -139,7 +139,7 @@ def drain(context: typer.Context, node: Node, *, options: DrainFlags) -> None:
 
 
 def _note_holds(context: typer.Context, service: str = "") -> None:
-    """Says which tasks stay for now. The change has begun, so this does not fail if the managers are older or busy."""
+    """Says which tasks stay for now. The change has begun, so this does not fail if the managers are busy."""
     with suppress(SwarmError):
         for each in session(context).overview().call(lambda stub: stub.GetStatus, GetStatusRequest()).findings:
             if each.kind == "held" and service in ("", each.name):

@@ -11,7 +11,6 @@ import typer
 from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.basics.errors import Conflict, FailedPrecondition, NotFound, kind_named
 from swarm.basics.names import some_of
-from swarm.rules.feature_levels import BACKUP_SETS, FINISH_UPGRADE
 from swarm.specs.scheduling.modes import is_job
 from swarm.specs.storage.backup_sets import Found, Listed, choose, sets_in
 from swarm.specs.storage.backups import SCHEDULE
@@ -32,7 +31,7 @@ from orchestrator.cli.invocation import Managers, for_each, session
 from orchestrator.cli.progress import wait
 from orchestrator.cli.progress.flags import WaitFlags, show_warnings
 from orchestrator.cli.startup.lazy import takes
-from orchestrator.client.stacks.current import feature_level, of_stack, read_current
+from orchestrator.client.stacks.current import of_stack, read_current
 from orchestrator.wording import words
 
 
@@ -74,8 +73,6 @@ def _row(stack: str, found: Found) -> list[str | Cell]:
 
 def _volumes(managers: Managers, name: str) -> Sequence[Volume]:
     """Raises SwarmError if the stack has none with backups."""
-    if feature_level(managers) < BACKUP_SETS:
-        raise FailedPrecondition(f"this swarm backs up and restores only single volumes yet; {FINISH_UPGRADE}")
     if volumes := _stack(managers, name).backed_up:
         return volumes
     raise FailedPrecondition(f'no volume of stack "{name}" has backups; give its volumes `x-backups`')

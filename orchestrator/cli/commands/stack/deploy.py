@@ -10,7 +10,6 @@ from typing import Annotated
 import typer
 from swarm.basics.errors import AlreadyExists, FailedPrecondition
 from swarm.basics.names import CLONE_LABEL, DATABASE_LABEL
-from swarm.rules.feature_levels import CLONES, FINISH_UPGRADE, JOINED_COMMANDS, KEPT_REPLICAS, REQUESTS, has_defaults
 from swarm.specs.storage.writers import written_data
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
@@ -37,8 +36,8 @@ from orchestrator.client.stacks.removal import begin_removal, finish_removal
 from orchestrator.client.stacks.target import RemoteTarget
 from orchestrator.stacks.checks import left_over, left_over_warnings, line_refusals, replaced_secrets, replaced_volumes
 from orchestrator.stacks.execution import NOTHING_DEPLOYED, execute, leave_timeout, refuse
+from orchestrator.stacks.hooks import drop_phases
 from orchestrator.stacks.model import CurrentObjects, Stack
-from orchestrator.stacks.older_managers import adapt
 from orchestrator.stacks.plan import Plan, plan
 from orchestrator.stacks.replicas import keep_replicas
 
@@ -99,8 +98,8 @@ def deploy_stack(context: typer.Context, stack: Stack, options: DeployFlags, att
     asked, made = clone_request(options, stack), session(context)
     managers = made.control()
     current, cluster = read_swarm(managers)
-    show_warnings(adapt(stack, current))
-    kept = keep_replicas(stack, current) if has_defaults(cluster, KEPT_REPLICAS) else []
+    show_warnings(drop_phases(stack, current))
+    kept = keep_replicas(stack, current)
     stack = as_planned(managers, stack, current, asked.copy)
     is_clone = any(CLONE_LABEL in spec.labels for spec in stack.services)
     is_temporary = is_clone or asked.HasField("expires")
@@ -109,7 +108,9 @@ def deploy_stack(context: typer.Context, stack: Stack, options: DeployFlags, att
     first = plan(stack, current, prune=options.prune)
     refuse(first.refusals, NOTHING_DEPLOYED)
     is_release, builds = takes_release(stack, current), stack.builds and not options.no_build
-    _fit_to_managers(asked, current, cluster, is_release=is_release)
+    refuse(line_refusals(asked.joined_commands), NOTHING_DEPLOYED)
+    if asked.ByteSize() and not is_release:
+        raise FailedPrecondition("the managers cannot clone, rehearse or expire this stack; split it")
     # The managers check a release anyway, but nobody wants to wait for a build first.
     if builds or not is_release or stack.has_manifests:
         _check_first(managers, stack, first, current, builds=bool(builds))
@@ -118,15 +119,13 @@ def deploy_stack(context: typer.Context, stack: Stack, options: DeployFlags, att
     attempt.failure = "a build failed"
     built = build_images(made, stack, cluster, quiet=options.quiet) if builds else {}
     attempt.failure = "it was refused"
-    keeps_replicas = not is_clone and has_defaults(cluster, KEPT_REPLICAS)
     if builds:  # other users may have changed the stack meanwhile
         earlier, current = current, read_current(managers)
-        kept = keep_replicas(stack, current) if keeps_replicas else kept
+        kept = kept if is_clone else keep_replicas(stack, current)
         leaves_data = _check_again(managers, stack, earlier, current, options, shown=warnings) or leaves_data
-    if keeps_replicas:  # a user may also scale just after this
+    if not is_clone:  # a user may also scale just after this
         asked.uncounted.extend(sorted(stack.uncounted))
-    if current.has_level(REQUESTS):
-        _complete(asked, built, leaves_data=leaves_data, is_whole=options.prune or not left_over(stack, current))
+    _complete(asked, built, leaves_data=leaves_data, is_whole=options.prune or not left_over(stack, current))
     asked.built.extend(built if is_temporary else ())
     resolving = {spec.name: note_build(spec, built, options.resolve_image) for spec in stack.services}
     logins = _logins(managers, stack) if options.with_registry_auth else {}
@@ -199,9 +198,9 @@ def _complete(asked: DeployStackRequest, built: Mapping[str, Built], *, leaves_d
 
 def _check_first(managers: Managers, stack: Stack, planned: Plan, current: CurrentObjects, *, builds: bool) -> None:
     names = [name for build in stack.builds for name in (build.image, *build.tags)] if builds else []
-    if checked := check_with_managers(managers, stack, planned, current, names):
-        refuse(map(FailedPrecondition, checked.problems), NOTHING_DEPLOYED)
-        show_warnings(list(replaced_secrets(stack, current, checked.changed)))
+    checked = check_with_managers(managers, stack, planned, names)
+    refuse(map(FailedPrecondition, checked.problems), NOTHING_DEPLOYED)
+    show_warnings(list(replaced_secrets(stack, current, checked.changed)))
 
 
 def _show_notes(
@@ -216,20 +215,6 @@ def _show_notes(
     if not quiet:
         for spec in stack.services:
             note_routes(spec, current.by_name("service").get(spec.name, types.Service()).spec)
-
-
-def _fit_to_managers(
-    asked: DeployStackRequest, current: CurrentObjects, cluster: types.Cluster, *, is_release: bool
-) -> None:
-    """Before the builds, refuses what the managers would refuse or cannot do. Leaves out what they need not know."""
-    refuse(line_refusals(asked.joined_commands, cluster), NOTHING_DEPLOYED)
-    if not (is_release and current.has_level(JOINED_COMMANDS)):
-        asked.ClearField("joined_commands")
-    if asked.HasField("policy") and not current.has_level(REQUESTS):
-        raise FailedPrecondition(f"the managers do not know x-release yet; {FINISH_UPGRADE}")
-    if asked.ByteSize() and not (is_release and current.has_level(CLONES)):
-        reason = FINISH_UPGRADE if not current.has_level(CLONES) else "split it"
-        raise FailedPrecondition(f"the managers cannot clone, rehearse or expire this stack; {reason}")
 
 
 def _pruning(options: DeployFlags) -> stacks.Pruning.ValueType:

@@ -10,7 +10,6 @@ import typer
 from swarm.basics.errors import PermissionDenied
 from swarm.basics.names import CLONE_LABEL
 from swarm.basics.packing import unpacked
-from swarm.rules.feature_levels import KEPT_REPLICAS, REQUESTS, STACK_RELEASES, has_defaults
 from swarm.text.escaping import visible
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import stacks_pb2 as stacks
@@ -24,11 +23,10 @@ from orchestrator.cli.formatting.spec_diff import shown_differences
 from orchestrator.cli.invocation import Managers, session
 from orchestrator.cli.progress.flags import show_warnings
 from orchestrator.cli.startup.lazy import takes
-from orchestrator.client.stacks.current import check_with_managers, read_swarm
+from orchestrator.client.stacks.current import check_with_managers, read_current
 from orchestrator.stacks.checks import left_over, line_refusals, policy_refusals
-from orchestrator.stacks.hooks import keep_order
+from orchestrator.stacks.hooks import drop_phases, keep_order
 from orchestrator.stacks.model import KINDS, CurrentObjects, Kind, Stack
-from orchestrator.stacks.older_managers import adapt
 from orchestrator.stacks.plan import Create, Plan, Remove, Step, Update, plan, removals
 from orchestrator.stacks.replicas import keep_replicas
 from orchestrator.wording.spec_diff import changed_fields
@@ -51,23 +49,23 @@ def diff(context: typer.Context, name: ProjectName = "", *, options: DiffFlags) 
     """
     stack = read_stack(context, options, name, compares=True)
     managers = session(context).control()
-    current, cluster = read_swarm(managers)
-    show_warnings(adapt(stack, current))
-    kept = keep_replicas(stack, current) if has_defaults(cluster, KEPT_REPLICAS) else []
+    current = read_current(managers)
+    show_warnings(drop_phases(stack, current))
+    kept = keep_replicas(stack, current)
     stack = as_planned(managers, stack, current)
     if any(CLONE_LABEL in spec.labels for spec in stack.services):
         tag_builds(stack, current)
     keep_order(stack, current)
-    checked = _checked(managers, stack, plan(stack, current, prune=options.prune), current)
+    checked = _checked(managers, stack, plan(stack, current, prune=options.prune))
     current = replace(current, same_content=set(_same_content(managers, stack, current, checked)))
     planned = plan(stack, current, prune=options.prune)
     show_warnings([*planned.warnings, *undone_changes(managers, stack, planned, current)])
     names = {network.id: network.spec.name for network in current.networks}
     has_policy = stack.policy is not None or options.prune or not left_over(stack, current)
-    stored = stored_stack(managers, stack.name) if has_policy and current.has_level(REQUESTS) else None
+    stored = stored_stack(managers, stack.name) if has_policy else None
     takes_policy = stored is not None and not (stored.HasField("copy") or stored.HasField("expires_at"))
     refusals = [*(planned.refusals or checked.problems), *(policy_refusals(stack, current) if takes_policy else ())]
-    refusals += line_refusals(stack.joined_commands, cluster)
+    refusals += line_refusals(stack.joined_commands)
     lines = [visible(f"Refused: {refusal}") for refusal in refusals]
     steps = [*planned.changes, *([] if options.prune else removals(stack, current))]
     for step in sorted(steps, key=lambda step: KINDS.index(step.kind)):
@@ -78,8 +76,7 @@ def diff(context: typer.Context, name: ProjectName = "", *, options: DiffFlags) 
         output.finished_line(line)
     for note in kept:
         output.note(note)
-    if current.has_level(STACK_RELEASES):
-        note_drift(managers, stack.name)
+    note_drift(managers, stack.name)
     if stack.builds:
         output.note("Source files were not compared; `stack deploy` builds the images again.")
 
@@ -92,15 +89,14 @@ def _policy_lines(stored: stacks.Stack, new: stacks.ReleasePolicy) -> Iterator[s
             yield f"  ~ {_POLICY_KEYS.get(field, field)}"
 
 
-def _checked(managers: Managers, stack: Stack, planned: Plan, current: CurrentObjects) -> control.CheckStackResponse:
-    """The managers' check of the stack. If they cannot check it, secrets count as unchanged."""
+def _checked(managers: Managers, stack: Stack, planned: Plan) -> control.CheckStackResponse:
+    """The managers' check of the stack. If the user may not ask for it, secrets count as unchanged."""
     try:
-        checked, reason = (check_with_managers(managers, stack, planned, current), "the managers are too old for that")
+        return check_with_managers(managers, stack, planned)
     except PermissionDenied:
-        checked, reason = None, "only administrators may ask for that"
-    if checked is None and stack.secrets:
-        output.note(f"Warning: the contents of secrets were not compared: {reason}")
-    return checked or control.CheckStackResponse()
+        if stack.secrets:
+            output.note("Warning: the contents of secrets were not compared: only administrators may ask for that")
+        return control.CheckStackResponse()
 
 
 def _same_content(

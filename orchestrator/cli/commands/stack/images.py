@@ -6,11 +6,9 @@ import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from hashlib import sha256
-from itertools import zip_longest
 from typing import TYPE_CHECKING, NamedTuple
 
 from swarm.basics.errors import FailedPrecondition, NotFound
-from swarm.rules.feature_levels import DEPLOYMENT_HINTS, OWN_IMAGES, PRODUCTION_FIRST, has_defaults
 from swarm.specs.containers.task_parts import image_users
 from swarm.specs.https.routes import needs_default_port
 from swarm.specs.images.references import parse_image_reference
@@ -30,7 +28,7 @@ from orchestrator.client.objects import RESOLVE_TIMEOUT
 from orchestrator.client.session import Session
 from orchestrator.stacks.execution import NOTHING_DEPLOYED
 from orchestrator.stacks.model import CurrentObjects, Stack
-from orchestrator.stacks.plan import BUILT, merged
+from orchestrator.stacks.plan import merged
 
 if TYPE_CHECKING:
     from swarm.v1.node_pb2_grpc import ImagesStub
@@ -45,33 +43,26 @@ class Built(NamedTuple):
 
     digest: str = ""  # in its registry or in the swarm
     in_swarm: bool = False
-    local_id: str = ""  # if it stays on its host
     recipe: str = ""
 
 
 def build_images(made: Session, stack: Stack, cluster: types.Cluster, *, quiet: bool) -> Mapping[str, Built]:
     """Builds images and pushes them to their registry or publishes them to the swarm. Returns them by name."""
-    own_registry, publishes = bool(cluster.spec.default_registry), takes_images(cluster)
     built: dict[str, Built] = {}
     recipes: dict[str, str] = {}
     published: list[tuple[float, Collection[str], Callable[[], str]]] = []
-    builder = _builder(made, cluster) if stack.builds and (own_registry or publishes) else None
+    builder = _builder(made) if stack.builds else None
     for build in stack.builds:
-        push = own_registry or bool(parse_image_reference(build.image).domain)
-        if not push and not publishes:
-            output.note(
-                f"Warning: {build.image} stays on this host, because its name has no registry and the swarm has none of its "
-                "own (`swarmctl swarm update --default-registry`)"
-            )
+        push = bool(cluster.spec.default_registry or parse_image_reference(build.image).domain)
         output.line(f"Building {build.image}")
         wanted, names, progress = (
-            image_build(build, push=push).of_project(stack.name, cluster),
+            image_build(build, push=push).of_project(stack.name),
             (build.image, *build.tags),
             "quiet" if quiet else "auto",
         )
-        wanted.options.for_deployment = (push or publishes) and cluster.feature_level >= DEPLOYMENT_HINTS
+        wanted.options.for_deployment = True
         placements = [spec.task.placement for spec in stack.services if spec.task.container.image in names]
-        if parts := plan_parts(made, wanted, publish=publishes and not push, placements=placements):
+        if parts := plan_parts(made, wanted, publish=not push, placements=placements):
             result = build_parts(made, wanted, parts, progress)
             _note_recipe(recipes, names, result.parts)
             built |= _pushed(names, result) if push else dict.fromkeys(names, Built(result.digest, in_swarm=True))
@@ -79,43 +70,37 @@ def build_images(made: Session, stack: Stack, cluster: types.Cluster, *, quiet: 
         wanted.options.patch_layers = takes_patches(cluster, names)
         result = build_image(made, wanted, progress=progress, images=builder)
         _note_recipe(recipes, names, [result])
-        share = partial(publish, made, names, result.image_id, result.inputs, result.bases, node_id=result.node_id)
         if push:
             built |= _pushed(names, result)
-        elif digest := publishes and share():
-            built |= dict.fromkeys(names, Built(digest, in_swarm=True))
-            published.append((time.monotonic(), names, share))
-        else:
-            built |= dict.fromkeys(names, Built(local_id=result.image_id))
+            continue
+        share = partial(publish, made, names, result.image_id, result.inputs, result.bases, node_id=result.node_id)
+        built |= dict.fromkeys(names, Built(share(), in_swarm=True))
+        published.append((time.monotonic(), names, share))
     for at, shared, again in published:
         if time.monotonic() > at + REPUBLISH_AFTER:
             built |= dict.fromkeys(shared, Built(again(), in_swarm=True))
     return {name: image._replace(recipe=recipes.get(name, "")) for name, image in built.items()}
 
 
-def _builder(made: Session, cluster: types.Cluster) -> Caller[ImagesStub] | None:
+def _builder(made: Session) -> Caller[ImagesStub] | None:
     """A node with free memory, for all images of a deployment: one may be the base of the next. None: the usual node."""
-    hosts = image_hosts(made, prefer_here=False) if made.is_remote and has_defaults(cluster, PRODUCTION_FIRST) else ()
+    hosts = image_hosts(made, prefer_here=False) if made.is_remote else ()
     return ContainerHost(made, hosts[0].node_id).images if len(hosts) == 1 and hosts[0].node_id else None
 
 
 def _note_recipe(recipes: dict[str, str], names: Sequence[str], parts: Sequence[BuildResult]) -> None:
     """Adds it by the image's names and ids. It includes the recipes of bases that this deployment has built."""
-    if all(part.recipe for part in parts):  # older nodes report none
-        found = {part.recipe for part in parts} | {recipes.get(base, "") for part in parts for base in part.bases}
-        recipe = sha256("".join(sorted(found)).encode()).hexdigest()
-        recipes.update(dict.fromkeys([*names, *(part.image_id for part in parts)], recipe))
+    found = {part.recipe for part in parts} | {recipes.get(base, "") for part in parts for base in part.bases}
+    recipe = sha256("".join(sorted(found)).encode()).hexdigest()
+    recipes.update(dict.fromkeys([*names, *(part.image_id for part in parts)], recipe))
 
 
 def _pushed(names: Sequence[str], result: BuildResult) -> dict[str, Built]:
-    """An older node reports only the first digest, so the managers look the other names up."""
-    return {name: Built(digest) for name, digest in zip_longest(names, result.digests or [result.digest], fillvalue="")}
+    return {name: Built(digest) for name, digest in zip(names, result.digests, strict=True)}
 
 
 def note_build(spec: types.ServiceSpec, built: Mapping[str, Built], resolve: str) -> str:
-    """Gives a service exactly the image that this deployment built, and returns how to resolve its image.
-
-    If the image stays on its host, a label of the containers changes instead, so that the tasks are replaced."""
+    """Gives a service exactly the image that this deployment built, and returns how to resolve its image."""
     container, *steps = image_users(spec.task)
     for step in steps:
         if step.image in built:
@@ -123,11 +108,9 @@ def note_build(spec: types.ServiceSpec, built: Mapping[str, Built], resolve: str
     if (image := built.get(container.image)) is None:
         return resolve
     container.image_digest, container.image_in_swarm = image.digest, image.in_swarm
-    if image.local_id:
-        container.labels[BUILT] = image.local_id
-    elif steps:
+    if steps:
         return resolve
-    return "never" if image.in_swarm or image.local_id else "always"  # a registry also knows the platforms
+    return "never" if image.in_swarm else "always"  # a registry also knows the platforms
 
 
 def check_images(
@@ -158,8 +141,7 @@ def check_images(
     for image, advice in unbuilt.items():  # no registry answered, so nodes may still get it
         if not parse_image_reference(image).domain and takes_images(cluster_of(managers)):
             output.note(f"Warning: {advice}")
-    # Below this level, managers cannot check a service before it is created.
-    return response.refused if response.refused and cluster_of(managers).feature_level >= OWN_IMAGES else ()
+    return response.refused
 
 
 def check_pinning(

@@ -12,7 +12,6 @@ from contextlib import suppress
 from copy import deepcopy
 
 from swarm.basics.errors import NotFound, PermissionDenied
-from swarm.rules.feature_levels import STACK_RELEASES
 from swarm.specs.containers.secret_variables import secrets_of
 from swarm.specs.containers.task_parts import configs_of, containers_of, image_users
 from swarm.v1 import control_pb2 as control
@@ -33,7 +32,7 @@ def undone_changes(
     managers: Managers, stack: Stack, planned: Plan, current: CurrentObjects, *, resolves: bool = True
 ) -> list[str]:
     """One warning, or none. `resolves`: the deployment looks up or builds the images again."""
-    if not (current.has_level(STACK_RELEASES) and _may_undo(stack, planned, current)):
+    if not _may_undo(stack, planned, current):
         return []
     history = _history(managers, stack.name)
     last, sources = history.releases[:1], {each.source for each in history.releases}
@@ -44,7 +43,7 @@ def undone_changes(
     lines = list(_of_services(_history(managers, stack.name, numbers), stack, planned, current, resolves=resolves))
     if files := _changed_files(history):
         with suppress(PermissionDenied):  # only the managers can compare secrets
-            checked = check_with_managers(managers, stack, planned, current) or control.CheckStackResponse()
+            checked = check_with_managers(managers, stack, planned)
             replaced = (each.replace(f" {stack.name}_", " ", 1) for each in checked.changed)
             lines += [f"{each}: its content" for each in replaced if each in files]
     wrapped = (

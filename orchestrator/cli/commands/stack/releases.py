@@ -8,9 +8,8 @@ from dataclasses import dataclass
 from typing import Annotated
 
 import typer
-from swarm.basics.errors import FailedPrecondition, NotFound
+from swarm.basics.errors import NotFound
 from swarm.basics.names import some_of
-from swarm.rules.feature_levels import FINISH_UPGRADE, RELEASE_RULES, REQUESTS, STACK_RELEASES
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import stacks_pb2 as stacks
 
@@ -24,7 +23,6 @@ from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.invocation import Managers, reading, session
 from orchestrator.cli.progress.flags import WaitFlags, show_warnings, wait_seconds
 from orchestrator.cli.startup.lazy import takes
-from orchestrator.client.stacks.current import feature_level
 from orchestrator.stacks.states import OPEN_STAGES, has_failed, has_outcome, is_waiting
 from orchestrator.wording import words
 from orchestrator.wording.releases import CURRENT, changes_of, commit_of, images_of, outcome_of
@@ -49,8 +47,6 @@ def history(context: typer.Context, name: StackName, *, options: HistoryFlags) -
     IMAGES has those that are new in a release; --no-trunc shows all.
     """
     managers = reading(context, options.stale)
-    if not options.stale and _check_level(managers) < REQUESTS and options.requests:
-        raise FailedPrecondition(f"this swarm keeps no requests yet; {FINISH_UPGRADE}")
     response = managers.call(lambda stub: stub.GetStack, control.GetRequest(reference=name))
     if options.requests:
         _list_requests(name, response.requests, options)
@@ -159,9 +155,12 @@ def rollback(context: typer.Context, name: StackName, *, options: RollbackFlags)
     wait_seconds(options)  # reports an invalid --wait-timeout before anything changes
     managers = session(context).control()
     request = control.RollBackStackRequest(
-        name=name, number=options.to or 0, dry_run=options.dry_run, if_failed=options.if_failed
+        name=name,
+        number=options.to or 0,
+        dry_run=options.dry_run,
+        if_failed=options.if_failed,
+        crosses_one_way=options.yes,
     )
-    request.crosses_one_way = _check_level(managers) >= RELEASE_RULES and options.yes
     begun = managers.call(lambda stub: stub.RollBackStack, request, timeout=SUBMIT_TIMEOUT)
     if options.dry_run and begun.is_new:
         _show_dry_run(begun.release)
@@ -220,9 +219,3 @@ def _note_drift(stack: control.GetStackResponse) -> None:
     if stack.drift:
         changed = some_of(list(stack.drift), MAX_NAMED)
         output.long_note(f"Drift: since release {stack.releases[0].number}, other commands changed {changed}")
-
-
-def _check_level(managers: Managers) -> int:
-    if (level := feature_level(managers)) < STACK_RELEASES:
-        raise FailedPrecondition(f"this swarm keeps no releases of stacks yet; {FINISH_UPGRADE}")
-    return level

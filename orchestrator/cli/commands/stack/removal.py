@@ -7,13 +7,11 @@ from typing import Annotated
 
 import typer
 from swarm.basics.errors import DeadlineExceeded
-from swarm.rules.feature_levels import CLONES
 
 from orchestrator.cli.commands.stack.clones import stored_stack
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import Managers, for_each, session
 from orchestrator.cli.progress.flags import show_warnings
-from orchestrator.client.stacks.current import feature_level
 from orchestrator.client.stacks.removal import begin_removal, finish_removal, forget_releases
 from orchestrator.client.stacks.target import RemoteTarget
 from orchestrator.stacks.model import Stack
@@ -33,8 +31,7 @@ def rm(
     A clone (--data-from) is removed with its volumes.
     """
     target = RemoteTarget(session(context).control(), show_warnings)
-    has_clones = feature_level(target.managers) >= CLONES
-    clones = [name for name in names if has_clones and stored_stack(target.managers, name).HasField("copy")]
+    clones = [name for name in names if stored_stack(target.managers, name).HasField("copy")]
     forget_releases(target, names)
     stopping = {
         name: begin_removal(target, Stack(name), output.line) for name in names if name not in clones

@@ -9,7 +9,6 @@ from dataclasses import dataclass
 
 import typer
 from swarm.basics.errors import OutcomeUnknown, SwarmError
-from swarm.rules.feature_levels import STACK_RELEASES
 from swarm.v1 import control_pb2 as control
 from swarm.v1.stacks_pb2 import Pruning, ReleaseLogin
 from swarm.v1.types_pb2 import LoginSpec
@@ -63,8 +62,6 @@ def record_failure(managers: Managers, stack: str, reason: str) -> None:
 
 def takes_release(stack: Stack, current: CurrentObjects) -> bool:
     """Whether the managers can carry out the deployment."""
-    if not current.has_level(STACK_RELEASES):
-        return False
     if problem := size_problem(stack, current):
         output.note(f"Warning: {problem}")
     return not problem

@@ -125,8 +125,7 @@ def version(context: typer.Context, output_format: Format = "table") -> None:
     level = _swarm_level(context) if manager else None
     if output_format != "table":
         server = {"version": manager, "feature_level": level} if manager else None
-        document = {"client": client, "server": server, "manager": server}  # Docker's name, and that of version 0.1.0
-        output.print_document(output_format, document)
+        output.print_document(output_format, {"client": client, "server": server})
         return
     output.line(f"Client: {client['version']} (Python {client['python']})")
     if manager:

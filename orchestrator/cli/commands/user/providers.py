@@ -25,7 +25,7 @@ class ProviderCommands(LoginCommands):
     def new(self, context: typer.Context, name: str, options: NewFlags, spec: Any) -> Any:
         """Only warns, because the provider may be a service that is not deployed yet."""
         made = super().new(context, name, options, spec)
-        with suppress(SwarmError):  # older managers lack the call
+        with suppress(SwarmError):  # the provider is stored, so the command has done its work
             request = CheckProviderRequest(reference=made.id)
             if problem := session(context).managers(UsersStub).call(lambda stub: stub.CheckProvider, request).problem:
                 output.note(f"Warning: nobody can log in yet: {problem}")

@@ -16,7 +16,6 @@ import typer
 from swarm.basics.errors import FailedPrecondition, InternalError, InUse, InvalidArgument, NotFound, SwarmError
 from swarm.basics.names import STACK_LABEL, is_volume_name, some_of
 from swarm.basics.packing import unpacked
-from swarm.rules.feature_levels import RESTORE_QUESTION, has_defaults
 from swarm.specs.scheduling.modes import most_replicas
 from swarm.specs.storage.backups import left_behind
 from swarm.specs.storage.volumes import binds, has_lost
@@ -31,7 +30,6 @@ from orchestrator.cli.flags.times import moment
 from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import ListOptions
-from orchestrator.cli.images.publishing import cluster_of
 from orchestrator.cli.invocation import Managers, session
 from orchestrator.cli.objects.generic import ObjectCommands
 from orchestrator.cli.objects.volumes import OF_TASKS, all_volumes, summary_of
@@ -269,7 +267,7 @@ def _warn_of_others(managers: Managers, restored: control.VolumeSummary, *, asks
         if stacks and restored.spec.backups.target and any(each.spec.backups.target for each in others):
             warning += f";\n  to restore all at one moment: {swarmctl('stack restore {}', min(stacks))}"
         output.alert("Warning", warning)
-        if asks and has_defaults(cluster_of(managers), RESTORE_QUESTION):
+        if asks:
             typer.confirm(f"Restore only {restored.spec.name}?", abort=True, err=True)
 
 

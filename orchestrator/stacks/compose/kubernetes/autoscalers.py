@@ -1,6 +1,6 @@
 """Translates a HorizontalPodAutoscaler into the replicas and `x-autoscale` of its workload.
 
-Earlier releases ignored these objects. So a service that exists keeps its replicas until a user turns its autoscaling on.
+A service that exists without autoscaling keeps its replicas until a user turns it on.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ def autoscaling(pod: Pod) -> Keys:
             highest = max(highest, pod.controller["replicas"].number(1))
             scaler.root.warn(
                 "ignored, so the replicas stay as they are; to apply it, run `swarmctl service update "
-                f"--autoscale-max {highest} --autoscale-cpu {cpus:g} {name}` at feature level 7, and deploy again"
+                f"--autoscale-max {highest} --autoscale-cpu {cpus:g} {name}`, and deploy again"
             )
         else:
             return {

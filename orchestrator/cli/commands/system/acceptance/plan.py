@@ -6,7 +6,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import chain, zip_longest
 
-from swarm.rules.feature_levels import BUSYBOX_IMAGES
 from swarm.specs.https.proxies import is_proxy_node, public_addresses
 from swarm.v1.types_pb2 import (
     AVAILABILITY_DRAIN,
@@ -126,6 +125,4 @@ def obstacle(node: Node) -> Problem | None:
     if node.spec.availability in (AVAILABILITY_DRAIN, AVAILABILITY_PAUSE):
         advice = f"name only other nodes, or: swarmctl node update --availability active {node.id}"
         return Problem("the node is drained or paused", advice, Outcome.NOT_CHECKED)
-    if node.description.feature_level < BUSYBOX_IMAGES:
-        return Problem("its swarmd is too old for these checks", "swarmctl swarm upgrade", Outcome.NOT_CHECKED)
     return None

@@ -7,8 +7,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
-from swarm.basics.errors import FailedPrecondition, SwarmError
-from swarm.rules.feature_levels import BUSYBOX_IMAGES, FINISH_UPGRADE
+from swarm.basics.errors import SwarmError
 from swarm.v1.control_pb2 import GetRequest
 from swarm.v1.system_pb2 import DiagnoseResponse
 from swarm.v1.types_pb2 import NODE_STATE_READY, Node
@@ -35,8 +34,6 @@ def make_plan(client: Session, references: Sequence[str], options: Options, cont
     """Changes nothing. Raises SwarmError."""
     managers = client.control()
     cluster = cluster_of(managers)
-    if cluster.feature_level < BUSYBOX_IMAGES:
-        raise FailedPrecondition(f"the managers are too old for --full; {FINISH_UPGRADE}")
     if options.backups:
         get_object(managers, "secret", options.backups.secret)
     nodes = list_nodes(managers)
