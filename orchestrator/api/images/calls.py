@@ -20,7 +20,7 @@ from orchestrator.core.queries.lookup import find_node
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.store.threads import in_thread
-from orchestrator.core.teams.builds import may_build_on
+from orchestrator.core.teams.builds import may_build_on, rights_of
 from orchestrator.core.teams.sight import seen_by
 
 _IMAGE_ID = re.compile(r"sha256:[0-9a-f]{64}")
