@@ -19,6 +19,7 @@ from google.protobuf.descriptor_pb2 import FileDescriptorSet
 from grpc_tools import protoc
 from swarm.basics.errors import InvalidArgument
 from swarm.identity import authorization
+from swarm.rules.feature_levels import SUPPORTED
 
 from orchestrator.cli import main
 from orchestrator.cli.objects.generic import ChangeFlags, NewFlags, ObjectCommands
@@ -79,6 +80,7 @@ WIDGET: Kind[Any] = Kind(
     hidden=("spec.recipe",),
     named_by=lambda task: [InLabels(task.container.labels)] if "widget" in task.container.labels else [],
     on_disk=False,
+    since=SUPPORTED,
 )
 
 # 2. proto/swarm/identity/authorization.py

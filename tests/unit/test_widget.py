@@ -110,7 +110,9 @@ async def test_widgets_wait_until_every_manager_can_read_them() -> None:
     """The leader refuses the entry: a manager of the previous version would stop at it."""
     bench = await Bench().start(WIDGET.since - 1)
     before = bench.store.snapshot().index
-    with pytest.raises(FailedPrecondition, match=r"a widget cannot be written yet: it needs feature level 2.*--finish"):
+    with pytest.raises(
+        FailedPrecondition, match=r"a widget cannot be written yet: it needs feature level 11.*--finish"
+    ):
         await bench.commit([Create(wheel())])
     assert bench.store.snapshot().index == before, "nothing reached the log"
 

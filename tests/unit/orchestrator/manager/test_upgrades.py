@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import pytest
 from swarm.basics.errors import SwarmError, Unavailable
-from swarm.rules.feature_levels import UPGRADE_LABEL
+from swarm.rules.feature_levels import OLDEST, UPGRADE_LABEL
 from swarm.v1 import types_pb2 as types
 from swarm.v1.store_pb2 import Command, SnapshotFrame
 
@@ -51,35 +51,29 @@ async def cluster_at(level: int) -> World:
 
 
 async def test_the_level_rises_when_the_last_manager_supports_it() -> None:
-    world = await cluster_at(1)
+    world = await cluster_at(OLDEST)
     gone = Unavailable("it does not answer")
-    await keeper(world, {"m2": 1, "m3": SUPPORTED}, [{"m2": gone}, {"m2": SUPPORTED}]).run()
+    await keeper(world, {"m2": OLDEST, "m3": SUPPORTED}, [{"m2": gone}, {"m2": SUPPORTED}]).run()
     assert features.level_of(world.store.snapshot().cluster) == SUPPORTED
 
 
-async def test_the_level_is_what_all_have_in_common() -> None:
-    world = await cluster_at(1)
+@pytest.mark.parametrize("level", [OLDEST - 1, OLDEST])
+async def test_one_old_manager_holds_the_level_and_never_lowers_it(level: int) -> None:
+    world = await cluster_at(OLDEST)
     with pytest.raises(Enough):
-        await keeper(world, {"m2": 2, "m3": 3}).run()
-    assert features.level_of(world.store.snapshot().cluster) == 2
-
-
-async def test_one_old_manager_holds_the_level() -> None:
-    world = await cluster_at(2)
-    with pytest.raises(Enough):
-        await keeper(world, {"m2": 1, "m3": 3}).run()
-    assert features.level_of(world.store.snapshot().cluster) == 2, "it never sinks"
+        await keeper(world, {"m2": level, "m3": SUPPORTED}).run()
+    assert world.store.snapshot().cluster.feature_level == OLDEST
 
 
 async def test_an_unfinished_upgrade_holds_the_level_until_its_label_is_removed() -> None:
     world = World()
     spec = types.ClusterSpec(labels={UPGRADE_LABEL: "2.0"})
-    await world.commit(Create(types.Cluster(id="c1", epoch=1, feature_level=1, spec=spec)))
+    await world.commit(Create(types.Cluster(id="c1", epoch=1, feature_level=OLDEST, spec=spec)))
     levels: dict[str, int | SwarmError] = {"m2": SUPPORTED, "m3": SUPPORTED}
     with pytest.raises(Enough):
         await keeper(world, levels).run()
     cluster = copy_of(world.store.snapshot().cluster)
-    assert cluster.feature_level == 1
+    assert cluster.feature_level == OLDEST
     cluster.spec.labels.clear()
     await world.commit(Update(cluster))
     await keeper(world, levels).run()
@@ -87,8 +81,8 @@ async def test_an_unfinished_upgrade_holds_the_level_until_its_label_is_removed(
 
 
 async def test_a_snapshot_is_written_at_the_agreed_level() -> None:
-    world = await cluster_at(1)
-    assert {SnapshotFrame.FromString(frame[4:]).schema for frame in world.store.capture()()} == {1}
+    world = await cluster_at(OLDEST)
+    assert {SnapshotFrame.FromString(frame[4:]).schema for frame in world.store.capture()()} == {OLDEST}
 
 
 def test_what_a_newer_version_wrote_stops_an_older_one() -> None:

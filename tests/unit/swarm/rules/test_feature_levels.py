@@ -10,13 +10,12 @@ import pytest
 from google.protobuf import descriptor_pb2
 from swarm.basics.errors import FailedPrecondition
 from swarm.basics.packing import packed
-from swarm.rules.feature_levels import SUPPORTED, Need, check_managers, level_of_node, needed_level
-from swarm.v1 import control_pb2, inside_pb2, overview_pb2, system_pb2, types_pb2
+from swarm.rules.feature_levels import OLDEST, SUPPORTED, Need, check_managers, needed_level
+from swarm.v1 import control_pb2, inside_pb2, overview_pb2, system_pb2
 from swarm.v1.options_pb2 import known_since
-from swarm.v1.users_pb2 import IdentityProviderSpec
 
-from orchestrator.core.store import features
 from tests.support.releases import RELEASES, descriptors
+from tests.support.widget import WidgetSpec
 
 
 def fields_of(release: descriptor_pb2.FileDescriptorSet) -> dict[str, set[str]]:
@@ -47,62 +46,32 @@ def requests() -> Iterator[Any]:
 
 def test_every_new_field_of_a_request_says_since_when_it_is_known(tmp_path: Path) -> None:
     """If this fails: see proto/swarm/v1/options.proto."""
-    released = {level: fields_of(descriptors(level, tmp_path)) for level in RELEASES}
+    released = fields_of(descriptors(OLDEST, tmp_path))
     wrong = []
-    for message in requests():
+    # A message that is new as well is only sent in a new field or by a new call.
+    for message in (each for each in requests() if each.full_name in released):
         for field in message.fields:
-            known = [level for level, fields in released.items() if field.name in fields.get(message.full_name, ())]
-            first = min(known, default=max(RELEASES) + 1)
-            # A message that is new as well is only sent in a new field or by a new call.
-            older = any(message.full_name in fields for level, fields in released.items() if level < first)
             options = field.GetOptions()
-            if older and not (options.HasExtension(known_since) and options.Extensions[known_since] in (0, first)):
-                wrong.append(
-                    f"{message.name}.{field.name}: [(known_since) = {first}], or 0 if older programs may ignore it"
-                )
+            level = options.Extensions[known_since] if options.HasExtension(known_since) else None
+            if field.name in released[message.full_name]:
+                if level is not None:
+                    wrong.append(f"{message.name}.{field.name}: remove `known_since`, because it is released")
+            elif level not in (0, SUPPORTED):
+                wrong.append(f"{message.name}.{field.name}: [(known_since) = {SUPPORTED}], or 0 if it may be ignored")
     assert not wrong, wrong
 
 
-def test_each_release_is_in_the_table() -> None:
-    assert features.SUPPORTED - max(RELEASES) in (0, 1), "add the last release to tests/support/releases.py"
-
-
-def test_a_packed_spec_needs_the_level_of_its_fields() -> None:
-    def needed(**fields: Any) -> Any:
-        return needed_level(control_pb2.CreateObjectRequest(spec=packed(IdentityProviderSpec(**fields))))
-
-    assert needed(callback_host="localhost") == (7, "spec.callback_host")
-    assert needed(client_id="swarm").level < 7
+def test_only_the_last_release_may_mix_with_this_version() -> None:
+    assert max(RELEASES) == OLDEST, "after a release, add it to tests/support/releases.py and raise OLDEST"
+    assert SUPPORTED - OLDEST in (0, 1)
 
 
 def test_a_message_needs_the_level_of_its_newest_field() -> None:
-    spec = types_pb2.ServiceSpec(name="web", ports=[types_pb2.PortConfig(target_port=80)])
-    spec.task.container.labels["a"] = "b"
-    request = control_pb2.CreateServiceRequest(spec=spec)
+    request = control_pb2.CreateObjectRequest(spec=packed(WidgetSpec(name="wheel")))
     assert needed_level(request) == Need()
-    request.spec.ports[0].host_ip = "127.0.0.1"
-    assert needed_level(request) == Need(3, "spec.ports.host_ip")
-    check_managers(request, 3)
-    with pytest.raises(
-        FailedPrecondition, match=r"^spec.ports.host_ip cannot be used yet: it needs feature level 3, and"
-    ):
-        check_managers(request, 2)
-
-
-def test_a_dry_run_is_not_sent_to_managers_that_would_make_the_change() -> None:
-    assert needed_level(control_pb2.UpdateServiceRequest(dry_run=True)).level == 3
-
-
-def test_nodes_of_each_release_are_distinguished() -> None:
-    described = types_pb2.NodeDescription()
-    assert level_of_node(described) == 1
-    described.certificate_authority = "key"
-    assert level_of_node(described) == 3
-    described.feature_level = 4
-    assert level_of_node(described) == 4
-    assert SUPPORTED >= 3
-
-
-def test_agents_and_clients_report_the_level_of_the_managers() -> None:
-    """`swarm upgrade` waits for the level that the agents of the managers report, and `version` shows it."""
-    assert SUPPORTED == features.SUPPORTED
+    check_managers(request, OLDEST)
+    request = control_pb2.CreateObjectRequest(spec=packed(WidgetSpec(name="wheel", finish="matt")))
+    assert needed_level(request) == Need(SUPPORTED, "spec.finish")
+    check_managers(request, SUPPORTED)
+    with pytest.raises(FailedPrecondition, match=r"^spec.finish cannot be used yet: it needs feature level 11, and"):
+        check_managers(request, OLDEST)

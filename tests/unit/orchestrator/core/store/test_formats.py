@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 from google.protobuf import descriptor_pool
 from google.protobuf.descriptor_pb2 import FieldDescriptorProto, FileDescriptorSet
+from swarm.rules.feature_levels import SUPPORTED
 from swarm.v1 import raft_pb2, store_pb2
 
-from orchestrator.core.store import features
 from orchestrator.core.store.kinds import KINDS
 from tests.support.releases import RELEASES, descriptors
 
@@ -48,7 +48,7 @@ ENVELOPES = (
     raft_pb2.RaftJournalCheckpoint,
     raft_pb2.RaftSnapshotHeader,
 )
-NEW_LEVEL = f"level {LAST} is released; raise features.SUPPORTED, and write this only at the new level"
+NEW_LEVEL = f"level {LAST} is released; raise SUPPORTED, and write this only at the new level"
 
 
 def formats(pool: descriptor_pool.DescriptorPool, level: int) -> set[str]:
@@ -76,16 +76,16 @@ def formats_in(files: FileDescriptorSet, level: int) -> set[str]:
 
 
 def test_a_new_kind_needs_a_new_level() -> None:
-    released = {(since, *kind) for since, kinds in RELEASED_KINDS.items() for kind in kinds.items()}
-    present = {(kind.since, kind.name, kind.message.DESCRIPTOR.name) for kind in KINDS.values()}
-    assert {each for each in present if not LAST < each[0] <= features.SUPPORTED} == released, NEW_LEVEL
+    released = {kind for kinds in RELEASED_KINDS.values() for kind in kinds.items()}
+    present = {(kind.name, kind.message.DESCRIPTOR.name) for kind in KINDS.values() if kind.since <= LAST}
+    assert present == released, NEW_LEVEL
 
 
 @pytest.mark.parametrize("level", RELEASES)
 def test_released_fields_stay_and_a_new_one_needs_a_new_level(level: int, tmp_path: Path) -> None:
     released, present = formats_in(descriptors(level, tmp_path), level), formats(descriptor_pool.Default(), level)
     assert not released - present, "swarms have stored these, so they must keep their numbers and types"
-    if level == features.SUPPORTED:
+    if level == SUPPORTED:
         assert not present - released, NEW_LEVEL
 
 

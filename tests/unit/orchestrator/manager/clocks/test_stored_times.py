@@ -15,7 +15,7 @@ from orchestrator.core.controllers.planned_times import MAX_PERIODS, next_planne
 from orchestrator.core.controllers.volumes.backup_dates import backed_up_at, next_date
 from orchestrator.core.controllers.volumes.backup_sets import last_complete
 from orchestrator.core.controllers.volumes.backups import due_at
-from orchestrator.core.store import Create, Snapshot, Update, copy_of, features, kinds
+from orchestrator.core.store import Create, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.objects import StoreObject
 from orchestrator.core.store.snapshot import Stamp, apply_changes
 from orchestrator.core.store.states import running_since
@@ -55,9 +55,9 @@ def written(snapshot: Snapshot, at: float, *changes: Create | Update) -> Snapsho
     return apply_changes(snapshot, changes, Stamp(snapshot.index + 1, timestamp(at)))[0]
 
 
-def swarm(*objects: StoreObject, at: float = AHEAD, level: int = features.SUPPORTED) -> Snapshot:
+def swarm(*objects: StoreObject, at: float = AHEAD) -> Snapshot:
     """The objects are written one second after each other, from `at` on."""
-    snapshot = written(Snapshot(), NOW - 100 * DAY, Create(types.Cluster(id="c", feature_level=level)))
+    snapshot = written(Snapshot(), NOW - 100 * DAY, Create(types.Cluster(id="c")))
     for place, each in enumerate(objects):
         snapshot = written(snapshot, at + place, Create(each))
     return snapshot
@@ -98,8 +98,8 @@ def test_events_become_the_present_and_keep_their_order() -> None:
 
 @pytest.mark.parametrize(
     ("snapshot", "now"),
-    [(swarm(job(), at=NOW + 30), NOW), (swarm(job(), level=9), NOW), (swarm(job()), 0.0)],
-    ids=["a small skew", "older managers", "a host that has booted without a date"],
+    [(swarm(job(), at=NOW + 30), NOW), (swarm(job()), 0.0)],
+    ids=["a small skew", "a host that has booted without a date"],
 )
 def test_nothing_changes_for(snapshot: Snapshot, now: float) -> None:
     assert not corrections(snapshot, now)

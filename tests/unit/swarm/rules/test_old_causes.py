@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from swarm.rules.task_causes import cause_of, has_left
+from swarm.rules.old_causes import add_task_cause
+from swarm.rules.task_causes import cause_of
 from swarm.v1 import types_pb2 as types
 
 LOST = "the container's monitor ended without recording an exit code (killed, or the host restarted)"
@@ -39,16 +40,12 @@ LOST = "the container's monitor ended without recording an exit code (killed, or
 def test_only_a_status_without_a_cause_is_translated(state: str, sentence: str, cause: str) -> None:
     status = types.TaskStatus(state=f"TASK_STATE_{state}")
     setattr(status, "error" if status.state >= types.TASK_STATE_COMPLETE else "message", sentence)
+    add_task_cause(status)
     assert types.TaskCause.Name(cause_of(status)) == f"TASK_CAUSE_{cause}"
     status.cause = types.TASK_CAUSE_NONE
+    add_task_cause(status)
     assert not cause_of(status)
 
 
 def test_an_orphan_has_lost_the_cause_that_its_node_reported() -> None:
     assert not cause_of(types.TaskStatus(state=types.TASK_STATE_ORPHANED, cause=types.TASK_CAUSE_RUNS_STEP))
-
-
-def test_a_node_has_left_by_its_cause_or_by_the_sentence_of_an_older_leader() -> None:
-    assert has_left(types.Node(status={"cause": types.NODE_CAUSE_LEFT, "message": "gone"}))
-    assert has_left(types.Node(status={"message": "the node left the swarm"}))
-    assert not has_left(types.Node(status={"message": "no heartbeat"}))
