@@ -291,7 +291,7 @@ async def measure_copies(primary: Primary, database: Database, other: Host, runs
 
 
 async def measure_moves(primary: Primary, database: Database, pids: Sequence[int], runs: int) -> None:
-    """The target has a copy already. A move without a comparison is one of feature level 9."""
+    """The target has a copy already. Moves without a comparison are the baseline."""
     down, growth = {False: [], True: []}, []
     for compares in [False, True] * runs:
         async with database.load([]):

@@ -52,8 +52,3 @@ def test_a_build_and_a_leak_lose_before_the_database(tmp_path: Path) -> None:
         assert [task.node for task in lab.running("shop_app")] == ["m1"]
         (database,), (application,) = scores(lab, "db"), scores(lab, "web")
         assert database < application < 1000
-
-        lab.swarmctl("swarm", "update", "--defaults-level=8")
-        eventually(lambda: limits["m1"].limit() is None)
-        lab.swarmctl(*there, "--name=plain", "--mount=source=more,target=/data", "box", "sleep", "1d")
-        assert scores(lab, "plain") == {0}

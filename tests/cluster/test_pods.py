@@ -8,18 +8,12 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
 
 import pytest
-from swarm.v1.control_pb2 import ListTasksRequest
 
-from orchestrator.lab.layout import load
 from tests.cluster.test_kubernetes import stack
-from tests.cluster.test_upgrades import import_tiny
-from tests.support.lab import TestLab, lab_name
-from tests.support.older_labs import restart
+from tests.support.lab import TestLab
 from tests.support.programs import program
-from tests.support.releases import KNOWN_ERRORS, Program
 from tests.support.waiting import eventually
 
 CHARTS = Path(__file__).with_name("charts")
@@ -217,33 +211,3 @@ def test_redis_with_sentinels_has_one_master_and_keeps_its_keys(lab: TestLab, tm
         lab.start(lost)
     redis.check(3)
     assert networks(lab, "kube_redis_sentinel") == networks(lab, "kube_redis")
-
-
-async def tasks_with_sidecars(control: Any) -> int:
-    return sum(bool(task.sidecars) for task in (await control.ListTasks(ListTasksRequest())).tasks)
-
-
-@pytest.mark.logs_error("|".join(KNOWN_ERRORS))
-def test_a_running_stack_becomes_pods_when_its_swarm_is_upgraded(tmp_path: Path) -> None:
-    old = Program.of(6, tmp_path / "release")
-    with lab_name() as name:
-        old.swarmctl(name, "lab", "up", "--name", name, "--managers", "1", "--workers", "1", timeout=300)
-        layout = load(name)
-        assert layout is not None
-        lab = TestLab(layout)
-        old.swarmctl(name, "swarm", "update", "--dispatcher-heartbeat", "30s")  # busy hosts may start `swarmd` late
-        import_tiny(old, lab, tmp_path)
-        (tmp_path / "stack.yaml").write_text(COMPOSE % "first")
-        old.swarmctl(name, "stack", "deploy", "-c", str(tmp_path / "stack.yaml"), "kube", timeout=300)
-        before = lab.containers()
-
-        for host in ("m1", "w1"):
-            restart(lab, Program(), host)
-            lab.wait_ready("m1", "w1")
-        eventually(lambda: lab.ask(tasks_with_sidecars) == 3, timeout=90, period=0.5)
-        assert lab.containers() == before
-        assert networks(lab, "kube_side") == networks(lab, "kube_web")
-
-        stack(lab, "deploy", COMPOSE % "second")
-        assert networks(lab, "kube_side") == networks(lab, "kube_web")
-        assert not any(task.error for task in lab.tasks("kube_side") if task.id not in before)

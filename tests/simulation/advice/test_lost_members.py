@@ -36,7 +36,7 @@ class Members(VolumeWorld):
     def report_all(self) -> None:
         for node_id, host in self.hosts.items():
             if not isinstance(host, NewHost):
-                self.hosts[node_id] = NewHost(node_id, self.rng, is_old=False)
+                self.hosts[node_id] = NewHost(node_id, self.rng)
         super().report_all()
 
     def deploy(self, first: str = "") -> None:

@@ -118,9 +118,6 @@ def test_the_simulation_finds_a_leader_that_declares_many_silent_nodes_down(simu
 def test_nothing_waits_for_an_unfit_node_and_a_new_leader_notices_its_death(simulate):
     async def story(swarm):
         await swarm.until(swarm.all_run)
-        cluster = copy_of(swarm.store.snapshot().cluster)
-        cluster.feature_level = cluster.spec.defaults_level = 8
-        await swarm.transactions.commit([Update(cluster)])
         sick = swarm.hosts["n0"]
         sick.fault, sick.running = types.HostFault(kind=types.HostFault.KIND_DISK_HANGS), set()
         sick.session.cancel()

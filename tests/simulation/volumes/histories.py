@@ -136,11 +136,6 @@ class Operator:
     def save_snapshot(self):
         self.saved.append(self.world.save())
 
-    def upgrade(self):
-        if node_id := self._any(id_ for id_, host in self.world.hosts.items() if host.is_old):
-            self.world.hosts[node_id].is_old = False
-            self.world.hosts[node_id].restart()
-
     # ------------------------------------------------------------------------------------------------------ failures
 
     def partition(self):
@@ -221,9 +216,8 @@ class Operator:
             host.activate(volume, world.epoch, world.now)
             about, host.disk.volumes[name] = world.latest[name]
             host.disk.used_at[name] = world.now
-            if not host.is_old:
-                backup = volume_versions.summary(name, about) if volume_versions.has_version(about) else None
-                host.history.restored(name, backup, backup)
+            backup = volume_versions.summary(name, about) if volume_versions.has_version(about) else None
+            host.history.restored(name, backup, backup)
             world.give_up(name, but=host.disk.volumes[name])
             world.given_up[name] -= host.disk.volumes[name]
             world.report_volumes(node_id)
@@ -260,19 +254,18 @@ COMMON = (
     "come_back",
     "follow_advice",
 )
-RARE = ("remove_node", "remove_leftover", "stop_and_prune", "lose_disk", "upgrade")
+RARE = ("remove_node", "remove_leftover", "stop_and_prune", "lose_disk")
 BACK_IN_TIME = ("save_snapshot", "restore_snapshot", "take_image", "older_disk")
 
 
-def live(seed: int, steps: int = 25, *, old_agents: int = 0) -> VolumeWorld:
-    """One history. While agents are old, nothing goes back in time, because only versions can show that."""
-    world = VolumeWorld(seed, SETUPS[seed % len(SETUPS)], old_agents=old_agents)
+def live(seed: int, steps: int = 25) -> VolumeWorld:
+    """One history."""
+    world = VolumeWorld(seed, SETUPS[seed % len(SETUPS)])
     world.run(20)
     operator = Operator(world)
     world.steps = []
     for _ in range(steps):
-        has_old = any(host.is_old for host in world.hosts.values())
-        world.steps.append(world.rng.choice((*COMMON, *RARE, *(("upgrade",) if has_old else BACK_IN_TIME))))
+        world.steps.append(world.rng.choice((*COMMON, *RARE, *BACK_IN_TIME)))
         getattr(operator, world.steps[-1])()
         world.run(world.rng.choice((1, 6, 20, 60)))
         world.check_advice()

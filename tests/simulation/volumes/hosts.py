@@ -10,6 +10,7 @@ from pathlib import Path
 from swarm.basics.clock import timestamp
 from swarm.basics.errors import FailedPrecondition
 from swarm.rules import volume_versions
+from swarm.rules.feature_levels import SUPPORTED
 from swarm.rules.volume_versions import Source
 from swarm.v1.types_pb2 import HeldVolume, NodeDescription, Successor, UsedVolume, Volume
 
@@ -46,17 +47,16 @@ class Notes(History):
 
 
 class Host:
-    """`is_old`: its agent is of feature level 4, and knows only generations."""
-
-    def __init__(self, name: str, rng: random.Random, *, is_old: bool) -> None:
-        self.name, self.rng, self.is_old = name, rng, is_old
+    def __init__(self, name: str, rng: random.Random) -> None:
+        self.name, self.rng = name, rng
         self.disk, self.image = Disk(), Disk()
         self.expected: set[str] = set()  # these notes are on another disk
         self.restart()
 
     def restart(self) -> None:
         self.history = Notes(self.disk, self.rng)
-        for name in () if self.is_old else self.disk.volumes:
+        self.compared_with: dict[str, str] = {}  # by volume: the target of its move, once that has an equal copy
+        for name in self.disk.volumes:
             self.history.ensure(name)
 
     def take_image(self) -> Disk:
@@ -86,21 +86,16 @@ class Host:
         was_put_back = (own is None or not own.volume_id) and disk.volumes.get(name)
         if volume.home.filled and not (self.is_primary(volume) or was_put_back):
             raise FailedPrecondition("the volume is missing")
-        asked = copy.deepcopy(volume)
-        asked.home.keeps_own &= not self.is_old
-        source = Source.OWN if volume.home.filled else volume_versions.choose(asked, own, kept and kept[0])
+        source = Source.OWN if volume.home.filled else volume_versions.choose(volume, own, kept and kept[0])
         taken = own if source is Source.OWN and own is not None and name in disk.volumes else About()
         if source is not Source.OWN:
             self.remove(name)
             disk.copies.pop(name, None)
         if source is Source.COPY:
             taken, disk.volumes[name], disk.used_at[name] = kept[0], kept[1], now
-        if not self.is_old:
-            disk.notes[name] = on_primary(taken, volume, epoch, is_copy=source is Source.COPY)
-            if name in disk.volumes and not disk.notes[name].version.branches:
-                self.history.before_writes(name)
-        elif not self.is_primary(volume):
-            disk.notes[name] = About(volume=name, volume_id=volume.id, generation=volume.home.generation)
+        disk.notes[name] = on_primary(taken, volume, epoch, is_copy=source is Source.COPY)
+        if name in disk.volumes and not disk.notes[name].version.branches:
+            self.history.before_writes(name)
 
     def provide(self, name: str, now: float) -> None:
         """Raises FailedPrecondition."""
@@ -109,14 +104,10 @@ class Host:
         self.disk.volumes.setdefault(name, frozenset())
         self.disk.used_at[name] = now
         self.expected.add(name)
-        if not self.is_old:
-            self.history.before_writes(name)
+        self.history.before_writes(name)
 
     def label(self, volume: Volume, *, in_use: bool) -> About:
-        name = volume.spec.name
-        label = (
-            About(volume=name, volume_id=volume.id) if self.is_old else self.history.before_copy(name, in_use=in_use)
-        )
+        label = self.history.before_copy(volume.spec.name, in_use=in_use)
         label.generation = volume.home.generation
         return label
 
@@ -125,13 +116,13 @@ class Host:
     def receive(self, volume: Volume, label: About, files: Files) -> Files:
         """Returns the writes that were overwritten. Raises Conflict."""
         about, old = self.disk.copies.get(volume.spec.name, (None, frozenset()))
-        is_kept = about is not None and not self.is_old and must_keep(about, label, volume)
+        is_kept = about is not None and must_keep(about, label, volume)
         self.disk.copies[volume.spec.name] = label, files
         return frozenset() if is_kept else old - files
 
     def hear_of_primary(self, volume: Volume, epoch: int) -> None:
         note, current = self.disk.notes.get(volume.spec.name), on_primary(About(), volume, epoch)
-        if note is not None and not self.is_old and is_succeeded(note, current):
+        if note is not None and is_succeeded(note, current):
             since = volume.home.since
             note.successor.CopyFrom(Successor(node_name=volume.home.node_id, term=current.version.term, since=since))
 
@@ -139,7 +130,7 @@ class Host:
         for reports in ("volumes", "used_volumes", "missing_volumes", "contents"):
             description.ClearField(reports)
         disk, by_name = self.disk, {volume.spec.name: volume for volume in declared}
-        description.feature_level = 4 if self.is_old else 5
+        description.feature_level = SUPPORTED
         description.missing_volumes.extend(sorted(self.expected - disk.volumes.keys()))
         held = {}
         for name, (about, _) in sorted(disk.copies.items()):
@@ -147,16 +138,17 @@ class Host:
             held[name].contents_at.CopyFrom(about.contents_at)
             if about.HasField("left_at"):
                 held[name].settled.CopyFrom(about.left_at)
-            description.contents.extend([] if self.is_old else [volume_versions.summary(name, about)])
+            description.contents.append(volume_versions.summary(name, about))
         for name, files in sorted(disk.volumes.items()):
             is_empty, at = not files and name not in used, timestamp(disk.used_at[name])
             description.used_volumes.append(UsedVolume(name=name, used_at=at, empty=is_empty))
             note, volume = disk.notes.get(name), by_name.get(name, Volume())
-            if note is not None and not self.is_old:
+            if note is not None:
                 description.contents.append(self.history.reported(name, note, in_use=name in used))
-            is_copied_here = node_id in copied_to(volume) and not self.is_old
+            is_copied_here = node_id in copied_to(volume)
             had_primary = note is not None and note.volume_id
             if had_primary and (name not in held or (held[name].generation <= note.generation and not is_copied_here)):
                 held[name] = HeldVolume(name=name, volume_id=note.volume_id, generation=note.generation)
                 held[name].leased = volume.home.node_id == node_id and volume.spec.copies.HasField("failover")
+                held[name].compared_with = self.compared_with.get(name, "")
         description.volumes.extend(held.values())

@@ -17,7 +17,7 @@ from orchestrator.api.volumes.moves import promote
 from orchestrator.core.dispatcher.leader.nodes import Down, NodeIntent, NodeIntents, Ready
 from orchestrator.core.objects.volumes import check_dispensable, holders_of, volume_users
 from orchestrator.core.scheduler.volumes.given import MAX_UNREPORTED, after_report, before_forgetting, give
-from orchestrator.core.store import Create, Remove, Update, copy_of, features, kinds
+from orchestrator.core.store import Create, Remove, Update, copy_of, kinds
 from tests.simulation.control_plane.world import World
 from tests.simulation.volumes.histories import Operator
 from tests.simulation.volumes.hosts import Disk
@@ -68,13 +68,12 @@ def ignored(world: VolumeWorld) -> list[str]:
     return [f"{each.problem} → {each.advice}" for each in found]
 
 
-def set_level(world: VolumeWorld, level: int) -> None:
-    """Below the level of the records, no node has one."""
-    cluster, nodes = copy_of(world.snapshot.cluster), [copy_of(node) for node in world.snapshot.nodes]
-    cluster.feature_level = level
+def forget_records(world: VolumeWorld) -> None:
+    """As in the state of an early release."""
+    nodes = [copy_of(node) for node in world.snapshot.nodes]
     for node in nodes:
         node.ClearField("given")
-    world._api([Update(each) for each in (cluster, *nodes)])
+    world._api([Update(node) for node in nodes])
 
 
 def tell(world: VolumeWorld, node_id: str, intent: NodeIntent) -> None:
@@ -162,22 +161,12 @@ def test_the_operator_can_remove_ignored_contents_but_no_prune_does() -> None:
 @pytest.mark.parametrize("goes_down_first", [False, True])
 def test_a_node_that_was_up_at_the_upgrade_is_given_only_what_it_had_then(goes_down_first: bool) -> None:
     world = running()
-    set_level(world, features.GIVEN_VOLUMES)
+    forget_records(world)
     if goes_down_first:
         tell(world, "n4", Down("silent"))
     invent(world, "n4", diverged=True)
     world.run(60)
     assert (where(world), given(world, "n2"), given(world, "n4")) == (["n2"], ["data"], [])
-
-
-def test_before_the_upgrade_ends_every_report_counts_and_nothing_is_recorded() -> None:
-    world = running()
-    set_level(world, features.GIVEN_VOLUMES - 1)
-    invent(world, "n4", diverged=True)
-    world.run(60)
-    remove_service(world)
-    assert deploy(world) == []
-    assert not any(node.HasField("given") for node in world.snapshot.nodes)
 
 
 # --------------------------------------------------------------------------------------------------------- honest reports
@@ -230,7 +219,7 @@ def test_a_host_that_was_down_during_the_upgrade_is_given_what_it_brings() -> No
     world = running()
     world.crash("n3")
     world.run(30)
-    set_level(world, features.GIVEN_VOLUMES)
+    forget_records(world)
     world.run(30)
     invent(world, "n3", diverged=True)
     world.heal("n3")

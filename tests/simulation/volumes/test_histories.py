@@ -24,12 +24,6 @@ def test_no_history_loses_a_write_silently(seed: int) -> None:
     assert live(seed).starts
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", range(8))
-def test_the_same_while_agents_are_upgraded(seed: int) -> None:
-    assert live(seed, old_agents=3).starts
-
-
 def running_on(node_id: str, **volumes: set[str]) -> tuple[VolumeWorld, Operator]:
     """The service has written on n1 and then on another node."""
     world = VolumeWorld(1, volumes)

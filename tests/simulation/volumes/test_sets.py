@@ -33,7 +33,6 @@ class Shop(VolumeWorld):
         self.places, self.stack = {"files": "n3", "rows": rows_on}, stack
         self.file_of: dict[int, int] = {}  # by row
         super().__init__(seed, {"files": PROTECTED, "rows": PROTECTED} | volumes, nodes=5)
-        self.set_cluster(defaults=9)
         self.run(60)
 
     def deploy(self, first: str = "") -> None:
@@ -45,11 +44,6 @@ class Shop(VolumeWorld):
             service_id = self.create_service(service, spec)
             self.run(3)
             self.update_service(service_id, lambda spec: spec.task.placement.ClearField("constraints"))
-
-    def set_cluster(self, *, defaults: int, level: int = 0) -> None:
-        cluster = copy_of(self.snapshot.cluster)
-        cluster.spec.defaults_level, cluster.feature_level = defaults, level or cluster.feature_level
-        self._api([Update(cluster)])
 
     def volume(self, name: str) -> Volume:
         return copy_of(volume_named(self.snapshot, name))
@@ -106,15 +100,18 @@ def test_no_row_lacks_its_file_after_a_failover(seed: int) -> None:
 
 def test_the_copies_of_an_upgraded_swarm_come_together_and_none_is_dropped_before() -> None:
     world = Shop()
-    world.set_cluster(defaults=8, level=8)
+    (holder,) = world.holders("rows")
+    copies = {name: world.hosts[holder].disk.copies.pop(name) for name in USERS}
+    world.report_volumes(holder)
     for name, node_id in (("files", "n4"), ("rows", "n5")):
         volume = world.volume(name)
+        volume.ClearField("copy_set")
         del volume.copies[:]
         volume.copies.append(VolumeCopy(node_id=node_id))
         world._api([Update(volume)])
-    world.run(40)
-    assert not world.volume("rows").copy_set and world.holders("files") != world.holders("rows")
-    world.set_cluster(defaults=8, level=9)
+        world.hosts[node_id].disk.copies[name] = copies[name]
+        world.report_volumes(node_id)
+    assert world.holders("files") != world.holders("rows")
     for _ in range(40):
         world.run(1)
         assert all(any(name in world.hosts[id_].disk.copies for id_ in world.holders(name)) for name in USERS)
@@ -128,17 +125,15 @@ def test_services_without_a_stack_or_a_common_volume_have_no_set() -> None:
     assert not world.volume("rows").copy_set and not world.ahead()
 
 
-@pytest.mark.parametrize(("defaults", "rows_stay"), [(9, True), (8, False)])
-def test_a_set_waits_for_its_longest_failover_time(defaults: int, rows_stay: bool) -> None:
+def test_a_set_waits_for_its_longest_failover_time() -> None:
     world = Shop()
-    world.set_cluster(defaults=defaults)
     world.set_copies("files", failover=duration(120))
     world.crash("n3")
     world.run(60)
     world.heal("n3")
     world.run(30)
-    assert (world.in_use()["rows"] == "n3") == rows_stay
-    assert list(world.ahead()) == ([] if rows_stay else ["rows"])
+    assert world.in_use()["rows"] == "n3"
+    assert not world.ahead()
 
 
 @pytest.mark.parametrize(("files", "are_promoted"), [(PROTECTED, True), ({"copies"}, False)])

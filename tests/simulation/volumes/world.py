@@ -66,9 +66,7 @@ class Saved:
 class VolumeWorld(World):
     """One service `db` with one replica. `volumes` has its volumes, each with some of: copies, failover, backups."""
 
-    def __init__(
-        self, seed: int, volumes: dict[str, set[str]], *, old_agents: int = 0, nodes: int = 4, first: str = ""
-    ) -> None:
+    def __init__(self, seed: int, volumes: dict[str, set[str]], *, nodes: int = 4, first: str = "") -> None:
         self.log: list[bytes] = []
         self.hosts: dict[str, Host] = {}
         self.names = sorted(volumes)
@@ -80,8 +78,8 @@ class VolumeWorld(World):
         self.writes, self.numbers = count(1), count(nodes + 1)
         self.starts = 0
         super().__init__(seed, nodes=nodes)
-        for index, node_id in enumerate(self.agents):
-            self.hosts[node_id] = Host(node_id, self.rng, is_old=index >= nodes - old_agents)
+        for node_id in self.agents:
+            self.hosts[node_id] = Host(node_id, self.rng)
         for node_id in ("n1", "n2"):
             manager = copy_of(self.snapshot.nodes[node_id])
             manager.role = manager.spec.desired_role = NODE_ROLE_MANAGER
@@ -246,12 +244,9 @@ class VolumeWorld(World):
             return
         for volume in self.declared():
             name, primary = volume.spec.name, volume.home
-            is_in_place = (
-                primary.filled
-                or primary.generation == 1
-                or host.is_primary(volume)
-                or (primary.keeps_own and not host.is_old)
-            )
+            if host.compared_with.get(name) != primary.next_node_id:
+                host.compared_with.pop(name, None)
+            is_in_place = primary.filled or primary.generation == 1 or host.is_primary(volume) or primary.keeps_own
             if primary.node_id not in ("", node_id):
                 host.hear_of_primary(volume, self.epoch)
             elif primary.node_id and not primary.HasField("leaving_since") and (is_in_place or not agent.running):
@@ -286,7 +281,7 @@ class VolumeWorld(World):
     def _provide(self, agent, task) -> None:
         host, names = self.hosts[agent.node_id], self.mounted(task.id)
         for volume in self.declared():
-            if volume.spec.name in names and volume.HasField("home") and (volume.home.node_id or host.is_old):
+            if volume.spec.name in names and volume.home.node_id:
                 if volume.home.node_id != agent.node_id or volume.home.HasField("leaving_since"):
                     raise FailedPrecondition("the volume belongs to another node")
                 host.activate(volume, self.epoch, self.now)
@@ -333,7 +328,7 @@ class VolumeWorld(World):
         name, primary = volume.spec.name, volume.home
         source, in_use = self.hosts[primary.node_id], name in self.mounted(*self.agents[primary.node_id].running)
         targets = [node_id for node_id in copied_to(volume) if node_id in self.up()]
-        if not targets or (primary.conflict and not source.is_old) or (in_use and primary.HasField("leaving_since")):
+        if not targets or primary.conflict or (in_use and primary.HasField("leaving_since")):
             return
         label = source.label(volume, in_use=in_use)
         label.contents_at.CopyFrom(timestamp(self.now))
@@ -345,6 +340,8 @@ class VolumeWorld(World):
                 target = self.hosts[node_id]
                 lost = target.receive(volume, copy.deepcopy(label), self.files(primary.node_id, name))
                 assert not lost - self.given_up[name], f"a round overwrites a newer copy of {name} on {node_id}"
+                if node_id == primary.next_node_id:
+                    source.compared_with[name] = node_id
 
     def _back_up(self, volume: Volume) -> None:
         volume = copy_of(self.snapshot.table(kinds.VOLUME)[volume.id])
