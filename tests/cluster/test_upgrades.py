@@ -1,33 +1,43 @@
-"""Upgrades swarms of each released version to this one, and takes them back, while a service responds."""
+"""Upgrades swarms of releases to this version, while a service responds.
+
+A swarm of the previous release upgrades host by host, and can go back. An older swarm has two routes; other ways are refused.
+tests/cluster/servers has the command `swarm upgrade` and the package.
+"""
 
 from __future__ import annotations
 
-import contextlib
-import re
+import asyncio
+import json
+import shlex
 import shutil
 import subprocess
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.rules.feature_levels import CLONES
+from swarm.rules.feature_levels import CLEANUP_LABEL, OLDEST, SUPPORTED
+from swarm.v1 import control_pb2, types_pb2
 from swarm.version import VERSION
 
-from orchestrator.core.store import features
+from orchestrator.core.images.garbage import KEPT_EXPENDABLE
+from orchestrator.lab import hosts
 from orchestrator.lab.quickstart import BUSYBOX
 from tests.cluster.encryption.wire import capture
-from tests.support.lab import TestLab
-from tests.support.older_labs import feature_level, lab_of, restart
-from tests.support.releases import KNOWN_ERRORS, RELEASES, Program
+from tests.support.lab import TestLab, isolate
+from tests.support.older_labs import lab_of, restart
+from tests.support.releases import KNOWN_ERRORS, Program
 from tests.support.waiting import eventually
+
+pytestmark = pytest.mark.logs_error(*KNOWN_ERRORS)
 
 NEW = Program()
 PORT = 8300
-KINDS = {1: ("node", "network", "service"), 3: ("node", "network", "service", "secret", "config", "volume")}
-KINDS |= {level: KINDS[3] for level in RELEASES if level > 3}
+KINDS = ("node", "network", "service", "secret", "config", "volume")
+SWITCHES = ("safe_updates", "patch_layers", "team_limits")
+QUICK = "--quiet --update-monitor 0s --stop-signal KILL"
 STACK = """
 services:
   db:
@@ -68,18 +78,361 @@ class Traffic:
         self._thread.join(30)
 
 
-@pytest.fixture(params=RELEASES)
-def older(request: pytest.FixtureRequest, tmp_path: Path) -> tuple[int, Program]:
-    """A release and its feature level."""
-    return request.param, Program.of(request.param, tmp_path / "release")
+@pytest.fixture(scope="module")
+def previous(tmp_path_factory: pytest.TempPathFactory) -> Program:
+    """The release that may run beside this version."""
+    return Program.of(OLDEST, tmp_path_factory.mktemp("previous"))
+
+
+@pytest.fixture(scope="module")
+def too_old(tmp_path_factory: pytest.TempPathFactory) -> Program:
+    """The last release that must not."""
+    return Program.of(OLDEST - 1, tmp_path_factory.mktemp("too-old"))
 
 
 @pytest.fixture
-def older_lab(older: tuple[int, Program]) -> Iterator[TestLab]:
-    """A lab of three managers and a worker that runs the release."""
-    _, program = older
+def previous_lab(previous: Program) -> Iterator[TestLab]:
+    yield from isolated_lab(previous)
+
+
+@pytest.fixture
+def old_lab(too_old: Program) -> Iterator[TestLab]:
+    yield from isolated_lab(too_old)
+
+
+def isolated_lab(program: Program) -> Iterator[TestLab]:
+    """Three managers and a worker that cannot ask Docker Hub. Busy hosts may start `swarmd` late."""
     with lab_of(program, 3, 1) as lab:
+        isolate(lab, *names_of(lab))
+        client(program, lab)("swarm update --dispatcher-heartbeat 30s")
         yield lab
+
+
+# ------------------------------------------------------------------------------------------------ the previous release
+
+
+def test_a_swarm_is_upgraded_and_taken_back_while_a_service_answers(
+    previous: Program, previous_lab: TestLab, tmp_path: Path
+) -> None:
+    lab, run = previous_lab, client(previous, previous_lab)
+    run("swarm update --defaults-level 9")
+    fill(previous, lab, tmp_path)
+    kept, containers = contents(lab), lab.containers()
+    leader = lab.leader()
+    others = [name for name in names_of(lab) if name != leader]
+
+    def change(version: Program, *names: str) -> None:
+        """Restarts hosts in another version. Then all objects are there, and the other version's client adds one."""
+        switch(lab, version, *names)
+        written = f"written-{len(kept)}"
+        client(previous if version is NEW else NEW, lab)(f"network create --driver overlay {written}")
+        found = contents(lab)
+        kept[f"network {written}"] = found[f"network {written}"]
+        assert found == kept
+        assert cluster(lab).feature_level == OLDEST
+
+    with Traffic(lab) as traffic:
+        lab.swarmctl("swarm", "update", "--label-add", f"swarm.upgrade={VERSION}")  # as `swarm upgrade` does
+        for name in (*others[:2], leader):
+            change(NEW, name)
+        check_defaults_for_level_10(previous, lab)
+        change(NEW, "w1")
+        for name in (*others, leader):
+            change(previous, name)
+        check_defaults_for_level_10(previous, lab)
+        change(NEW, *names_of(lab))
+        assert f"feature level {SUPPORTED}" in lab.swarmctl("swarm", "upgrade", "--finish")
+    assert lab.containers() == containers, [lab.tasks(name) for name in lab.services()]
+    assert traffic.answers > 100
+    assert not traffic.failures
+    for host in lab.layout.managers:
+        eventually(lambda host=host: contents(lab, host.name) == kept)
+    assert versions(lab) == {VERSION}
+    assert cluster(lab).feature_level == SUPPORTED
+    assert CLEANUP_LABEL not in cluster(lab).spec.labels, "this swarm had the limits of garbage"
+    check_encryption(lab)
+    check_volumes(lab)
+    check_copies(lab)
+    check_stack(previous, lab, tmp_path / "compose.yaml")
+    check_certificate(lab, tmp_path / "ann")
+    check_images(lab, tmp_path)
+    check_previous_manager_stops(previous, lab)
+
+
+def check_defaults_for_level_10(previous: Program, lab: TestLab) -> None:
+    """Agents and clients of that level read their defaults from the swarm, also after this client has changed it."""
+    lab.swarmctl("swarm", "update", "--task-history-limit", "7")
+    assert lab.nodes()["w1"]["description"]["engine_version"] == version_of(previous)
+    eventually(lambda: asyncio.run(hosts.daemon_state(lab.host("w1"))).defaults_level == 10)
+    assert "on --defaults-level 10" in " ".join(client(previous, lab)("swarm recommended").split())
+
+
+def check_previous_manager_stops(previous: Program, lab: TestLab) -> None:
+    """It cannot read the log after `--finish`, and says so. The others continue."""
+    leader = lab.leader()
+    host = next(host for host in lab.layout.managers if host.name != leader)
+    restart(lab, previous, host.name)
+    eventually(lambda: "exit code 12" in host.log.read_text() and "update it" in host.log.read_text())
+    lab.swarmctl("network", "create", "--driver", "overlay", "last", node=leader)
+    restart(lab, NEW, host.name)
+    eventually(lambda: "network last" in contents(lab, host.name))
+
+
+def test_standalone_containers_are_adopted_in_both_directions(previous: Program, tmp_path: Path) -> None:
+    with lab_of(previous, 1, 0) as lab:
+        name = lab.name
+        import_tiny(previous, lab, tmp_path)
+        previous.swarmctl(name, "run", "-d", "--name", "web", "-p", f"{PORT}:80", "-v", "data:/data", "tiny")
+        previous.swarmctl(name, "run", "-d", "--name", "paused", "tiny")
+        previous.swarmctl(name, "pause", "paused")
+        previous.swarmctl(
+            name, "run", "--name", "counter", "tiny", "/bin/sh", "-c", "echo x >> /runs; busybox cat /runs"
+        )
+        for runs, version in enumerate((NEW, previous), start=2):
+            listed = ("ps", "--all", "--format", "{{.Names}} {{.State}}")
+            before = lab.swarmctl(*listed), lab.containers()
+            restart(lab, version, "m1")
+            assert (lab.swarmctl(*listed), lab.containers()) == before
+            assert lab.swarmctl("start", "--attach", "counter").split() == ["x"] * runs
+            if version is NEW:
+                (tmp_path / "Dockerfile").write_text("FROM tiny\nRUN echo new > /built\n")
+                lab.swarmctl("image", "build", "--no-push", "-t", "built", str(tmp_path))
+            assert lab.swarmctl("run", "--rm", "built", "/bin/busybox", "cat", "/built") == "new\n"
+            lab.swarmctl("restart", "--time", "0", "web")
+            assert eventually(lambda: lab.get("m1", PORT, "/")) == "hello"
+            lab.swarmctl("unpause", "paused")
+            lab.swarmctl("pause", "paused")
+        restart(lab, NEW, "m1")
+        lab.swarmctl("rm", "--force", "web", "paused", "counter")
+        engine = lab.host("m1").state_directory / "engine"
+        assert not [*engine.glob("containers/*"), *engine.glob("rootfs/*"), *lab.containers()]
+
+
+# ------------------------------------------------------------------------------------------------------- older swarms
+
+
+def through_the_previous_release(lab: TestLab, previous: Program) -> None:
+    for version in (previous, NEW):
+        run, leader = client(version, lab), lab.leader()
+        label = f"swarm update --label-add swarm.upgrade={version_of(version)}"
+        client(previous, lab)(label)
+        for name in (*(host.name for host in lab.layout.managers if host.name != leader), leader, "w1"):
+            switch(lab, version, name)
+        run("swarm upgrade --finish")
+
+
+def stop_install_and_start(lab: TestLab, previous: Program) -> None:
+    switch(lab, NEW, *names_of(lab))
+
+
+@pytest.mark.parametrize("route", [through_the_previous_release, stop_install_and_start])
+def test_an_older_swarm_arrives_with_all_its_data(
+    route: Callable[[TestLab, Program], None], too_old: Program, previous: Program, old_lab: TestLab, tmp_path: Path
+) -> None:
+    lab, run = old_lab, client(too_old, old_lab)
+    run("swarm update --defaults-level 7 --default-registry ''")
+    unset_switches(lab)
+    fill(too_old, lab, tmp_path)
+    backup = back_up(run, lab, tmp_path)
+    ask_for_other_options(run)
+    garbage = leave_garbage(run, lab, tmp_path / "garbage")
+    run(f"swarm snapshot save {tmp_path}/snapshot")
+    kept, containers = contents(lab), lab.containers()
+
+    with Traffic(lab) as traffic:
+        route(lab, previous)
+        eventually(lambda: cluster(lab).feature_level == SUPPORTED)
+    assert traffic.answers and not traffic.failures
+    assert versions(lab) == {VERSION}
+    assert contents(lab) == kept
+    check_defaults(lab)
+    status = eventually(lambda: lab.swarmctl("status"))
+    assert CLEANUP_LABEL in status
+    assert expendable(lab) == garbage
+    assert lab.containers() == containers, [lab.tasks(name) for name in lab.services()]
+
+    check_other_options(lab)
+    check_volumes(lab)
+    check_copies(lab)
+    lab.swarmctl("volume", "restore", "--restart", "--at", backup, "orders", timeout=180)
+    assert rows_of(lab, "db") == "backed up"
+    lab.swarmctl("stack", "rollback", "--yes", "--to", "1", "shop")
+    assert state_of_shop(lab) == ["0", "kept"]
+
+    assert expendable(lab) == garbage
+    lab.swarmctl("swarm", "update", "--label-rm", CLEANUP_LABEL)
+    eventually(lambda: len(expendable(lab)) == KEPT_EXPENDABLE)
+    check_snapshot(lab, tmp_path / "snapshot", kept)
+
+
+def unset_switches(lab: TestLab) -> None:
+    """Gives the swarm the settings of one that an early release has created. No command does that."""
+    stored = cluster(lab)
+    for name in SWITCHES:
+        stored.spec.ClearField(name)
+    lab.ask(
+        lambda stub: stub.UpdateCluster(control_pb2.UpdateClusterRequest(spec=stored.spec, version=stored.meta.version))
+    )
+    assert not any(map(cluster(lab).spec.HasField, SWITCHES))
+
+
+def check_defaults(lab: TestLab) -> None:
+    spec = cluster(lab).spec
+    assert all(getattr(spec, name) for name in SWITCHES)
+    assert CLEANUP_LABEL in spec.labels
+
+
+def back_up(run: Callable[[str], str], lab: TestLab, directory: Path) -> str:
+    """Returns the id of a backup of `orders` with other rows than the volume has."""
+    rows = lab.host(lab.running("db")[0].node).state_directory / "volumes/orders/rows"
+    current = rows.read_text()
+    (directory / "backups").mkdir()
+    (directory / "vault").write_text("RESTIC_PASSWORD=open sesame\n")
+    run(f"secret create vault {directory}/vault")
+    rows.write_text("backed up")
+    run(f"volume update --backup-to {directory}/backups --backup-secret vault --backup-schedule @yearly orders")
+    backup = run("volume backups --now orders").splitlines()[-1].split()[1]
+    rows.write_text(current)
+    return backup
+
+
+def ask_for_other_options(run: Callable[[str], str]) -> None:
+    """The service `mistaken` asks for a volume in memory, but runs with the plain volume that its node has."""
+    mount = "source=plain,target=/data"
+    run(f"service create {QUICK} --name mistaken --constraint node.hostname==w1 --mount {mount} tiny")
+    run("exec mistaken sh -c 'echo on disk > /data/rows'")
+    run(f"service update --quiet --mount-add {mount},volume-opt=type=tmpfs,volume-opt=device=tmpfs mistaken")
+
+
+def check_other_options(lab: TestLab) -> None:
+    (before,) = lab.running("mistaken")
+    lab.swarmctl("service", "update", "--quiet", "--force", "mistaken")
+    assert before not in lab.running("mistaken")
+    assert rows_of(lab, "mistaken") == "on disk"
+
+
+def leave_garbage(run: Callable[[str], str], lab: TestLab, directory: Path) -> set[str]:
+    """Deploys and removes a stack with more images than the limits of garbage allow. Returns their ids."""
+    directory.mkdir()
+    (directory / "Dockerfile").write_text("FROM scratch\nARG NUMBER\nCMD /$NUMBER\nLABEL number=$NUMBER\n")
+    services = {
+        f"s{number}": {"build": {"context": ".", "args": {"NUMBER": str(number)}}, "deploy": {"replicas": 0}}
+        for number in range(KEPT_EXPENDABLE + 1)
+    }
+    (directory / "compose.yaml").write_text(json.dumps({"services": services}))
+    run(f"stack deploy --quiet -c {directory}/compose.yaml garbage")
+    run("stack rm garbage")
+    eventually(lambda: len(expendable(lab)) == len(services))
+    return expendable(lab)
+
+
+def expendable(lab: TestLab) -> set[str]:
+    listed = lab.ask(lambda stub: stub.ListPublishedImages(control_pb2.ListRequest()))
+    return {each.image.id for each in listed.images if each.image.expendable}
+
+
+def check_snapshot(lab: TestLab, file: Path, kept: dict[str, Any]) -> None:
+    """This version restores the release's snapshot. That is migrated in the same way, and the worker follows."""
+    lab.kill("m2")
+    lab.kill("m3")
+    lab.swarmctl("swarm", "snapshot", "restore", "--force", str(file), node="m1")
+    lab.wait_ready("m1", "w1", timeout=120)
+    eventually(lambda: cluster(lab).feature_level == SUPPORTED)
+    check_defaults(lab)
+    restored = contents(lab, "m1")
+    assert restored.keys() == kept.keys()
+    assert all(restored[name] == kept[name] for name in kept if not name.startswith("node"))
+    lab.swarmctl("service", "update", "--quiet", "--force", "mistaken", node="m1")
+    assert rows_of(lab, "mistaken") == "on disk"
+
+
+def test_an_older_release_does_not_mix_with_this_version(too_old: Program, old_lab: TestLab, tmp_path: Path) -> None:
+    lab, run = old_lab, client(too_old, old_lab)
+    import_tiny(too_old, lab, tmp_path)
+    on_worker = "--constraint node.hostname==w1 --mount source=orders,target=/data"
+    run(f"service create {QUICK} --name db {on_worker} --publish mode=host,published={PORT},target=80 tiny")
+    run("exec db sh -c 'echo kept > /data/rows'")
+    kept, containers = contents(lab), lab.containers()
+
+    _, said = lab.refused("network", "create", "--driver", "overlay", "early")
+    assert "feature level 9" in said and "swarm upgrade --finish" in said
+    check_new_manager_exits(too_old, lab)
+    assert (contents(lab), lab.containers()) == (kept, containers)
+
+    worker = lab.nodes()["w1"]["id"]
+    restart(lab, NEW, *(host.name for host in lab.layout.managers))
+    eventually(lambda: cluster(lab).feature_level == SUPPORTED, timeout=120)
+    restart(lab, too_old, "w1")
+    eventually(lambda: "w1 runs" in " ".join(lab.run("status").stdout.split()), timeout=120)
+    lab.swarmctl("service", "create", "--detach", "--name", "later", "--constraint", "node.hostname==w1", "tiny")
+    eventually(lambda: lab.tasks("later")[0].message.startswith("no suitable node"))
+    assert lab.containers() == containers
+    assert lab.get("w1", PORT, "/") == "hello"
+
+    switch(lab, NEW, "w1")
+    assert lab.nodes()["w1"]["id"] == worker
+    lab.wait_consistent({"db": 1, "later": 1})
+    assert rows_of(lab, "db") == "kept"
+    eventually(lambda: lab.swarmctl("status"))
+
+
+def check_new_manager_exits(too_old: Program, lab: TestLab) -> None:
+    """It exits before it has changed its files, so the host can go back."""
+    leader = lab.leader()
+    host = next(host for host in lab.layout.managers if host.name != leader)
+    log = host.state_directory / "logs/manager.log"
+    restart(lab, NEW, host.name)
+    eventually(lambda: "level 9" in log.read_text() and "system install --use" in log.read_text())
+    assert cluster(lab).feature_level == 9
+    assert CLEANUP_LABEL not in cluster(lab).spec.labels
+    switch(lab, too_old, host.name)
+    client(too_old, lab)(f"node lead {host.name}")
+    assert lab.leader() == host.name
+
+
+# ------------------------------------------------------------------------------------------------------------- all tests
+
+
+def client(program: Program, lab: TestLab) -> Callable[[str], str]:
+    """Runs command lines with the `swarmctl` of this version."""
+    return lambda line: program.swarmctl(lab.name, *shlex.split(line), timeout=300)
+
+
+def version_of(program: Program) -> str:
+    return program.python("from swarm.version import VERSION; print(VERSION)").strip()
+
+
+def names_of(lab: TestLab) -> list[str]:
+    return [host.name for host in lab.layout.hosts]
+
+
+def versions(lab: TestLab) -> set[str]:
+    return {node["description"]["engine_version"] for node in lab.nodes().values()}
+
+
+def cluster(lab: TestLab) -> types_pb2.Cluster:
+    return lab.ask(lambda stub: stub.GetCluster(control_pb2.GetClusterRequest(), timeout=10)).cluster
+
+
+def contents(lab: TestLab, node: str = "") -> dict[str, Any]:
+    """The specs of all objects, by kind and name."""
+    found: dict[str, Any] = {}
+    for kind in KINDS:
+        for each in lab.json(kind, "ls", node=node):
+            spec = each["service"]["spec"] if kind == "service" else each["spec"]
+            found[f"{kind} {spec.get('name') or each['description']['hostname']}"] = spec
+    return found
+
+
+def switch(lab: TestLab, program: Program, *names: str) -> None:
+    """Restarts hosts in another version, and waits until they are back."""
+    restart(lab, program, *names)
+    version = version_of(program)
+    eventually(
+        lambda: all(lab.nodes()[name]["description"]["engine_version"] == version for name in names), timeout=120
+    )
+    eventually(lab.managers_reachable, timeout=120)
+    lab.wait_ready(timeout=120)
 
 
 def import_tiny(program: Program, lab: TestLab, directory: Path) -> None:
@@ -96,65 +449,71 @@ def import_tiny(program: Program, lab: TestLab, directory: Path) -> None:
     program.swarmctl(lab.name, "image", "import", "--quiet", "-c", command, str(archive), "tiny")
 
 
-def fill(level: int, program: Program, lab: TestLab, directory: Path) -> None:
-    """Makes an object of each kind that the release knows, with its own client."""
-
-    def run(line: str, *more: str) -> None:
-        program.swarmctl(lab.name, *line.split(), *more)
-
+def fill(program: Program, lab: TestLab, directory: Path) -> None:
+    """Makes objects of many kinds with the release's own client. The volume of `db` has moved, and has a copy."""
+    run = client(program, lab)
     import_tiny(program, lab, directory)
-    text = directory / "text"
-    text.write_text("kept")
+    (directory / "text").write_text("kept")
     (directory / "Dockerfile").write_text("FROM tiny\nCOPY text /old\n")
-    run("--node w1 image build --no-push -t unshared", str(directory))
-    run("cert issue --role admin ann -o", str(directory / "ann"))
+    run(f"--node w1 image build --no-push -t unshared {directory}")
+    run(f"cert issue --role admin ann -o {directory}/ann")
     run("node update --label-add zone=a w1")
     run("network create --driver overlay --label a=b back")
-    settings = ["--env", "V=1", "--network", "back", "--label", "a=b", "--stop-grace-period", "3s"]
-    if level >= 3:
-        run("secret create key", str(text))
-        run("config create settings", str(text))
-        run("volume create --label a=b data")
-        settings += ["--secret", "key", "--config", "settings", "--mount", "type=volume,source=data,target=/data"]
-        run("service create --quiet --name job --mode replicated-job tiny /bin/true")
-        run("service create --quiet --name yearly --mode replicated-job --schedule @yearly tiny")
-    run("service create --quiet --name each --mode global --update-monitor 0s tiny")
-    at_once = ["--update-monitor", "0s", "--update-parallelism", "0", "--replicas", "3", "--publish", f"{PORT}:80"]
-    run("service create --quiet --name web", *at_once, *settings, "tiny")
+    run(f"secret create key {directory}/text")
+    run(f"config create settings {directory}/text")
+    run("volume create --label a=b data")
+    run("service create --quiet --name job --mode replicated-job tiny /bin/true")
+    run("service create --quiet --name yearly --mode replicated-job --schedule @yearly tiny")
+    run(f"service create {QUICK} --name each --mode global tiny")
+    settings = f"--update-parallelism 0 --replicas 3 --publish {PORT}:80 --env V=1 --network back --label a=b"
+    settings += " --secret key --config settings --mount type=volume,source=data,target=/data"
+    run(f"service create {QUICK} --name web {settings} tiny")
     run("service update --quiet --env-add V=2 web")
     for volume in volumes_on_hosts(lab):
         (volume / "rows").write_text(str(volume))
-    if level >= 4:
-        run("volume create --copies 1 --every 5s orders")
-        run(
-            "service create --quiet --name db --update-monitor 0s --stop-signal KILL --mount source=orders,target=/data tiny"
-        )
-        (first,) = lab.running("db")
-        (lab.host(first.node).state_directory / "volumes/orders/rows").write_text("moved")
-        run("service move db", "m1" if first.node == "w1" else "w1")
-    if level >= features.RELEASES:
-        (directory / "compose.yaml").write_text(STACK)
-        run("stack deploy --quiet shop -c", str(directory / "compose.yaml"))
-        run("exec shop_db sh -c", "echo kept > /rows/first")
+    run("volume create --copies 1 --every 5s orders")
+    run(f"service create {QUICK} --name db --mount source=orders,target=/data tiny")
+    (first,) = lab.running("db")
+    (lab.host(first.node).state_directory / "volumes/orders/rows").write_text("moved")
+    run(f"service move db {'m1' if first.node == 'w1' else 'w1'}")
+    for text in (STACK.replace('"1"', '"0"'), STACK):
+        (directory / "compose.yaml").write_text(text)
+        run(f"stack deploy --quiet shop -c {directory}/compose.yaml")
+    run("exec shop_db sh -c 'echo kept > /rows/first'")
 
 
-def check_stack(level: int, program: Program, lab: TestLab, file: Path) -> None:
-    """The new defaults replace no task. Both clients release the stack, and return to its release from before the upgrade."""
-    tasks, deploy = lab.running("shop_db"), ("stack", "deploy", "-c", str(file), "shop")
-    assert ("off  --defaults-level 10" in lab.swarmctl("swarm", "recommended")) == (level < 10)
-    lab.swarmctl("swarm", "update", "--defaults-level", "10")
-    lab.swarmctl(*deploy)
+def rows_of(lab: TestLab, service: str) -> str:
+    return lab.inside(lab.wait_running(service, 1)[0].id, "/bin/busybox", "cat", "/data/rows").strip()
+
+
+def state_of_shop(lab: TestLab) -> list[str]:
+    """The version of its files, and its rows."""
+    return lab.swarmctl("exec", "shop_db", "sh", "-c", "echo $V; busybox cat /rows/first").split()
+
+
+def check_stack(previous: Program, lab: TestLab, file: Path) -> None:
+    """The same files replace no task. Both clients release the stack, and it returns to its release from before the upgrade."""
+    tasks, run = lab.running("shop_db"), client(previous, lab)
+    lab.swarmctl("stack", "deploy", "-c", str(file), "shop")
     assert lab.running("shop_db") == tasks
     file.write_text(STACK.replace('"1"', '"2"'))
-    program.swarmctl(lab.name, *deploy, *(["--rehearse"] if level >= CLONES else []), timeout=300)
-    assert lab.swarmctl("exec", "shop_db", "sh", "-c", "echo $V") == "2\n"
+    run(f"stack deploy --rehearse -c {file} shop")
+    assert state_of_shop(lab) == ["2", "kept"]
     lab.swarmctl("stack", "rollback", "shop")
-    assert lab.swarmctl("exec", "shop_db", "sh", "-c", "echo $V; busybox cat /rows/first").split() == ["1", "kept"]
-    assert "current" in program.swarmctl(lab.name, "stack", "history", "shop")
+    assert state_of_shop(lab) == ["1", "kept"]
+    assert "current" in run("stack history shop")
+
+
+def check_certificate(lab: TestLab, certificate: Path) -> None:
+    """A certificate that the release has issued works until it is revoked."""
+    remote = ("--host", f"{lab.layout.managers[0].address}:2378", "--tls", str(certificate))
+    lab.swarmctl(*remote, "node", "ls")
+    lab.swarmctl("cert", "revoke", certificate.name)
+    assert "was revoked" in eventually(lambda: lab.refused(*remote, "node", "ls"))[1]
 
 
 def check_copies(lab: TestLab) -> None:
-    """A volume that the release has moved and copied gets a version. Its leftover is no rival, and it can go back there."""
+    """A volume that the release has moved gets new copies. Its leftover is no rival, and it can go back there."""
     (task,) = lab.running("db")
     places = {host.name: host.state_directory / "volumes" for host in lab.layout.hosts}
     (left,) = [name for name, place in places.items() if (place / "orders").exists() and name != task.node]
@@ -163,7 +522,7 @@ def check_copies(lab: TestLab) -> None:
     copies = [place / ".copies/orders/complete/content/rows" for place in places.values()]
     eventually(lambda: any(copy.exists() and copy.read_text() == "upgraded" for copy in copies), timeout=60)
     lab.swarmctl("service", "move", "db", left)
-    assert lab.inside(lab.wait_running("db", 1)[0].id, "/bin/busybox", "cat", "/data/rows") == "upgraded"
+    assert rows_of(lab, "db") == "upgraded"
 
 
 def check_images(lab: TestLab, directory: Path) -> None:
@@ -195,133 +554,6 @@ def check_volumes(lab: TestLab) -> None:
         assert lab.inside(task.id, "/bin/busybox", "cat", "/data/rows") == str(volume)
 
 
-def contents(level: int, lab: TestLab, node: str = "") -> dict[str, Any]:
-    """The specs of all objects that the release knows, by kind and name."""
-    found: dict[str, Any] = {}
-    for kind in KINDS[level]:
-        for each in lab.json(kind, "ls", node=node):
-            spec = each["service"]["spec"] if kind == "service" else each["spec"]
-            found[f"{kind} {spec.get('name') or each['description']['hostname']}"] = spec
-    return found
-
-
-@pytest.mark.logs_error(*KNOWN_ERRORS)
-def test_a_swarm_is_upgraded_and_taken_back_while_a_service_answers(
-    older: tuple[int, Program], older_lab: TestLab, tmp_path: Path
-) -> None:
-    (level, program), lab = older, older_lab
-    fill(level, program, lab, tmp_path)
-    if level == 1:
-        check_new_client(lab)
-    lab.swarmctl("swarm", "update", "--dispatcher-heartbeat", "30s")  # busy hosts may start `swarmd` late
-    kept, containers = contents(level, lab), lab.containers()
-    leader = lab.leader()
-    others = [host.name for host in lab.layout.hosts if host.name != leader]
-
-    def change(version: Program, *names: str) -> None:
-        """Restarts hosts in another version. Then all objects are there, and the swarm takes another one."""
-        restart(lab, version, *names)
-        eventually(lab.managers_reachable, timeout=120)
-        lab.wait_ready(timeout=120)
-        written = f"written-{len(kept)}"
-        lab.swarmctl("network", "create", "--driver", "overlay", written)
-        found = contents(level, lab)
-        kept[f"network {written}"] = found[f"network {written}"]
-        assert found == kept
-
-    with Traffic(lab) as traffic:
-        # As long as one manager is older, the level stays, and the others can go back.
-        for name in others:
-            change(NEW, name)
-        change(program, *others)
-        change(NEW, *others)
-        for name in others:
-            change(program, name)
-        assert feature_level(lab, tmp_path) == level
-        if level < 4:  # as `swarm upgrade` does; tests/cluster/servers has that command with the last release
-            lab.swarmctl("swarm", "update", "--label-add", f"swarm.upgrade={VERSION}")
-        change(NEW, leader, *others)
-        if level < 4:
-            assert feature_level(lab, tmp_path) == level
-            assert "swarmctl swarm recommended" in lab.swarmctl("swarm", "upgrade", "--finish")
-        eventually(lambda: feature_level(lab, tmp_path) == features.SUPPORTED, timeout=60)
-    assert lab.containers() == containers, [lab.tasks(name) for name in lab.services()]
-    assert traffic.answers > 100
-    assert not traffic.failures
-    for host in lab.layout.managers:
-        eventually(lambda host=host: contents(level, lab, host.name) == kept)
-    assert {node["description"]["engine_version"] for node in lab.nodes().values()} == {VERSION}
-    check_encryption(lab)
-    if level == 1:
-        check_old_client(program, lab, tmp_path)
-    else:
-        check_volumes(lab)
-    if level >= 4:
-        check_copies(lab)
-    if level >= features.RELEASES:
-        check_stack(level, program, lab, tmp_path / "compose.yaml")
-    check_images(lab, tmp_path)
-    if level < features.SUPPORTED:
-        check_old_manager(program, lab)
-    if level < features.ENCRYPTION:
-        check_old_worker(program, lab)
-
-
-@pytest.mark.logs_error(*KNOWN_ERRORS)
-def test_standalone_containers_are_adopted_in_both_directions(tmp_path: Path) -> None:
-    program = Program.of(4, tmp_path / "release")
-    with lab_of(program, 1, 0) as lab:
-        name = lab.name
-        import_tiny(program, lab, tmp_path)
-        program.swarmctl(name, "run", "-d", "--name", "web", "-p", f"{PORT}:80", "-v", "data:/data", "tiny")
-        program.swarmctl(name, "run", "-d", "--name", "paused", "tiny")
-        program.swarmctl(name, "pause", "paused")
-        program.swarmctl(
-            name, "run", "--name", "counter", "tiny", "/bin/sh", "-c", "echo x >> /runs; busybox cat /runs"
-        )
-        for runs, version in enumerate((NEW, program), start=2):
-            listed = ("ps", "--all", "--format", "{{.Names}} {{.State}}")
-            before = lab.swarmctl(*listed), lab.containers()
-            restart(lab, version, "m1")
-            assert (lab.swarmctl(*listed), lab.containers()) == before
-            assert lab.swarmctl("start", "--attach", "counter").split() == ["x"] * runs
-            if version is NEW:
-                (tmp_path / "Dockerfile").write_text("FROM tiny\nRUN echo new > /built\n")
-                lab.swarmctl("image", "build", "--no-push", "-t", "built", str(tmp_path))
-            assert lab.swarmctl("run", "--rm", "built", "/bin/busybox", "cat", "/built") == "new\n"
-            lab.swarmctl("restart", "--time", "0", "web")
-            assert eventually(lambda: lab.get("m1", PORT, "/")) == "hello"
-            lab.swarmctl("unpause", "paused")
-            lab.swarmctl("pause", "paused")
-        restart(lab, NEW, "m1")
-        lab.swarmctl("rm", "--force", "web", "paused", "counter")
-        engine = lab.host("m1").state_directory / "engine"
-        assert not [*engine.glob("containers/*"), *engine.glob("rootfs/*"), *lab.containers()]
-
-
-def check_new_client(lab: TestLab) -> None:
-    """Commands of this version finish if the managers are older, and request nothing that they do not know."""
-    lab.swarmctl("service", "create", "--name", "once", "--restart-condition", "none", "tiny", "/bin/true")
-    for option in (("--publish", "127.0.0.1:8301:80"), ("--no-new-privileges",)):
-        _, said = lab.refused("service", "create", "--name", "strict", *option, "tiny")
-        assert "it needs feature level 3, and the swarm is at 1" in said
-    assert "service strict" not in contents(1, lab)
-
-
-def check_old_client(program: Program, lab: TestLab, directory: Path) -> None:
-    """Commands of the first release finish if the managers are newer. Its certificates can be revoked."""
-    policy = ("--update-monitor", "0s", "--rollback-monitor", "0s")
-    program.swarmctl(lab.name, "service", "create", "--quiet", "--name", "small", *policy, "tiny")
-    program.swarmctl(lab.name, "service", "update", "--quiet", "--env-add", "V=2", "small")
-    program.swarmctl(lab.name, "service", "rollback", "--quiet", "small")
-    program.swarmctl(lab.name, "service", "scale", "small=2")
-    remote = ("--host", f"{lab.layout.managers[0].address}:2378", "--tls", str(directory / "ann"))
-    lab.swarmctl(*remote, "node", "ls")
-    eventually(lambda: "ann" in lab.swarmctl("cert", "ls"))
-    lab.swarmctl("cert", "revoke", "ann")
-    assert "was revoked" in eventually(lambda: lab.refused(*remote, "node", "ls"))[1]
-
-
 def check_encryption(lab: TestLab) -> None:
     """The networks and containers of the release are encrypted as they are."""
     containers = lab.containers()
@@ -331,26 +563,3 @@ def check_encryption(lab: TestLab) -> None:
             eventually(lambda host=host: all(lab.get(host.name, PORT, "/") == "hello" for _ in range(3)), timeout=60)
     assert seen.ports and not seen.vxlan
     assert lab.containers() == containers
-
-
-def check_old_worker(program: Program, lab: TestLab) -> None:
-    """A worker that goes back sends no plain packet, and `status` names it."""
-    with capture(lab) as seen:
-        restart(lab, program, "w1")
-        eventually(lambda: lab.nodes()["w1"]["description"]["engine_version"] != VERSION, timeout=60)
-        for _ in range(2):
-            with contextlib.suppress(OSError):
-                lab.get("w1", PORT, "/", timeout=1)
-        eventually(lambda: re.search(r"w1\s+cannot\s+encrypt", lab.run("status").stdout), timeout=60)
-    assert not seen.vxlan
-
-
-def check_old_manager(program: Program, lab: TestLab) -> None:
-    """A manager of the older version cannot read the log any more. It stops and says so, and the others continue."""
-    leader = lab.leader()
-    host = next(host for host in lab.layout.managers if host.name != leader)
-    restart(lab, program, host.name)
-    eventually(lambda: "exit code 12" in host.log.read_text() and "update it" in host.log.read_text(), timeout=60)
-    lab.swarmctl("network", "create", "--driver", "overlay", "last", node=leader)
-    restart(lab, NEW, host.name)
-    eventually(lambda: "network last" in contents(1, lab, host.name), timeout=60)

@@ -33,8 +33,11 @@ def restart(lab: TestLab, program: Program, *names: str) -> None:
     hosts.kill(stopped, signal.SIGTERM)
     eventually(lambda: not any(stopped & hosts.processes(lab.host(name)).all for name in names), timeout=60)
     with ThreadPoolExecutor() as pool:
-        for name in names:
-            pool.submit(program.swarmctl, lab.name, "lab", "start", "--name", lab.name, name, timeout=300)
+        list(
+            pool.map(
+                lambda name: program.swarmctl(lab.name, "lab", "start", "--name", lab.name, name, timeout=300), names
+            )
+        )
 
 
 def feature_level(lab: TestLab, directory: Path) -> int:
