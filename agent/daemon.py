@@ -31,7 +31,6 @@ from swarm.host import footprint
 from swarm.monitoring.service import MetricsService
 from swarm.rpc import reads
 from swarm.rpc.servers import RpcServer
-from swarm.rules.feature_levels import LIMITED_GARBAGE
 from swarm.v1 import node_pb2_grpc
 from swarm.v1.audit_pb2 import AuditRecord
 from swarm.v1.containers_pb2_grpc import add_NodeContainersServicer_to_server
@@ -159,7 +158,7 @@ class Daemon:
         networks = StandaloneNetworks(directories.local_networks, data_plane, clock, random.Random(rng.getrandbits(64)))
         by_owner: dict[Owner, Networks] = {Owner.TASK: data_plane, Owner.STANDALONE: networks}
         archive = LogArchive(directories.log_archive, options.log_retention, clock)
-        self._cleanup = Cleanup(options, images, archive, self._limited_tasks, clock)
+        self._cleanup = Cleanup(options, images, archive, self._known_tasks, clock)
         cdi = CdiFiles(options.cdi_directories)
         self._engine = Engine(
             Backends(
@@ -304,9 +303,10 @@ class Daemon:
             "log archive": self._engine.backends.log_archive.run,
         }
 
-    def _limited_tasks(self) -> list[TaskWorker] | None:
+    def _known_tasks(self) -> list[TaskWorker] | None:
+        """None on a host in no swarm, and until a manager has sent assignments."""
         member = self.membership.member
-        if member is None or not member.has_defaults(LIMITED_GARBAGE):
+        if member is None or not member.assigned.ready.is_set():
             return None
         return list(member.tasks.workers.values())
 

@@ -149,7 +149,7 @@ class Launch(ABC):
 
     def recreates_removed_paths(self) -> bool:
         """Whether a directory that is gone counts as removed on purpose, as long as its disk is mounted."""
-        return True
+        return False
 
     async def wait_for_path(self, loss: Loss) -> None:
         """Waits until a lost path is worth another check. By default it does not wait, and raises FailedPrecondition."""

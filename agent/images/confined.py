@@ -177,7 +177,6 @@ OPERATIONS: Operations = {
     "unpack-context": bounded(_unpack_context),
     "image-names": bounded(_image_names),
     "repack-root": bounded(_repack_root),
-    "check-root": lambda _: {},  # a running daemon of feature level 4 asks for this during an upgrade
 }
 
 

@@ -118,6 +118,6 @@ def _write_position(path: Path, position: Position, at_ns: int) -> None:
         # The file is not emptied first: after a crash at that moment, the whole log would be sent again.
         with path.open("r+") as file:
             file.write(json.dumps(position).ljust(_POSITION_WIDTH))
-        os.utime(path, ns=(at_ns, at_ns))  # older versions accept no third number in the file
+        os.utime(path, ns=(at_ns, at_ns))
     except OSError as error:  # the disk is full, or the container was removed
         log.debug("%s cannot be written: %s", path, error)

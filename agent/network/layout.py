@@ -1,8 +1,7 @@
 """Names and numbers of our kernel objects. They are the same on every host and after every start.
 
 We recognise our interfaces by their alias: never change or remove one that is not `ours`. Standalone containers and their
-networks have an alias and a table of their own. So leaving a swarm does not touch them, nor does an older release to
-which the host goes back.
+networks have an alias and a table of their own. So leaving a swarm does not touch them.
 """
 
 from __future__ import annotations

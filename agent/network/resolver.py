@@ -6,7 +6,7 @@ from pathlib import Path
 
 from swarm.host import footprint, logs
 
-from agent.network.dns.server import Resolver, serve  # noqa: F401 - a running `swarmd` of level 4 imports `Resolver` here
+from agent.network.dns.server import serve
 
 
 def main() -> None:

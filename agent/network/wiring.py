@@ -26,7 +26,6 @@ from agent.network.overlay_plan import Overlay
 
 _FULL_ID = re.compile("[0-9a-f]{64}")  # too long for a DNS label, so the resolver knows only its short form
 _LISTS = ("names", "links", "link_local", "sysctls")  # optional fields of an interface
-_OPTIONS = ("gateway_priority", "sysctls")  # of an interface; saved apart, because earlier releases refuse them there
 
 
 @dataclass(frozen=True)
@@ -63,7 +62,7 @@ class BridgeNetwork:
 Networks = Mapping[str, Overlay | BridgeNetwork]  # by id
 
 
-ALL_IPV4 = "0.0.0.0/0"  # earlier releases read this as all addresses, too
+ALL_IPV4 = "0.0.0.0/0"
 
 
 @dataclass(frozen=True, order=True)
@@ -206,25 +205,15 @@ class Wiring:
         return replace(self, interfaces=tuple(one for one in self.interfaces if not removed(one)))
 
     def to_json(self) -> str:
-        """The wiring as JSON.
-
-        It leaves out what only standalone containers have, because earlier releases read the wirings of tasks."""
         fields = asdict(self)
         del fields["owner"]
-        # Earlier releases would write an IPv6 address into their IPv4 rules, so these ports get a key that they skip.
-        fields["ipv6_ports"] = [port for port in fields["ports"] if ":" in port["address"]]
-        fields["ports"] = [port for port in fields["ports"] if ":" not in port["address"]]
-        options = {one["name"]: {name: one.pop(name) for name in _OPTIONS} for one in fields["interfaces"]}
-        fields["options"] = {name: values for name, values in options.items() if any(values.values())}
-        for optional in (fields, *fields["interfaces"]):
-            for name in ("ports", "ipv6_ports", "options", "search", "cidr6", "gateway6", *_LISTS):
-                if not optional.get(name, True):
-                    del optional[name]
         return json.dumps(fields)
 
     @staticmethod
     def from_json(text: str, owner: Owner = Owner.TASK) -> Wiring:
-        """Reads what `to_json` wrote. Raises ValueError, KeyError or TypeError if the text is not a wiring."""
+        """Reads what `to_json` wrote. Raises ValueError, KeyError or TypeError if the text is not a wiring.
+
+        Releases up to level 10 left out empty fields, and stored `options` and `ipv6_ports` apart."""
         fields = json.loads(text)
         for interface in fields["interfaces"]:
             interface.update(fields.get("options", {}).get(interface["name"], {}))

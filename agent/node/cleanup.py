@@ -1,8 +1,7 @@
 """Keeps this node's own garbage within limits, and frees it when a disk fills up.
 
 Garbage is the build cache, interrupted transfers, images that only deployments and tasks brought here (`pruning`), the logs
-of exited tasks, and the older part of the daemons' logs. Upgraded swarms opt in to the limits for images and for the logs
-of tasks.
+of exited tasks, and the older part of the daemons' logs. A host in no swarm has no limits for images, as in Docker.
 """
 
 from __future__ import annotations
@@ -56,7 +55,7 @@ class CleanedStore(Protocol):
 
 @dataclass(eq=False)
 class Cleanup:
-    """`tasks` returns the node's tasks, also the exited ones. It returns None unless its swarm has the limits."""
+    """`tasks` returns the node's tasks, also the exited ones. It returns None unless a manager has listed them."""
 
     options: Options
     images: CleanedStore

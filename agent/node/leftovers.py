@@ -52,7 +52,7 @@ async def wipe(parts: NodeParts) -> None:
 
     async def memory_limit() -> None:
         if parts.memory is not None:
-            await asyncio.to_thread(parts.memory.turn, on=False)
+            await asyncio.to_thread(parts.memory.end)
 
     networking = (proxy, parts.data_plane.clear, parts.firewall.clear, local_route)
     runtime, plugins = parts.engine.backends.runtime, PluginKeeper(parts.engine.backends)

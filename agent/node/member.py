@@ -30,7 +30,6 @@ from swarm.rpc.keepalive import DEAD_PEER_TIMEOUT
 from swarm.rpc.probe import answers
 from swarm.rpc.servers import RpcServer
 from swarm.rpc.silence import examine
-from swarm.rules.feature_levels import PRODUCTION_FIRST
 from swarm.rules.task_causes import is_out_of_service
 from swarm.specs.https.console import ConsoleSettings
 from swarm.specs.https.proxies import PROXY_PORTS
@@ -202,7 +201,7 @@ class Member:
         self.is_shutdown_confirmed = False  # the managers have stored `is_shutting_down`, and replace the tasks
         self._port_conflicts: dict[PortKey, str] = {}
         self._host_problems = HostProblems()
-        self.defaults_level = 0
+        self.defaults_level = 0  # only passed on to clients of level 10
         self._restart: asyncio.Event | None = None  # while one is announced; it is set when a manager confirms it
         self._routing = Routing()
         self._own_addresses = parts.addresses and AddressWatch(
@@ -236,10 +235,11 @@ class Member:
             await self._retry_step(self._own_addresses.check, OSError)
         await self._retry_step(self._read_routes, SwarmError)
         await self.volumes.copies.recover()
+        if self._parts.memory is not None:
+            await asyncio.to_thread(self._parts.memory.begin)
         hooks = SwarmHooks(
             node_id=self.record.node_id,
             epoch=lambda: self.assigned.mirror.epoch,
-            defaults_level=lambda: self.defaults_level,
             declared=self.assigned.objects.volume_named,
             changed=self._volumes_changed,
             admit=self._leases.admit,
@@ -437,10 +437,6 @@ class Member:
             self._parts.memory.describe(description)
         return description
 
-    def has_defaults(self, level: int) -> bool:
-        """See `swarm.rules.feature_levels.has_defaults`. False until a manager has sent assignments."""
-        return self.defaults_level >= level and self.assigned.ready.is_set()
-
     async def announce_restart(self, timeout: float) -> bool:
         """Whether the managers will wait for the next `swarmd`, and not replace the tasks."""
         self._restart = confirmed = asyncio.Event()
@@ -563,8 +559,6 @@ class Member:
         await self._parts.images.verifier.use(settings.trust)
         self._parts.images.logins.use(settings.logins)
         self.defaults_level = settings.defaults_level
-        if self._parts.memory is not None:
-            await asyncio.to_thread(self._parts.memory.turn, on=self.defaults_level >= PRODUCTION_FIRST)
         self.plugins.use(settings.plugins)
         self.role.settings(settings)
         self._fitness.take_verdict(is_unfit=is_out_of_service(settings.node))

@@ -1,10 +1,4 @@
-"""The file node.json. It stores a node's membership, so that the node can resume it after a restart.
-
-Never add a key: the first release refuses a file with keys that it does not know, and a host may go back to it (see "Files
-of a node" in docs/internals/extending.md). So `managers` holds the managers' ids too, as an object of addresses and ids. The
-older programs read it as the list of its keys. The keys in `_ONLY_IF_SET` are for nodes that those programs could not run
-anyway.
-"""
+"""The file node.json. It stores a node's membership, so that the node can resume it after a restart."""
 
 from __future__ import annotations
 
@@ -24,7 +18,6 @@ from swarm.v1 import types_pb2 as types
 
 SCHEMA_VERSION = 1
 FILE_NAME = "node.json"
-_ONLY_IF_SET = ("data_path_address", "behind_nat")
 
 
 @dataclass(frozen=True)
@@ -101,7 +94,7 @@ class NodeFile:
             value = json.loads(self.path.read_bytes())
             if value.pop("schema") != SCHEMA_VERSION:
                 raise ValueError("it was written by another version of this program")
-            managers = value["managers"]  # a list if an older program wrote it
+            managers = value["managers"]  # up to level 10, an object of addresses and ids
             ids = managers.values() if isinstance(managers, dict) else value.get("manager_ids", ())
             value.update(managers=tuple(managers), manager_ids=tuple(ids))
             known = {each.name for each in fields(NodeRecord)}
@@ -113,11 +106,7 @@ class NodeFile:
 
     def write(self, record: NodeRecord) -> None:
         durable.make_directory(self.path.parent, 0o700)
-        value = {"schema": SCHEMA_VERSION, **asdict(record)}
-        value = {key: each for key, each in value.items() if each or key not in _ONLY_IF_SET}
-        if ids := value.pop("manager_ids"):
-            value["managers"] = dict(zip(record.managers, ids, strict=True))
-        data = json.dumps(value, indent=1).encode()
+        data = json.dumps({"schema": SCHEMA_VERSION, **asdict(record)}, indent=1).encode()
         try:
             durable.write_atomically(self.path, data)
         except OSError as error:

@@ -51,7 +51,6 @@ class Timeouts:
     recovery: float = 20.0  # for a daemon that has just started to adopt its tasks
     manager: float = 5.0  # for the managers to confirm, and for a lost session to return; covers an election
     replacement: float = 35.0  # the managers stop a task 30 s after they began to replace it
-    leaving: float = 1.0  # for older managers to ask the tasks to stop
     stop: float = 20 * 60.0  # whatever the grace periods; systemd forces a reboot after 30 minutes
     copies: float = 120.0  # for the last copies of volumes
 
@@ -118,9 +117,6 @@ async def _have_tasks_replaced(member: Member, timeouts: Timeouts) -> None:
     await until(member.recovered.is_set, timeouts.recovery)
     if not await until(lambda: member.is_shutdown_confirmed, timeouts.manager):
         log.warning("no manager has confirmed the shutdown, so tasks stop before they are replaced")
-        if session.connected_to:
-            session.leave()  # older managers know only this; it lasts until the next `swarmd` connects
-            await until(all_stop, timeouts.leaving)
         return
     deadline = now() + timeouts.replacement
     while not all_stop():

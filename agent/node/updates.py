@@ -2,6 +2,7 @@
 
 Containers and the proxy keep running. The next `swarmd` replaces the other processes that have old libraries
 (`succession`). Each host looks at a minute of its own, so that managers seldom restart together.
+A host in no swarm leaves restarts to its operator, as Docker does.
 """
 
 from __future__ import annotations
@@ -17,7 +18,6 @@ from typing import Protocol
 from swarm.basics.errors import SwarmError
 from swarm.host.process import run
 from swarm.host.python import python
-from swarm.rules.feature_levels import LIBRARY_RESTARTS
 
 from agent.host import processes
 
@@ -30,8 +30,6 @@ _TRIAL = python("-c", "import agent.daemon")
 
 
 class Restartable(Protocol):
-    defaults_level: int
-
     async def announce_restart(self, timeout: float) -> bool: ...
 
 
@@ -46,7 +44,7 @@ async def restart_after_updates(
     while True:
         await asyncio.sleep(PERIOD * rng.uniform(0.5, 1.5))
         node, replaced = member(), processes.replaced_files(os.getpid())
-        if not replaced or node is None or node.defaults_level < LIBRARY_RESTARTS:
+        if not replaced or node is None:
             continue
         try:
             await run(_TRIAL, timeout=TRIAL_TIMEOUT)

@@ -67,7 +67,7 @@ def prepare_cgroups() -> None:
 
 
 def order_switch(run_dir: Path) -> Path:
-    """The file that exists while `HostFacts.keeps_order` holds. The swarm's defaults decide that."""
+    """The file that exists while `HostFacts.keeps_order` holds, which is while the host is in a swarm."""
     return run_dir / "production-first"
 
 

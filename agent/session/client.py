@@ -191,7 +191,7 @@ class SessionClient:
         self._wake.set()
 
     def describe(self) -> None:
-        """Sends the node's description again. Older managers get it only in the next session."""
+        """Sends the node's description again."""
         self._describe = True
         self._wake.set()
 
@@ -377,8 +377,7 @@ class SessionClient:
             raise SessionEnded(first.end.reason, first.end.message)
         if first.WhichOneof("message") != "start":
             raise Unavailable(f"manager {address} did not begin with the start of a session")
-        if first.start.HasField("now"):  # older managers do not send it
-            self.clocks = ClockComparison.of(sent_at, seconds_of(first.start.now), self.clock)
+        self.clocks = ClockComparison.of(sent_at, seconds_of(first.start.now), self.clock)
         await self._take_settings(first.start.settings)
         self.connected_to, self.problem = address, ""
         self._unknown_to.clear()

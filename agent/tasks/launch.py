@@ -13,7 +13,6 @@ from pathlib import Path
 
 from swarm.basics.errors import InUse, SwarmError
 from swarm.basics.names import HOST_GATEWAY, OWNER_LABEL, RAW_SOCKETS, STACK_LABEL
-from swarm.rules.feature_levels import EXPECTED_PATHS
 from swarm.specs.containers import devices
 from swarm.specs.networking.networks import partner_of
 from swarm.specs.networking.ports import port_key
@@ -221,9 +220,6 @@ class TaskLaunch(Launch):
 
     def starts_by_itself(self) -> bool:
         return True
-
-    def recreates_removed_paths(self) -> bool:
-        return self.backends.volumes.swarm.defaults_level() < EXPECTED_PATHS
 
     async def wait_for_path(self, loss: Loss) -> None:
         """Reports the lost path, and waits before the next check.

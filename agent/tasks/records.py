@@ -21,6 +21,7 @@ from pathlib import Path
 from swarm.basics.clock import seconds_of, timestamp
 from swarm.basics.errors import ResourceExhausted, is_host_exhausted
 from swarm.host.durable import write_atomically
+from swarm.rules.old_causes import add_task_cause
 from swarm.v1 import types_pb2 as types
 
 from agent.containers.settings import HealthCheck
@@ -147,7 +148,7 @@ def _encode(record: TaskRecord) -> dict[str, object]:
         "cause": int(status.cause),
         "health": int(status.health),
         "stop_signal": int(record.stop_signal),
-        "check": _encode_check(record.health) if record.health else None,
+        "check": asdict(record.health) if record.health else None,
         "data": int(status.data),
         "open_ports": list(status.open_ports),
         "memory_kills": [status.memory_kills.count, seconds_of(status.memory_kills.last_at)],
@@ -161,11 +162,6 @@ def _encode(record: TaskRecord) -> dict[str, object]:
             "out_of_memory": status.container.out_of_memory,
         },
     }
-
-
-def _encode_check(check: HealthCheck) -> dict[str, object]:
-    """The check as a dictionary. It leaves out an empty `url`, because earlier releases refuse that key."""
-    return {key: value for key, value in asdict(check).items() if key != "url" or value}
 
 
 def _decode(value: dict[str, object]) -> TaskRecord:
@@ -197,6 +193,7 @@ def _decode(value: dict[str, object]) -> TaskRecord:
         status.open_ports.extend(ports)
     if isinstance(kills := value.get("memory_kills"), list) and kills[0]:
         status.memory_kills.CopyFrom(types.MemoryKills(count=kills[0], last_at=timestamp(kills[1])))
+    add_task_cause(status)
     check = value["check"]
     health = HealthCheck(**{**check, "arguments": tuple(check["arguments"])}) if isinstance(check, dict) else None
     return TaskRecord(str(value["task"]), status, int(_seconds(value["stop_signal"])), health)

@@ -14,7 +14,6 @@ import logging
 from copy import deepcopy
 
 from swarm.basics.clock import seconds_of, timestamp
-from swarm.rules.feature_levels import RESTARTS_IN_PLACE
 from swarm.specs.networking.networks import partner_of
 from swarm.specs.scheduling.modes import is_job
 from swarm.v1 import types_pb2 as types
@@ -65,12 +64,10 @@ class InPlaceRestarts:
         self.memory_kills = 0  # in earlier runs, because each has a new cgroup
 
     def applies(self, task: types.Task, spec: types.ServiceSpec | None, *, has_failed: bool) -> bool:
-        volumes = self._backends.volumes
         return (
-            volumes.swarm.defaults_level() >= RESTARTS_IN_PLACE
-            and spec is not None
+            spec is not None
             and is_restartable(task, spec, has_failed=has_failed)
-            and _has_only_own_volumes(volumes, task.id)
+            and _has_only_own_volumes(self._backends.volumes, task.id)
         )
 
     async def run(

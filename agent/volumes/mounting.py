@@ -17,7 +17,6 @@ from pathlib import Path
 
 from swarm.basics.errors import DeadlineExceeded, FailedPrecondition
 from swarm.host.process import run
-from swarm.rules.feature_levels import CHECKED_OPTIONS
 from swarm.specs.storage.volumes import differences, plugin_of
 from swarm.v1.types_pb2 import VolumeSpec
 
@@ -31,14 +30,14 @@ _WINDOWS_SHARES = ("cifs", "smb3")
 log = logging.getLogger(__name__)
 
 
-def check_same(wanted: VolumeSpec, existing: VolumeSpec, defaults_level: int) -> None:
+def check_same(wanted: VolumeSpec, existing: VolumeSpec, *, is_lenient: bool) -> None:
     """Another volume of this name must not stand in for the wanted one. Raises FailedPrecondition.
 
-    Without the defaults it only warns about options. A service may have run like that for months, and must start again."""
+    `is_lenient`: other options get only a warning, and the volume is used as it is, as in Docker."""
     if not (found := differences(wanted, existing)):
         return
     problem = f"the volume {wanted.name} exists on this node with {found}"
-    if defaults_level < CHECKED_OPTIONS and plugin_of(wanted) in ("", plugin_of(existing)):
+    if is_lenient and plugin_of(wanted) in ("", plugin_of(existing)):
         log.warning("%s, and is used as it is", problem)
         return
     what = "that keeps the files of its device" if existing.options and not plugin_of(existing) else ""

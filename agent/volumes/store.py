@@ -65,7 +65,6 @@ class SwarmHooks:
 
     node_id: str = ""
     epoch: Callable[[], int] = lambda: 0
-    defaults_level: Callable[[], int] = lambda: 0
     declared: Callable[[str], types.Volume | None] = lambda name: None  # the managers' declaration of a volume
     changed: Callable[[], None] = lambda: None  # called when the node's report of its volumes may have changed
     admit: Callable[[str], Awaitable[None]] = lambda name: asyncio.sleep(0)  # waits for the volume's lease
@@ -138,7 +137,7 @@ class VolumeStore(VolumeUses):
                 elif is_single_writer(spec) and not is_single_writer(stored := self._spec(spec.name)):
                     stored.labels[SINGLE_WRITER_LABEL] = "true"  # standalone containers must find it here
                     await run_shielded(asyncio.to_thread(self._write_spec, stored))
-                check_same(spec, self._spec(spec.name), self.swarm.defaults_level())
+                check_same(spec, self._spec(spec.name), is_lenient=not self.swarm.node_id)
                 await self._mount(container_id, spec.name, image)
                 if writes and self._has_version(spec.name):
                     await asyncio.to_thread(self.history.before_writes, spec.name)
@@ -314,7 +313,7 @@ class VolumeStore(VolumeUses):
                     self.swarm.changed()
             except OSError as error:
                 raise ResourceExhausted(f"the volume {spec.name} cannot be created: {error}") from error
-            check_same(spec, self._spec(spec.name), self.swarm.defaults_level())
+            check_same(spec, self._spec(spec.name), is_lenient=not self.swarm.node_id)
             made = containers.LocalVolume(spec=self._spec(spec.name), mountpoint=str(self.path(spec.name)))
             made.created_at.CopyFrom(timestamp(self._spec_file(spec.name).stat().st_mtime))
             made.users.extend(self.users(spec.name))

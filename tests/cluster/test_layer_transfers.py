@@ -13,7 +13,6 @@ from pathlib import Path
 import pytest
 from swarm.basics.errors import Unavailable
 from swarm.images.documents import digest_of
-from swarm.v1.image_peers_pb2 import FetchImageResponse
 
 from agent.images.storage import layer_archives
 from agent.images.store import BuildahImages
@@ -175,21 +174,16 @@ async def test_a_rebuilt_image_outlives_the_earlier_one_and_can_be_pushed(swarm:
         registry.stop()
 
 
-@pytest.mark.parametrize("cause", ["changed file", "lost file", "unusual archive", "earlier release"])
-async def test_the_whole_layer_comes_if_files_do_not_work(swarm: Swarm, sending, monkeypatch, cause: str) -> None:
+@pytest.mark.parametrize("cause", ["changed file", "lost file", "unusual archive"])
+async def test_the_whole_layer_comes_if_files_do_not_work(swarm: Swarm, sending, cause: str) -> None:
     a, b, (old, new) = await swarm.node("a"), await swarm.node("b"), versions()
     await b.ensure("web:1", await release(swarm, a, old), own=True)
     if cause == "changed file":
         (await files_of(b, old) / "same").write_bytes(bytes(1000))
     elif cause == "lost file":
         (await files_of(b, old) / "same").unlink()
-    elif cause == "unusual archive":
-        new = layer({"usr/lib/a": b"1", "lib": "usr/lib", "lib/b": b"2"})
     else:
-        monkeypatch.setattr(
-            "agent.services.image_peers.FetchImageResponse",
-            lambda offers_files=False, **fields: FetchImageResponse(**fields),
-        )
+        new = layer({"usr/lib/a": b"1", "lib": "usr/lib", "lib/b": b"2"})
     sending["a"] = counting(sent := [])
     await b.ensure("web:1", await release(swarm, a, new), own=True)
     assert len(new) in sent

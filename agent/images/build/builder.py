@@ -86,8 +86,6 @@ class Builder:
     async def prepare(self) -> None:
         """Removes the processes, mounts, networks and files that the builds of an earlier daemon left."""
         try:
-            for namespace in self._namespaces.glob("*"):  # the steps of feature level 4 ran in these cgroups
-                await self._containers.kill(f"build-{namespace.name}")
             for directory in self._work.glob("*"):
                 await self._containers.kill_all(f"build-{directory.name}-")
                 await _remove_workspace(directory)

@@ -152,9 +152,6 @@ class BuildCache:
 
     def _write(self, entry: Entry) -> None:
         fields = {name: getattr(entry, name) for name in ("type", "key", "description", "created_at", "series")}
-        if entry.layer:
-            # Releases below feature level 6 would delete lent files and still use the entry. Without `key` they drop it.
-            fields["layer_key"] = fields.pop("key")
         draft = entry.directory / "entry.new"
         draft.write_text(json.dumps({**fields, "boot_id": self._boot_id()}))
         draft.rename(entry.directory / "entry.json")
@@ -250,7 +247,7 @@ def _read(directory: Path, boot_id: str) -> Entry | None:
         path = directory / "entry.json"
         fields = json.loads(path.read_bytes())
         same_boot = fields["boot_id"] == boot_id
-        key = fields.get("layer_key") or fields["key"]
+        key = fields.get("layer_key") or fields["key"]  # up to level 10, the key of a layer had its own name
         entry = Entry(directory, fields["type"], key, fields["description"], fields["created_at"], path.stat().st_mtime)
         entry.series = fields.get("series", "")
     except (OSError, ValueError, KeyError, TypeError):

@@ -48,7 +48,7 @@ class Mismatch(Exception):
 class Assembly:
     """One layer, in the empty `directory`. Call `close` at the end.
 
-    `kept` is the directory of an interrupted attempt. `can_skip`: the peer can leave out the start of a file.
+    `kept` is the directory of an interrupted attempt.
 
     The methods block, and raise Mismatch and ResourceExhausted."""
 
@@ -59,12 +59,10 @@ class Assembly:
         directory: Path,
         earlier: EarlierFiles,
         kept: Path | None = None,
-        *,
-        can_skip: bool = False,
     ) -> None:
         self.position = 0  # in the archive
         self.skipped = 0  # bytes that this node has of the first file that `choose` has asked for
-        self._kept, self._can_skip = kept, can_skip
+        self._kept = kept
         self._kept_bytes: dict[int, int] = {}  # by the position in the batch
         self._diff_id, self._directory, self._earlier = diff_id, directory, earlier
         self._layer = UnpackedLayer(directory / FILES, directory / "tar-split.gz", size)
@@ -91,7 +89,7 @@ class Assembly:
                     if kept == entry.size:
                         self._kept_bytes[at] = kept
                     else:
-                        if kept < entry.size and self._can_skip and not lacking:
+                        if kept < entry.size and not lacking:
                             self._kept_bytes[at] = self.skipped = kept
                         lacking.append(at)
                 position += sizes[at]

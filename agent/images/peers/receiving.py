@@ -1,7 +1,6 @@
 """Fetches an image from a peer: its documents, then the layers that this node lacks. Nothing that the peer says is trusted.
 
-A layer comes file by file (`assembly`). It comes as a whole archive if that fails, if the peer is of an earlier release, or if
-the store has no overlays.
+A layer comes file by file (`assembly`). It comes as a whole archive if that fails, or if the store has no overlays.
 
 The layers wait in a temporary directory until all are complete and match their digests. Only then does the store change.
 If a transfer is interrupted, the next one continues with the files in that directory, also inside a file. Only a whole archive
@@ -150,7 +149,7 @@ class Download:
                 raise Unavailable("its documents do not match the digest")
             present = {*self.store.sizes_by_digest(), *self.layers}
             sizes = {layer: offer.layer_sizes.get(layer, -1) for layer in chain.layers if layer not in present}
-            can_unpack = offer.offers_files and self.store.driver == "overlay"
+            can_unpack = self.store.driver == "overlay"
             by_files = [layer for layer in sizes if can_unpack and layer not in whole]
             self._check_sizes(sizes, by_files, chain, patient)
             await _write(call, FetchImageRequest(layers=sizes, by_files=by_files))
@@ -166,7 +165,7 @@ class Download:
                 raise disk_error(error, self.directory) from error
             kept = found if (found := directory.with_suffix(_KEPT)).exists() else None
             if layer in by_files:
-                assembly = Assembly(layer, size, directory, earlier, kept, can_skip=offer.can_skip)
+                assembly = Assembly(layer, size, directory, earlier, kept)
                 self.layers[layer] = await self._receive_files(stream, assembly, size)
             else:
                 try:

@@ -1,11 +1,8 @@
 """The protocol between agent and resolver on `RUN/resolver.sock`: JSON messages with a length prefix.
 
-A request is {"op": "ping" | "update" | "stop"}. An update carries `networks` and `containers` by id; null removes an
+A request is {"op": "ping" | "update"}. An update carries `networks` and `containers` by id; null removes an
 entry. If `complete` names one of the two, the update replaces all its entries. Repeating an update changes nothing.
 The request {"op": "asked"} returns the large `services` that containers asked for (`demand`).
-
-Agents below feature level 6 send `stop` and then SIGTERM. Only the signal stops the resolver, because Python logs an error
-if it arrives while the loop closes.
 """
 
 from __future__ import annotations

@@ -29,7 +29,6 @@ import socket
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 from agent.network.dns.demand import Demand
@@ -176,10 +175,6 @@ def _open_inside(
 
 class Resolver:
     """The known networks and containers, and the connection with the agent. It answers on the running asyncio loop."""
-
-    # A swarmd of feature level 4 imports this class at its first build, perhaps from upgraded files. It calls
-    # `loop.run` on a thread and `loop.stop` afterwards. Remove this when upgrades from that level end.
-    loop = SimpleNamespace(run=lambda: None, stop=lambda: None)
 
     def __init__(self, run_dir: Path, resolv_conf: Path, rng: random.Random, limits: Limits = Limits()) -> None:
         self.limits = limits
@@ -330,7 +325,7 @@ class Resolver:
                     reply["failed"] = self.update(message)
                 elif operation == "asked":
                     reply["services"] = await self._demand.take()
-                elif operation not in ("ping", "stop"):
+                elif operation != "ping":
                     reply = {"ok": False, "error": f"unknown operation {operation!r}"}
                 await write_message(writer, reply)
         except (OSError, ValueError, KeyError, TypeError) as error:

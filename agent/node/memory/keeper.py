@@ -1,8 +1,8 @@
 """Limits the cgroup of all containers, so that the kernel kills one of them before the host itself runs out of memory.
 
-The order applies while the file `host.order_switch` exists. So it outlasts a restart of `swarmd`, and the runtime and the
-builder need no session to know it. The file holds the limit that this node has set. Any other limit is the operator's, and it
-stays.
+Only a member of a swarm has the limit and the order, and the file `host.order_switch` exists meanwhile. So they outlast a restart
+of `swarmd`, and the runtime and the builder need not know the membership. The file holds the limit that this node has set. Any
+other limit is the operator's, and it stays.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ class _Report(NamedTuple):
 
 
 class MemoryKeeper:
-    """`turn` and `check` write files, and may wait while the kernel frees memory."""
+    """`begin`, `end` and `check` write files, and may wait while the kernel frees memory."""
 
     def __init__(
         self,
@@ -73,19 +73,24 @@ class MemoryKeeper:
         self._kills: deque[tuple[float, str]] = deque(maxlen=_KEPT_KILLS)  # when, and what
         self._report = _Report(self._reserve(memory_sizes(proc)["MemTotal"]))
 
-    def turn(self, *, on: bool) -> None:
-        """Turns the order on or off. The next `check` sets the limit."""
+    def begin(self) -> None:
+        """Turns the order on. The next `check` sets the limit."""
+        try:
+            self._switch.touch()
+        except OSError as error:
+            log.warning("this host keeps no memory for itself: %s", error)
+
+    def end(self) -> None:
+        """Turns the order off, and lifts the limit. Call this when the host leaves its swarm."""
         with self._lock:
             try:
-                if on:
-                    self._switch.touch()
-                elif self._switch.exists():
+                if self._switch.exists():
                     self._parent.protect(0)
                     if self._parent.limit() == self._own_limit():
                         self._parent.set_limit(None)
                     self._switch.unlink()
             except OSError as error:
-                log.warning("the limit of all containers cannot be changed: %s", error)
+                log.warning("the limit of all containers cannot be lifted: %s", error)
 
     def describe(self, description: NodeDescription) -> None:
         description.memory_reserve_bytes, description.memory_shortage, problems = self._report

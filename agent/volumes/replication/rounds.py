@@ -7,7 +7,6 @@ and freezes the containers for the end of that. After the thaw, a partial pass s
 * Without disk space for a capture, passes are repeated until little is left. Then containers are frozen while rsync reads
   the rest. The same happens if a partial pass does not result in the right files.
 * No freeze begins if the pass before it shows that it would be too long.
-* Older agents take no partial pass. If their passes are slow, the whole volume is captured.
 """
 
 from __future__ import annotations
@@ -55,7 +54,7 @@ class Round:
     sent: int  # bytes
     problems: Mapping[str, SwarmError] = field(default_factory=dict)  # node id → why it has no new copy
     ahead: frozenset[str] = frozenset()  # the nodes that took all but the last differences
-    comparisons: Mapping[str, ComparisonRecord] = field(default_factory=dict)  # of the nodes that can compare copies
+    comparisons: Mapping[str, ComparisonRecord] = field(default_factory=dict)  # of the nodes that took a pass
 
 
 async def copy_round(
@@ -143,7 +142,7 @@ class _RoundSteps:
             await self.passes.send(start, self.source, changing=True)
             self.expected = self.clock.monotonic() - synced
             self.took, before = self.clock.monotonic() - began, self.took
-            is_exact = self.passes.take_partial and not self.passes.missed_files
+            is_exact = not self.passes.missed_files
             if (until_exact and is_exact) or self.took <= self.limits.short_pass or self.took > before / 2:
                 break
 
@@ -152,7 +151,7 @@ class _RoundSteps:
         passes = self.passes
         targets, unsent = passes.waiting(), passes.patched
         passes.patched = ()
-        is_worthwhile = not passes.missed_files and (passes.take_partial or self.took > self.limits.short_pass)
+        is_worthwhile = not passes.missed_files
         if not targets or not (is_worthwhile or unsent):
             return
         try:
@@ -169,21 +168,19 @@ class _RoundSteps:
             await self.send_ahead()
 
     async def _capture_and_send(self, directory: Path, unsent: Sequence[bytes]) -> None:
-        passes, partial = self.passes, self.passes.take_partial
-        with closing(Patches(self.baseline, directory)) as collected:
-            patches = collected if partial and passes.take_patches else None
+        passes = self.passes
+        with closing(Patches(self.baseline, directory)) as patches:
             async with Capture(
-                self.source, directory, self.clock, passes.listing, self.limits, whole=not partial, patches=patches
+                self.source, directory, self.clock, passes.listing, self.limits, whole=False, patches=patches
             ) as capture:
                 await capture.prepare(unsent)
                 self.at = self.clock.wall()
                 async with self._frozen():
                     await capture.take()
                 await capture.build(directory / "content")
-            last = self._last(self.moment if partial else "")
-            await passes.send(last, directory / "content", partial=partial, patches=patches)
+            await passes.send(self._last(self.moment), directory / "content", partial=True, patches=patches)
         passes.done = set(passes.waiting())
-        if passes.done and patches is not None:
+        if passes.done:
             self.baseline.advance(self.moment)
 
     async def send_frozen(self) -> None:
@@ -241,7 +238,7 @@ class _Passes:
         self.problems: dict[str, SwarmError] = {}
         self.comparisons: dict[str, ComparisonRecord] = {}
         self.done: set[str] = set()
-        self.take_partial = self.take_patches = self.missed_files = False  # of the last passes; see `Steps`
+        self.missed_files = False  # of the last passes; see `Steps`
         self.base = ""  # for the next passes; see `Steps`
         self.patched: Sequence[bytes] = ()
         self._targets = targets
@@ -314,13 +311,10 @@ class _Passes:
         for id_, (task, steps) in self._running.items():
             try:
                 self.sent += await task
-                if steps.comparison is not None:
-                    self.comparisons[id_] = steps.comparison
+                self.comparisons[id_] = steps.comparison
             except SwarmError as error:
                 self.problems[id_] = error
         succeeded = [steps for id_, (_, steps) in self._running.items() if id_ not in self.problems]
-        self.take_partial = all(steps.takes_partial for steps in succeeded)
-        self.take_patches = all(steps.takes_patches for steps in succeeded)
         self.missed_files = any(steps.missed_files for steps in succeeded)
         self._running = {}
 

@@ -155,9 +155,5 @@ class SetRound:
                 return
             except grpc.aio.AioRpcError as error:
                 problem = from_rpc(error, target.name)
-                if (
-                    error.code() is grpc.StatusCode.UNIMPLEMENTED
-                ):  # an older agent completes each copy with its last pass
-                    return
         for name, made in arrived.items():
             self.results[name] = replace(made, problems={**made.problems, node_id: problem})

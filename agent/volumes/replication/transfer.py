@@ -74,10 +74,8 @@ class Steps:
     patches: Patches | None = None  # only in a partial pass
     base: str = ""  # rsync skips the files `patched` if the other node has completed the round with this `moment`
     patched: Sequence[bytes] = ()
-    takes_patches: bool = False  # a result
     left_out: Sequence[bytes] = ()  # a result
-    takes_partial: bool = False  # a result: the other node takes partial passes and packed data
-    comparison: ComparisonRecord | None = None  # a result, unless the other node is too old to compare copies
+    comparison: ComparisonRecord = field(default_factory=ComparisonRecord)  # a result
     missed_files: bool = False  # a result, only of a pass that does not complete the copy
     ready: asyncio.Event = field(default_factory=asyncio.Event)  # the other node is ready
     go: asyncio.Event = field(default_factory=asyncio.Event)  # set by the caller: now read the files
@@ -95,9 +93,8 @@ async def send(
         async with target.connect(patient=True) as channel, _watched(NodeCopiesStub(channel).Receive(), target) as call:
             try:
                 response = await _begin(call, start, target.name)
-                steps.takes_partial, steps.takes_patches = response.partial, response.HasField("patch_base")
                 steps.left_out = steps.patched if steps.base and response.patch_base == steps.base else ()
-                steps.comparison = response.comparison if response.HasField("comparison") else None
+                steps.comparison = response.comparison
                 steps.ready.set()
                 await steps.go.wait()
                 async with call.stall_deadline(target.stall_timeout):
@@ -250,7 +247,7 @@ async def _forward(
             await call.write(CopyTransfer(patch=patch))
             size += patch.ByteSize()
         while data := await end.read():
-            message = _packed(data) if steps.takes_partial else CopyTransfer(data=data)
+            message = _packed(data)
             await call.write(message)
             size += (length := message.ByteSize())
             if pace is not None:

@@ -17,7 +17,7 @@ _PRODUCT = re.compile(r"swarm-(socket|ssh|docker)/(\S{1,400})")
 
 
 class Account(NamedTuple):
-    name: str = "local"  # older clients send none
+    name: str = "local"  # other gRPC clients send none
     origin: str = "socket"
 
     @property

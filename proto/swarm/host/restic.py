@@ -173,7 +173,6 @@ class Restic:
         raise self._failure(done)
 
     async def _create(self) -> None:
-        """Each reading of the password gets a key, so that nodes with an older release can open the repository too."""
         if not self._credentials.variables["RESTIC_PASSWORD"]:
             raise FailedPrecondition(
                 f'secret "{self._plan.secret}": RESTIC_PASSWORD is empty; '
@@ -184,8 +183,6 @@ class Restic:
             await asyncio.sleep(_BUCKET_PAUSE)
             done = await self._run("init", check=False)
         self._check(done)
-        for password in self._credentials.passwords[1:]:
-            await self._run("key", "add", stdin=f"{password}\n".encode())
 
     def _has_keys(self) -> bool:
         """Whether a directory holds a repository that has lost only its file `config`."""

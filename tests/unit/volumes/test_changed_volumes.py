@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 from swarm.basics.errors import FailedPrecondition
 from swarm.basics.names import FRESH_LABEL, STACK_LABEL, superseded_volume
-from swarm.rules.feature_levels import CHECKED_OPTIONS
 from swarm.specs.storage.volumes import differences
 from swarm.v1.types_pb2 import VolumeSpec
 
@@ -47,8 +46,8 @@ def test_the_node_refuses_other_options_until_the_volume_is_removed(
 ) -> None:
     node, wanted = swarm.nodes["w1"], VolumeSpec(name="data", options=NEW)
     swarm.api.run(node.create(VolumeSpec(name="data", options=options)))
-    assert swarm.api.run(node.create(wanted)).spec.options == options, "an upgraded swarm must opt in"
-    node.swarm = replace(node.swarm, defaults_level=lambda: CHECKED_OPTIONS)
+    assert swarm.api.run(node.create(wanted)).spec.options == options, "a host in no swarm is as lenient as Docker"
+    node.swarm = replace(node.swarm, node_id="w1")
     for attempt in (node.create(wanted), node.provide("t1", wanted, None)):
         with pytest.raises(FailedPrecondition, match=f"data exists on this node with other options .*{removal}"):
             swarm.api.run(attempt)

@@ -24,17 +24,11 @@ def read(progress: ReadBack, start: int, days: int, interval: float = DAY) -> li
 
 
 @pytest.mark.parametrize(
-    ("level", "spec", "interval"),
-    [
-        (10, {"defaults_level": 10}, DAY),
-        (10, {"defaults_level": 9}, 0),
-        (9, {"defaults_level": 10}, 0),
-        (10, {"defaults_level": 10, "backup_read_back": {}}, 0),
-        (10, {"defaults_level": 9, "backup_read_back": {"seconds": 60 * DAY}}, 2 * DAY),
-    ],
+    ("spec", "interval"),
+    [({}, DAY), ({"backup_read_back": {}}, 0), ({"backup_read_back": {"seconds": 60 * DAY}}, 2 * DAY)],
 )
-def test_the_setting_overrides_the_default(level: int, spec: dict[str, object], interval: float) -> None:
-    assert interval_of(Cluster(feature_level=level, spec=spec)) == interval
+def test_the_setting_overrides_the_default(spec: dict[str, object], interval: float) -> None:
+    assert interval_of(Cluster(spec=spec)) == interval
 
 
 def test_each_part_is_read_once_a_month() -> None:

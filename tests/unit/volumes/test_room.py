@@ -57,12 +57,9 @@ def test_status_notes_a_node_that_cannot_take_its_copy(
     assert notes == [(True, "needs 30GiB on w2 for its copy, but has room for 20GiB")] * is_noted
 
 
-@pytest.mark.parametrize("level", [9, 10])
-def test_the_report_is_stored_from_level_10(level: int) -> None:
-    snapshot = Snapshot().with_changes(
-        map(Create, (types.Cluster(id="c", feature_level=level), types.Node(id="w1", number=1)))
-    )
+def test_the_report_is_stored() -> None:
+    snapshot = Snapshot().with_changes(map(Create, (types.Cluster(id="c"), types.Node(id="w1", number=1))))
     intents = NodeIntents()
     intents.put("w1", Ready("boot", types.NodeDescription(volume_room=[SHORT])))
     stored = snapshot.with_changes(intents.changes(snapshot, 0)).nodes["w1"]
-    assert len(stored.description.volume_room) == (level == 10)
+    assert len(stored.description.volume_room) == 1

@@ -226,13 +226,7 @@ def test_a_backup_restores_a_volume_onto_another_node(swarm: Swarm) -> None:
     assert "--node" in swarm.run("volume", "backup", "data").errors, "now two nodes have it"
 
 
-@pytest.mark.parametrize("defaults", [8, 9])
-def test_a_restore_of_one_of_several_volumes_asks_only_with_the_defaults_of_level_9(
-    swarm: Swarm, monkeypatch: pytest.MonkeyPatch, defaults: int
-) -> None:
-    cluster = copy_of(swarm.api.api.snapshot.cluster)
-    cluster.spec.defaults_level = defaults
-    swarm.api.commit([Update(cluster)])
+def test_a_restore_of_one_of_several_volumes_asks(swarm: Swarm, monkeypatch: pytest.MonkeyPatch) -> None:
     mounts = []
     for name in ("rows", "files"):
         swarm.make("m1", name)
@@ -242,7 +236,7 @@ def test_a_restore_of_one_of_several_volumes_asks_only_with_the_defaults_of_leve
     monkeypatch.setattr("typer.confirm", confirm := Mock())
     restored = swarm.run("volume", "restore", "--restart", "--at", "latest", "rows", is_terminal=True)
     assert "these volumes will be ahead of it: files" in restored.errors
-    assert confirm.called == (defaults == 9)
+    assert confirm.called
 
 
 def cut(archive: bytes) -> bytes:
@@ -494,9 +488,7 @@ def test_a_refused_restore_of_a_lost_volume_leaves_its_service_started(swarm: Sw
     archive = swarm.run("volume", "backup", "other").output
     lose_a_node_with(swarm, "data")
     data = types.Volume(id="v", spec=types.VolumeSpec(name="data"), home=types.VolumeHome(node_id="w2"))
-    spare = copy_of(swarm.api.api.snapshot.nodes["w1"])
-    spare.description.feature_level = 6
-    swarm.api.run(swarm.api.api.transactions.commit([Create(data), Update(spare)]))
+    swarm.api.run(swarm.api.api.transactions.commit([Create(data)]))
     spec = mounting("db", "data")
     spec.task.placement.constraints.append("node.id==w2")
     swarm.api.call("CreateService", control.CreateServiceRequest(spec=spec))
@@ -509,13 +501,12 @@ def test_a_refused_restore_of_a_lost_volume_leaves_its_service_started(swarm: Sw
 def test_a_restore_is_refused_before_it_stops_a_service(swarm: Swarm, obstacle: str, said: str) -> None:
     swarm.make("w1", "data", STANDALONE)
     archive = swarm.run("volume", "backup", "data").output
-    node, home = copy_of(swarm.api.api.snapshot.nodes["w1"]), types.VolumeHome(node_id="w1")
-    node.description.feature_level = 6
+    home = types.VolumeHome(node_id="w1")
     if obstacle == "move":
         home.next_node_id = "m1"
     else:
         swarm.api.run(swarm.nodes["w1"].provide(STANDALONE, types.VolumeSpec(name="data"), None))
-    swarm.api.commit([Create(types.Volume(id="v", spec={"name": "data"}, home=home)), Update(node)])
+    swarm.api.commit([Create(types.Volume(id="v", spec={"name": "data"}, home=home))])
     swarm.api.call("CreateService", control.CreateServiceRequest(spec=mounting("db", "data")))
     refused = swarm.run("volume", "restore", "--restart", "data", stdin=archive)
     assert refused.code and said in refused.errors and "Stopping" not in refused.errors

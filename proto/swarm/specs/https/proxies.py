@@ -42,7 +42,7 @@ def meets(cluster: Cluster, text: str, node: Node) -> bool:
 
 
 def remembered(cluster: Cluster, constraint: Constraint) -> NamedNodes | None:
-    """The nodes that the constraint's host name means. None for other keys, and below feature level 10."""
+    """The nodes that the constraint's host name means. None for other keys."""
     return next((each for each in cluster.named_proxies if each.constraint == constraint.normalized), None)
 
 

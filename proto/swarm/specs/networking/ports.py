@@ -1,7 +1,7 @@
 """Published ports: `8080:80/udp`, `8000-8003:80-83`, `127.0.0.1:8080:80`, `published=8080,target=80,mode=host`. Pure.
 
-`0.0.0.0` keeps a port off IPv6 only for standalone containers. Services store it as "all addresses". Older managers refuse
-another form, and stacks that name it would change at their next deployment. Docker's services ignore the address.
+`0.0.0.0` keeps a port off IPv6 only for standalone containers. Services store it as "all addresses". In
+another form, stacks that name it would change at their next deployment. Docker's services ignore the address.
 """
 
 from __future__ import annotations

@@ -45,10 +45,10 @@ def parse_destination(text: str) -> Destination:
     raise InvalidArgument(f"{text[:80]!r} is not a destination; write 10.1.2.3:5432, 10.1.0.0/16 or {HOST}:9100")
 
 
-def egress_of(team: TeamSpec, *, has_defaults: bool) -> Egress | None:
+def egress_of(team: TeamSpec, *, has_team_limits: bool) -> Egress | None:
     """None if the team may connect anywhere."""
     egress = Egress(denied=team.denied)
-    if has_defaults:
+    if has_team_limits:
         egress.denied.extend(METADATA)
         egress.closes_private = Allowance.EGRESS not in team.allowed
     if not egress.denied:

@@ -10,7 +10,6 @@ from swarm.specs.teams.quotas import at_least
 from swarm.v1.teams_pb2 import Quota, TeamLimits, TeamSpec
 from swarm.v1.types_pb2 import Cluster, TaskLimits
 
-DEFAULT_PIDS = 9  # the feature level of `TaskLimits.pids_by_default`
 # They stop a leak or a loop, and leave ordinary applications alone. Volumes have none, because no size fits all.
 DEFAULT_LIMITS = TeamLimits(pids=4096, log_bytes=1 << 30, build_memory_bytes=4 << 30)
 DEFAULT_QUOTA = Quota(file_bytes=64 << 20)
@@ -31,13 +30,14 @@ LIMITS: Mapping[str, Limit] = {
 }
 
 
-def has_defaults(cluster: Cluster | None) -> bool:
+def has_team_limits(cluster: Cluster | None) -> bool:
+    """Whether the default limits apply to every team of the swarm."""
     return cluster is not None and cluster.spec.team_limits
 
 
 def limits_of(cluster: Cluster | None, team: TeamSpec) -> TeamLimits:
     limits = TeamLimits()
-    if has_defaults(cluster):
+    if has_team_limits(cluster):
         limits.MergeFrom(DEFAULT_LIMITS)
     limits.MergeFrom(team.limits)
     return limits
@@ -45,7 +45,7 @@ def limits_of(cluster: Cluster | None, team: TeamSpec) -> TeamLimits:
 
 def quota_of(cluster: Cluster | None, team: TeamSpec) -> Quota:
     quota = Quota()
-    if has_defaults(cluster):
+    if has_team_limits(cluster):
         quota.MergeFrom(DEFAULT_QUOTA)
     quota.MergeFrom(team.quota)
     return quota
@@ -54,10 +54,8 @@ def quota_of(cluster: Cluster | None, team: TeamSpec) -> Quota:
 def task_limits(cluster: Cluster | None, team: TeamSpec) -> TaskLimits:
     """Empty if nodes have nothing to enforce."""
     limits = limits_of(cluster, team)
-    egress = egress_of(team, has_defaults=has_defaults(cluster))
+    egress = egress_of(team, has_team_limits=has_team_limits(cluster))
     if cluster is not None and egress is not None and egress.closes_private:
         egress.proxy_addresses.extend(address for address in cluster.spec.proxy.addresses if ":" not in address)
-    made = TaskLimits(pids=limits.pids, volume_bytes=limits.volume_bytes, egress=egress)
-    if limits.pids and not team.limits.HasField("pids"):
-        made.pids_by_default = cluster is not None and cluster.feature_level >= DEFAULT_PIDS
-    return made
+    by_default = bool(limits.pids) and not team.limits.HasField("pids")
+    return TaskLimits(pids=limits.pids, pids_by_default=by_default, volume_bytes=limits.volume_bytes, egress=egress)

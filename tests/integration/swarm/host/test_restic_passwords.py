@@ -20,10 +20,9 @@ async def by_hand(target: Path, password: str, command: str) -> None:
     await run(["restic", "--no-cache", "-r", target / "volumes/data", command], env={"RESTIC_PASSWORD": password})
 
 
-async def test_a_new_repository_opens_for_its_user_and_for_older_releases(tmp_path: Path) -> None:
+async def test_a_new_repository_opens_for_its_user(tmp_path: Path) -> None:
     await restic(tmp_path, secret=SECRET).prepare()
-    for password in ("correct horse", WRITTEN):
-        await by_hand(tmp_path, password, "snapshots")
+    await by_hand(tmp_path, "correct horse", "snapshots")
 
 
 async def test_the_repository_of_an_older_release_still_opens(tmp_path: Path) -> None:

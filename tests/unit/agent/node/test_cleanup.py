@@ -14,7 +14,6 @@ import pytest
 from swarm.basics.clock import timestamp
 from swarm.basics.errors import InUse, ResourceExhausted
 from swarm.concurrency.cancellation import cancel_and_wait
-from swarm.rules.feature_levels import LIMITED_GARBAGE
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalContainer
 from swarm.v1.dispatcher_pb2 import SessionSettings
@@ -155,7 +154,7 @@ async def test_large_logs_go_last_and_before_status_warns(host: Host) -> None:
     assert (large.exists(), small.exists(), await host.archive.all()) == (False, True, [])
 
 
-async def test_an_upgraded_swarm_keeps_its_old_images_and_logs_until_it_opts_in(host: Host) -> None:
+async def test_a_host_that_does_not_know_its_tasks_keeps_its_old_images_and_logs(host: Host) -> None:
     await host.archive.add(host.task("large", 64 << 20), ArchivedLog(task_id="removed"))
     host.tasks, host.images, host.bytes, host.changes, host.limited = None, 0, 99, 1, []
     await asyncio.sleep(PERIOD)
@@ -176,13 +175,9 @@ async def test_the_log_of_a_running_daemon_is_rotated(host: Host, monkeypatch: p
     assert not older.exists()
 
 
-async def test_a_member_has_the_limits_once_a_manager_has_sent_its_defaults_and_tasks(tmp_path: Path) -> None:
+async def test_a_member_passes_the_defaults_level_on_to_clients_of_level_10(tmp_path: Path) -> None:
     node = Node(tmp_path)
     member, _ = node.begin()
-    for level, is_ready, has_limits in (9, False, False), (8, True, False), (9, True, True):
-        await member.settings(SessionSettings(defaults_level=level))
-        if is_ready:
-            member.assigned.ready.set()
-        assert member.has_defaults(LIMITED_GARBAGE) == has_limits
-        assert node.membership.local_state().defaults_level == level
+    await member.settings(SessionSettings(defaults_level=10))
+    assert node.membership.local_state().defaults_level == 10
     await node.close()

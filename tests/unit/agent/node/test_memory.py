@@ -82,27 +82,27 @@ def test_the_limit_follows_the_switch_and_outlasts_a_restart(host: Host) -> None
     unlimited = host.limit.read_text()
     host.use(1500 * MIB)
     assert host.check() == NodeDescription() and host.limit.read_text() == unlimited
-    host.keeper.turn(on=True)
+    host.keeper.begin()
     assert host.check() == NodeDescription(memory_reserve_bytes=448 * MIB, memory_shortage=3)
     assert host.limit.read_text() == str(LIMIT)
     assert host.version == 1 or (host.group / "memory.low").read_text() == str(300 * MIB)
     host.restart()
     assert host.described().memory_reserve_bytes == 448 * MIB
-    host.keeper.turn(on=False)
+    host.keeper.end()
     assert host.check() == NodeDescription() and host.limit.read_text() in ("max", "-1")
 
 
 def test_the_operators_limit_stays(host: Host) -> None:
     host.limit.write_text(str(400 * MIB))
-    host.keeper.turn(on=True)
+    host.keeper.begin()
     assert host.check().memory_shortage == 1
-    host.keeper.turn(on=False)
+    host.keeper.end()
     assert host.limit.read_text() == str(400 * MIB)
 
 
 def test_the_limit_waits_until_it_would_kill_nothing(host: Host) -> None:
     host.use(LIMIT + MIB)
-    host.keeper.turn(on=True)
+    host.keeper.begin()
     (problem,) = host.check().problems
     assert "use that memory already" in problem.problem and host.limit.read_text() != str(LIMIT)
     host.use(100 * MIB, cached=LIMIT)
@@ -112,7 +112,7 @@ def test_the_limit_waits_until_it_would_kill_nothing(host: Host) -> None:
 
 def test_a_host_that_cannot_limit_says_so(tmp_path: Path) -> None:
     host = Host(tmp_path, 2)
-    host.keeper.turn(on=True)
+    host.keeper.begin()
     host.limit.unlink()
     host.limit.mkdir()
     assert "/swarm cannot be limited" in host.check().problems[0].problem

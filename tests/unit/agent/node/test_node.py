@@ -82,28 +82,17 @@ def test_the_node_file_gives_back_what_was_written(tmp_path: Path) -> None:
     assert file.load() is None
 
 
-def test_the_first_release_can_read_the_node_file(tmp_path: Path) -> None:
-    """It refuses unknown keys, and reads `managers` as a list."""
-    managers = [dispatcher.ManagerEndpoint(node_id=name, address=f"{name}:1") for name in "ab"]
-    NodeFile(tmp_path).write(RECORD.with_settings(dispatcher.SessionSettings(managers=managers)))
-    written = json.loads((tmp_path / "node.json").read_text())
-    assert tuple(written["managers"]) == ("a:1", "b:1")
-    assert written.keys() == {
-        "schema", "node_id", "cluster_id", "address", "listen_address", "agent_port", "number", "managers",
-        "default_registry", "boot_counter", "availability",
-    }  # fmt: skip
-
-
 def test_the_node_files_of_older_releases_are_read(tmp_path: Path) -> None:
     value = {"schema": 1, "node_id": "n", "cluster_id": "c", "address": "10.0.0.1", "managers": ["a:1", "b:1"]}
     (tmp_path / "node.json").write_text(json.dumps(value))
     read = NodeFile(tmp_path).load()
     assert read is not None
     assert (read.managers, read.manager_ids) == (("a:1", "b:1"), ())
-    (tmp_path / "node.json").write_text(json.dumps({**value, "manager_ids": ["a", "b"]}))
-    read = NodeFile(tmp_path).load()
-    assert read is not None
-    assert (read.managers, read.manager_ids) == (("a:1", "b:1"), ("a", "b"))
+    for ids in ({"manager_ids": ["a", "b"]}, {"managers": {"a:1": "a", "b:1": "b"}}):
+        (tmp_path / "node.json").write_text(json.dumps(value | ids))
+        read = NodeFile(tmp_path).load()
+        assert read is not None
+        assert (read.managers, read.manager_ids) == (("a:1", "b:1"), ("a", "b"))
 
 
 def test_a_damaged_node_file_is_refused_with_its_name(tmp_path: Path) -> None:
@@ -128,6 +117,15 @@ def test_a_task_record_gives_back_what_was_written(tmp_path: Path) -> None:
     assert records.load() == {"t1": replace(record, stop_signal=9)}
     records.remove("t1")
     assert records.load() == {}
+
+
+def test_an_old_task_record_gets_the_cause_that_its_sentence_names(tmp_path: Path) -> None:
+    records = TaskRecords(tmp_path)
+    records.write(TaskRecord("t1", types.TaskStatus(state=types.TASK_STATE_RUNNING, message="not ready: no answer")))
+    stored = json.loads((tmp_path / "t1").read_text())
+    del stored["cause"]
+    (tmp_path / "t1").write_text(json.dumps(stored))
+    assert records.load()["t1"].status.cause == types.TASK_CAUSE_NOT_READY
 
 
 def test_a_record_is_not_left_out_for_lack_of_descriptors(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -18,7 +18,7 @@ from tests.support.waiting import until
 from tests.unit.agent.fakes import make_revision, make_task, mirror_of
 from tests.unit.agent.nodes import Node
 
-PATIENT = Timeouts(manager=600, replacement=600, leaving=600)
+PATIENT = Timeouts(manager=600, replacement=600)
 
 
 class Standalone:
@@ -58,14 +58,14 @@ async def test_containers_run_until_the_managers_have_replaced_the_tasks(node: N
     assert standalone.is_stopped and not session.said
 
 
-@pytest.mark.parametrize("managers", ["none", "older", "lost", "slow"])
+@pytest.mark.parametrize("managers", ["none", "silent", "lost", "slow"])
 async def test_tasks_stop_without_the_managers_and_do_not_count_as_failed(node: Node, managers: str) -> None:
     node.host.runtime.obeys = False
     member, session = await node.running("t1")
-    session.connected_to = "manager" if managers in ("older", "slow") else ""
+    session.connected_to = "manager" if managers in ("silent", "slow") else ""
     if managers in ("lost", "slow"):
         await confirm(member)
-    timeouts = replace(PATIENT, replacement=0) if managers == "slow" else replace(PATIENT, manager=0, leaving=0)
+    timeouts = replace(PATIENT, replacement=0) if managers == "slow" else replace(PATIENT, manager=0)
     stopping = asyncio.create_task(stop_containers(member, Standalone(), timeouts))
     await until(lambda: node.host.runtime.held["t1"].signals == [signal.SIGTERM])
     member.tasks.apply(mirror_of(make_revision(), make_task("t1"), make_task("late")))
@@ -73,4 +73,4 @@ async def test_tasks_stop_without_the_managers_and_do_not_count_as_failed(node: 
     node.host.runtime.end("t1", 143)
     await stopping
     assert member.tasks.by_state() == {"shutdown": 1}
-    assert session.said == ([True] if managers == "older" else [])
+    assert not session.said

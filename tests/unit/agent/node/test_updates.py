@@ -19,12 +19,12 @@ from tests.support.waiting import TIMEOUT, until
 from tests.unit.agent.nodes import Node
 
 
-@pytest.mark.parametrize("obstacle", ["", "no update", "upgraded swarm", "slow start", "build", "no manager"])
+@pytest.mark.parametrize("obstacle", ["", "no update", "no swarm", "slow start", "build", "no manager"])
 async def test_it_restarts_only_if_that_harms_nothing(
     obstacle: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     replaced = Mock(return_value=[] if obstacle == "no update" else ["/lib/libssl.so.3"])
-    member = Mock(defaults_level=8 if obstacle == "upgraded swarm" else 9)
+    member = Mock()
     member.announce_restart = AsyncMock(return_value=obstacle != "no manager")
     monkeypatch.setattr(processes, "replaced_files", replaced)
     monkeypatch.setattr(
@@ -34,7 +34,8 @@ async def test_it_restarts_only_if_that_harms_nothing(
     if obstacle == "build":
         (tmp_path / "step").touch()
     restart = Mock()
-    loop = asyncio.create_task(updates.restart_after_updates(lambda: member, [tmp_path], restart, random.Random(1)))
+    found = None if obstacle == "no swarm" else member
+    loop = asyncio.create_task(updates.restart_after_updates(lambda: found, [tmp_path], restart, random.Random(1)))
     await until(lambda: replaced.call_count > 2)
     await cancel_and_wait(loop)
     assert restart.called == (not obstacle)

@@ -148,7 +148,7 @@ async def test_hello_names_the_boot_and_what_was_seen(tmp_path: Path) -> None:
         await finished(manager)
 
 
-async def test_descriptions_and_statuses_fit_the_limits_of_older_managers(
+async def test_descriptions_and_statuses_fit_the_limits_of_managers(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     large = types.NodeDescription(images=[{"image_id": f"sha256:{number:064x}"} for number in range(1000)])

@@ -13,7 +13,6 @@ from swarm.v1 import types_pb2 as types
 
 from agent.runtime.interface import ContainerPhase, ExecResult
 from agent.tasks.supervisor import TaskSupervisor
-from agent.volumes.store import SwarmHooks
 from tests.support.waiting import until
 from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of
 from tests.unit.agent.tasks.test_tasks import RUNNING, SHUTDOWN, Agents, agents  # noqa: F401 – a fixture
@@ -31,7 +30,6 @@ class Node:
     def __init__(self, processes: Agents) -> None:
         self.agents, self.host = processes, processes.host
         self.task, self.revision = make_task(attached=True), make_revision()
-        self.host.volumes.swarm = SwarmHooks(defaults_level=lambda: 9)
 
     async def start(self, spec: dict[str, Any] | None = None) -> FakeHost:
         self.revision.spec.task.MergeFrom(types.TaskSpec(**spec or {}))
@@ -106,7 +104,6 @@ def on_a_file_server(node: Node) -> None:
 
 
 EXCLUDED: dict[str, tuple[dict[str, Any], Callable[[Node], object]]] = {
-    "an upgraded swarm": ({}, lambda node: setattr(node.host.volumes, "swarm", SwarmHooks(defaults_level=lambda: 8))),
     "no restarts": ({"restart": {"condition": types.RESTART_CONDITION_NONE}}, id),
     "limited attempts": ({"restart": {"max_attempts": 3}}, id),
     "a job": ({}, lambda node: node.tasks.workers["t1"].spec.mode.replicated_job.SetInParent()),

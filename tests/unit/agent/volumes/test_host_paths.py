@@ -18,7 +18,6 @@ from agent.containers import host_paths
 from agent.containers.host_paths import ExpectedPaths, Loss
 from agent.host.mounting import unmount
 from agent.tasks.supervisor import TaskSupervisor
-from agent.volumes.store import SwarmHooks
 from tests.support.waiting import until
 from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of
 from tests.unit.agent.standalone.support import Host, request
@@ -129,7 +128,6 @@ async def start_task(host: FakeHost, tasks: TaskSupervisor, mount: types.Mount, 
 
 
 async def test_a_task_waits_for_its_directory(host: FakeHost, tasks: TaskSupervisor, data: Path) -> None:
-    host.volumes.swarm = SwarmHooks(defaults_level=lambda: 9)
     data.rmdir()
     assert (await start_task(host, tasks, bind(data), "t1")).state == RUNNING
     data.rmdir()
@@ -138,15 +136,6 @@ async def test_a_task_waits_for_its_directory(host: FakeHost, tasks: TaskSupervi
     assert f"the directory {data} is missing on " in status.message and not data.exists()
     follow(status.error)
     assert not (await host.sink.until("t2", RUNNING)).error
-
-
-async def test_an_upgraded_swarm_creates_it_again_and_says_so(
-    host: FakeHost, tasks: TaskSupervisor, data: Path
-) -> None:
-    await start_task(host, tasks, bind(data), "t1")
-    data.rmdir()
-    status = await start_task(host, tasks, bind(data), "t2")
-    assert status.state == RUNNING and "so it starts empty" in status.message and data.exists()
 
 
 @pytest.mark.root

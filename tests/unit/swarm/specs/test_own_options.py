@@ -6,7 +6,6 @@ from typing import Any
 
 import pytest
 from swarm.basics.errors import InvalidArgument
-from swarm.rules.feature_levels import MORE_PLACEHOLDERS, needed_level
 from swarm.specs.services import check_service_spec, new_spec
 from swarm.specs.syntax.setting import SettingContext
 
@@ -28,8 +27,3 @@ from swarm.specs.syntax.setting import SettingContext
 def test_a_setting_that_cannot_work_is_refused(given: dict[str, Any], problem: str) -> None:
     with pytest.raises(InvalidArgument, match=problem):
         check_service_spec(new_spec("web", (), given, SettingContext()))
-
-
-def test_older_nodes_get_no_task_with_a_placeholder_that_they_lack() -> None:
-    spec = new_spec("web", (), {"env": ["A={{.Task.Address}}"]}, SettingContext())
-    assert needed_level(spec).level == MORE_PLACEHOLDERS

@@ -6,7 +6,6 @@ import random
 
 import pytest
 from swarm.basics.errors import InvalidArgument
-from swarm.rules.feature_levels import needed_level
 from swarm.specs.services import changed_spec, check_service_spec, new_spec
 from swarm.specs.syntax.setting import SettingContext
 
@@ -31,7 +30,6 @@ def test_references_follow_the_variables_and_keep_their_versions(seed: int) -> N
         if value in secrets:
             expected[name] = secrets[value], version
         assert {each.target: (each.name, each.id) for each in references} == expected
-        assert (needed_level(spec).level == 6) == bool(expected)
         assert updated_spec(as_sent_back(spec), spec).task == spec.task
 
 

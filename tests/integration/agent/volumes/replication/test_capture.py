@@ -25,7 +25,7 @@ from swarm.v1.copies_pb2 import CopyTransfer
 from agent.host import processes
 from agent.volumes import file_lists, listing
 from agent.volumes.listing import Settled
-from agent.volumes.replication import capture, rounds, transfer
+from agent.volumes.replication import capture, rounds
 from tests.integration.agent.volumes.replication.test_copies import LONG_AGO, Copying, copying
 from tests.support.waiting import TIMEOUT, idle, until
 
@@ -279,24 +279,6 @@ async def test_a_backup_shows_the_moment_of_the_freeze(copying: Copying, disk: P
                 assert described(directory / "content") == writer.frozen
     finally:
         await cancel_and_wait(writing)
-
-
-async def test_an_older_agent_gets_a_whole_capture(
-    copying: Copying, disk: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    receive = transfer.receive
-
-    async def receive_as_released(*arguments):
-        async for answer in receive(*arguments):
-            answer.partial = False
-            yield answer
-
-    monkeypatch.setattr(transfer, "receive", receive_as_released)
-    monkeypatch.setattr(file_lists, "match_list", None)
-    copying.limit(short_pass=0)
-    writer = Writer(copying.source, 7)
-    await copy(copying, writer.still)
-    assert described(copying.copied) == writer.frozen
 
 
 async def test_unchanged_files_are_not_captured_and_moved_ones_are(copying: Copying, disk: Path) -> None:

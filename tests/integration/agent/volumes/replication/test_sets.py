@@ -158,9 +158,3 @@ async def test_a_receiver_that_stops_between_two_copies_completes_the_set_when_i
         assert pair.copied() == [str(1 + exchanged), "1"]
         await CopyStore(tmp_path).recover()
         assert pair.copied() == ["2", "2"]
-
-
-async def test_an_older_agent_takes_the_copies_one_by_one(tmp_path: Path) -> None:
-    async with serving(tmp_path, is_old=True) as pair:
-        made = await pair.copy()
-        assert pair.copied() == ["1", "1"] and not any(each.problems for each in made.results.values())

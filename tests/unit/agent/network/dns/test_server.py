@@ -264,13 +264,6 @@ def test_a_client_waits_while_the_resolver_lacks_descriptors(resolver: LocalReso
         assert not errors
 
 
-def test_an_older_agents_stop_is_answered_and_left_to_its_signal(resolver: LocalResolver) -> None:
-    with resolver.connect(resolver.converse) as agent, resolver.running():
-        agent.sendall(encoded({"op": "stop"}))
-        assert b'"ok": true' in agent.recv(4096)
-        assert not resolver.stopping.is_set()
-
-
 async def test_wrong_answers_without_a_pause_do_not_outlast_the_timeout() -> None:
     class Flooded(socket.socket):
         def recv(self, *_: int) -> bytes:

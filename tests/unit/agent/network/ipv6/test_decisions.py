@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-import json
 from ipaddress import IPv4Address
 from pathlib import Path
 
 from swarm.rules import older_agents
-from swarm.rules.feature_levels import IPV6_PORTS, needed_level
 from swarm.specs.networking.ports import describe, published
 from swarm.v1.dispatcher_pb2 import AssignedObject, ServiceEndpoint
-from swarm.v1.types_pb2 import ServiceSpec
 
 from agent.network.ipv6 import addresses
 from agent.network.ipv6.listeners import Listener, ipv4_side, listeners
-from agent.network.wiring import OpenPort, Wiring
 from agent.node import ipv6_ports
 from agent.node.options import parse
 
@@ -31,20 +27,13 @@ def test_each_ipv6_address_has_a_loopback_address_of_its_own() -> None:
     assert [ipv4_side(one) for one in ("", "192.0.2.1")] == ["", "192.0.2.1"]
 
 
-def test_older_nodes_never_get_a_port_with_an_ipv6_address() -> None:
+def test_a_port_with_an_ipv6_address_is_sent_in_a_field_of_its_own() -> None:
     ports = published("[2001:DB8:0::1]:8080:80")
     assert describe(ports) == "[2001:db8::1]:8080->80/tcp"
-    assert needed_level(ServiceSpec(ports=ports)).level == IPV6_PORTS
     whole = AssignedObject(service=ServiceEndpoint(ports=ports))
     sent = older_agents.separated(whole)
     assert not sent.service.ports and not sent.limited_ports
     assert older_agents.joined(sent) == whole
-
-
-def test_an_older_release_does_not_read_the_ipv6_port_of_a_container() -> None:
-    wiring = Wiring("id", "web", (), ports=(OpenPort("tcp", 1, 80), OpenPort("tcp", 2, 80, "::1")))
-    assert [port["number"] for port in json.loads(wiring.to_json())["ports"]] == [1]
-    assert Wiring.from_json(wiring.to_json()) == wiring
 
 
 def test_only_a_new_host_opens_its_ports_on_ipv6_by_itself(tmp_path: Path) -> None:

@@ -138,7 +138,7 @@ def test_a_large_volume_is_a_problem(volume: str, size: int, is_enforced: bool, 
 @given(st.integers(0, 2**32 - 1), st.integers(0, 32))
 def test_only_a_subnet_inside_a_denied_one_opens_it(address: int, length: int) -> None:
     subnet = IPv4Network((address, length), strict=False)
-    egress = egress_of(TeamSpec(allowed=["egress", f"egress={subnet}"]), has_defaults=True)
+    egress = egress_of(TeamSpec(allowed=["egress", f"egress={subnet}"]), has_team_limits=True)
     is_inside = any(subnet.subnet_of(IPv4Network(each)) for each in METADATA)
     assert egress.denied == list(METADATA) and opens_denied(egress, parse_destination(str(subnet))) == is_inside
 
