@@ -225,7 +225,7 @@ class Daemon:
         self._inside = InsideService(self._engine, Sessions(options.run, runtime.move_out_of_agent), freezer)
         self._system = SystemService(self._engine, self._member, options)
         self._usage_service = NodeUsageService(self._usage, runtime)
-        self._local = LocalNodeService(self.membership, parts.images)
+        self._local = LocalNodeService(self.membership)
         self._audit = AuditQueue(self._report_audit, clock)
         self._stopped = asyncio.Event()
         self.restarts = False  # after `run`: another `swarmd` should follow at once

@@ -1,7 +1,4 @@
-"""Serves `Images.Solve`: connects the builder with the client, and pushes the image afterwards.
-
-`Images.Build`, which older clients call, runs the same build (`older_builds`).
-"""
+"""Serves `Images.Solve`: connects the builder with the client, and pushes the image afterwards."""
 
 from __future__ import annotations
 
@@ -61,13 +58,13 @@ class Builds:
                 directory = await stack.enter_async_context(scratch(self.uploads))
                 with conversation.channel("the build context") as channel:
                     request = BuildOutput(read_archive=name, accepts_frames=True)
-                    root = await unpack(channel.ask(request, "data"), directory)
+                    root = await _unpack(channel.ask(request, "data"), directory)
                 if name == MAIN_CONTEXT:
                     await take_dockerfile(root, options)
                 await apply_ignore_file(root, options.file if name == MAIN_CONTEXT else "")
                 unpacked[name] = root
             client = RemoteClient(conversation, options, unpacked, self.images.builder.contexts, self.uploads)
-            async with aclosing(self.build(options, client)) as outputs:
+            async with aclosing(self._build(options, client)) as outputs:
                 async for output in outputs:
                     if output.HasField("result"):
                         result = output.result
@@ -79,7 +76,7 @@ class Builds:
             result.digest = result.digests[0]
         await conversation.send(BuildOutput(result=result))
 
-    async def build(self, options: BuildOptions, client: BuildClient) -> AsyncGenerator[BuildOutput, None]:
+    async def _build(self, options: BuildOptions, client: BuildClient) -> AsyncGenerator[BuildOutput, None]:
         """Runs the builder in the network that the options name. Does not push."""
         async with (
             self.network(options.network) if options.network else nullcontext() as network,
@@ -112,7 +109,7 @@ class Builds:
         return digest
 
 
-async def unpack(pieces: AsyncIterator[bytes], directory: Path) -> Path:
+async def _unpack(pieces: AsyncIterator[bytes], directory: Path) -> Path:
     """Unpacks an uploaded context below the empty `directory`, and returns its root."""
     archive, root = directory / "context.tar", directory / "root"
     await archives.receive(pieces, archive, MAX_CONTEXT_BYTES)

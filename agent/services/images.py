@@ -73,37 +73,6 @@ class ImagesService(ImagesServicer):
                     output.result.node_id = self._node_id()
                 yield output
 
-    async def Build(
-        self, requests: AsyncIterator[node.BuildRequest], context: Any
-    ) -> AsyncIterator[node.ImageProgress]:
-        from agent.services import older_builds
-
-        options = (await first_of(requests, "options")).options
-        if not options.tags and not options.nameless:
-            raise InvalidArgument("a build needs at least one name for its image; give it with --tag")
-        image_id, archive = "", _pieces(requests, "context")
-        async with (
-            archives.drain_on_error(requests),
-            aclosing(older_builds.build(self._builds, options, archive)) as messages,
-        ):
-            async for message in messages:
-                image_id = message.image_id
-                if not image_id:
-                    yield message
-        names = list(options.tags) or [image_id]
-        async for message in self._pushed_and_named(names, options.push, options.registry_auth):
-            yield message
-
-    async def _pushed_and_named(
-        self, references: list[str], push: bool, auths: Mapping[str, str]
-    ) -> AsyncIterator[node.ImageProgress]:
-        """Pushes the references if `push` is set. The last message describes the image of the first reference."""
-        if push:
-            for reference in references:
-                async for message in self._pushed(reference, auths.get(reference, "")):
-                    yield message
-        yield await self._named(references[0])
-
     async def _pushed(self, reference: str, auth: str = "") -> AsyncIterator[node.ImageProgress]:
         """Pushes one image and yields its progress. The last message contains the digest in the registry.
 
@@ -236,10 +205,11 @@ class ImagesService(ImagesServicer):
                 if options.reference:
                     await self._emit("tag", image_id, options.reference)
                 await self._emit("import", image_id, options.reference)
-                async for message in self._pushed_and_named(
-                    [options.reference or image_id], options.push, {options.reference: options.registry_auth}
-                ):
-                    yield message
+                reference = options.reference or image_id
+                if options.push:
+                    async for message in self._pushed(reference, options.registry_auth):
+                        yield message
+                yield await self._named(reference)
 
     async def Load(self, requests: AsyncIterator[node.ImageChunk], context: Any) -> AsyncIterator[node.ImageProgress]:
         async with archives.drain_on_error(requests), scratch(self._uploads) as directory:

@@ -2,15 +2,11 @@
 
 from __future__ import annotations
 
-import json
-from contextlib import suppress
 from typing import Any
 
-from swarm.basics.errors import NotFound
 from swarm.v1 import node_pb2 as node
 from swarm.v1.node_pb2_grpc import LocalNodeServicer
 
-from agent.images.interface import ImageStore
 from agent.node import joining
 from agent.node.membership import Membership
 
@@ -18,30 +14,11 @@ from agent.node.membership import Membership
 
 
 class LocalNodeService(LocalNodeServicer):
-    def __init__(self, membership: Membership, images: ImageStore) -> None:
-        self._images = images
+    def __init__(self, membership: Membership) -> None:
         self._membership = membership
 
     async def GetState(self, request: node.GetStateRequest, context: Any) -> node.LocalState:
         return self._membership.local_state()
-
-    async def ListTasks(self, request: node.ListLocalTasksRequest, context: Any) -> node.ListLocalTasksResponse:
-        """For Docker's API of earlier releases. Ours calls `NodeContainers.List`."""
-        found, member = node.ListLocalTasksResponse(), self._membership.member
-        if member is None:
-            return found
-        mirror = member.assigned.mirror
-        for worker in member.tasks.workers.values():
-            if worker.container.is_listed:
-                made = found.tasks.add(task=worker.task, spec=worker.spec)
-                made.task.status.CopyFrom(worker.status)  # newer than what the managers know
-        used = {attached.network_id for each in found.tasks for attached in each.task.attachments}
-        found.networks.extend(network for network in mirror.networks.values() if network.id in used)
-        for each in found.tasks:
-            with suppress(NotFound):  # it has exited
-                image = await self._images.image_of(each.task.id)
-                each.image_id, each.image_config = image.image.id, json.dumps(image.config).encode()
-        return found
 
     async def Init(self, request: node.InitRequest, context: Any) -> node.InitResponse:
         return await joining.init(self._membership, request)

@@ -1,8 +1,8 @@
 """Limits the cgroup of all containers, so that the kernel kills one of them before the host itself runs out of memory.
 
-Only a member of a swarm has the limit and the order, and the file `host.order_switch` exists meanwhile. So they outlast a restart
-of `swarmd`, and the runtime and the builder need not know the membership. The file holds the limit that this node has set. Any
-other limit is the operator's, and it stays.
+Only a member of a swarm has the limit and the order, and the file `host.order_switch` exists meanwhile. So they outlast a
+restart of `swarmd`, and the runtime and the builder need not know the membership. The file holds the limit that this node has
+set. Any other limit is the operator's, and it stays.
 """
 
 from __future__ import annotations

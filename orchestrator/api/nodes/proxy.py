@@ -34,7 +34,7 @@ from orchestrator.core.teams.sources import limited_build
 log = logging.getLogger(__name__)
 
 _IMAGES = "/swarm.v1.BuildHost/"
-_FETCHING = frozenset(_IMAGES + method for method in ("Pull", "Build", "Solve"))
+_FETCHING = frozenset(_IMAGES + method for method in ("Pull", "Solve"))
 
 
 def chosen_node(snapshot: Snapshot, reference: str, service: str, caller: Peer) -> types.Node:

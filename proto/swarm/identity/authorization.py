@@ -57,7 +57,6 @@ _CONTAINER_CALLS = (
 )  # fmt: skip
 _IMAGE_CALLS = (
     "Solve",
-    "Build",
     "Pull",
     "Push",
     "PushIndex",
@@ -84,7 +83,7 @@ RELAYED = {
 }
 _READS_OF_NODES = frozenset((
     *(_NODE_CONTAINERS + method for method in _CONTAINER_READS),
-    _IMAGES + "List", _IMAGES + "Inspect", _LOCAL_NODE + "GetState", _LOCAL_NODE + "ListTasks",
+    _IMAGES + "List", _IMAGES + "Inspect", _LOCAL_NODE + "GetState",
     "/swarm.v1.NodeVolumes/List", "/swarm.v1.NodeInside/Look", "/swarm.v1.NodeAgent/TaskLogs",
     "/swarm.v1.NodeSystem/GetDiskUsage", _IMAGES + "ListBuildCache",
 ))  # fmt: skip
@@ -201,7 +200,7 @@ ALLOWED: dict[str, frozenset[Role]] = {
         )
     },
     **{_IMAGES + method: _MANAGER_OR_LOCAL for method in (*_IMAGE_CALLS, "CheckLogin", "ListBuildCache", "PruneBuildCache")},
-    **{_LOCAL_NODE + method: _LOCAL for method in ("GetState", "ListTasks", "Init", "Join", "Leave", "Recover", "Restore")},
+    **{_LOCAL_NODE + method: _LOCAL for method in ("GetState", "Init", "Join", "Leave", "Recover", "Restore")},
     _IMAGES + "VerifySignatures": _MANAGER_OR_LOCAL,
     _LOCAL_NODE + "CheckRestore": _LOCAL,
     _LOCAL_NODE + "Rejoin": _LOCAL,

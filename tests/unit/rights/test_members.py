@@ -60,7 +60,7 @@ CLOSED = {  # a refusal of the method
         MoveService CheckLogin VerifyImage RemoveVolumeCopy TransferVolume ReportRestore PromoteVolume
         CheckPlugin InstallPlugin UpdatePlugin RemovePlugin GetPlugin ListPlugins""",
     "Overview": "RecordEvent Notify ListAudit ReportAudit SetMonitoring GetMaintenance",
-    "BuildHost": "Build Pull List Prune Import Load Save Resolve",
+    "BuildHost": "Pull List Prune Import Load Save Resolve",
     "Users": "GetRights Invite ListCredentials ListAccess RevokeCredentials CheckProvider",
     "SiteLogin": "RedeemSiteCode",
     "Webhooks": "TriggerPoll",

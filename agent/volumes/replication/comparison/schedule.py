@@ -106,10 +106,10 @@ class Comparisons:
 
         name, primary = volume.spec.name, volume.home
         for node_id, target in targets.items():
-            is_complete = node_id not in made.problems
-            if not (is_complete or (node_id == primary.next_node_id and node_id in made.ahead)):
+            is_complete, record = node_id not in made.problems, made.comparisons.get(node_id)
+            if record is None or not (is_complete or (node_id == primary.next_node_id and node_id in made.ahead)):
                 continue
-            comparisons, record = self._copies.setdefault(volume.id, {}), made.comparisons[node_id]
+            comparisons = self._copies.setdefault(volume.id, {})
             known = comparisons.get(node_id)
             if known is None or known.record.session != record.session:
                 known = Comparison(name, primary.generation, self.store.path(name), target, record, self.clock)

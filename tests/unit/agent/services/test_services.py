@@ -19,13 +19,18 @@ import pytest
 from swarm.basics.errors import InvalidArgument, ResourceExhausted
 from swarm.rules.log_lines import Line, grep_filter
 from swarm.v1 import node_pb2 as node
+from swarm.v1.builds_pb2 import BuildInput, BuildOptions, BuildOutput, BuildResult
 from swarm.v1.containers_pb2 import LocalContainer
+from swarm.v1.types_pb2 import LoginSpec
 
 from agent.containers.events import EXITED, RUNNING
 from agent.host.disk import scratch
 from agent.host.layout import Owner
 from agent.images import contexts
+from agent.images.build.graph import MAIN_CONTEXT
+from agent.images.build.transfer.kept import KeptContexts
 from agent.services import archives
+from agent.services.builds import ARCHIVE
 from agent.services.images import ImagesService
 from agent.services.logs import NodeAgentService, Searched, TaskLog, following, merged
 from tests.support.nesting import nest
@@ -60,7 +65,29 @@ def tar_of(*members: tuple[str, bytes | str], more: dict[str, str] | None = None
 
 def service(tmp_path: Path) -> tuple[ImagesService, FakeImages]:
     images = FakeImages()
+    images.contexts = KeptContexts(tmp_path / "contexts")
     return ImagesService(images, tmp_path, lambda image: 2 if image.digest else 0), images
+
+
+async def build(serve: ImagesService, context: bytes, *logins: LoginSpec, **options: Any) -> BuildResult:
+    """Builds as a client that sends the archive `context` in two pieces, and has these logins."""
+    inputs = asyncio.Queue[BuildInput]()
+    inputs.put_nowait(BuildInput(options=BuildOptions(contexts={MAIN_CONTEXT: ARCHIVE}, **options)))
+
+    async def requests() -> AsyncIterator[BuildInput]:
+        while True:
+            yield await inputs.get()
+
+    def response_to(output: BuildOutput) -> list[dict[str, Any]]:
+        if output.HasField("get_login"):
+            return [{"login": login} for login in logins if login.name == output.get_login]
+        return [{"data": context[: len(context) // 2]}, {"data": context[len(context) // 2 :]}]
+
+    async for output in serve.Solve(requests(), None):
+        if output.WhichOneof("part") in ("read_archive", "get_login"):
+            for part in (*response_to(output), {"end": True}):
+                inputs.put_nowait(BuildInput(channel=output.channel, **part))
+    return output.result
 
 
 async def test_pruning_reports_what_it_removed_and_the_size(tmp_path: Path) -> None:
@@ -98,20 +125,9 @@ async def test_an_image_is_shown_with_its_containers_and_gets_a_name(tmp_path: P
 async def test_a_build_unpacks_its_context_builds_pushes_and_leaves_nothing(tmp_path: Path) -> None:
     serve, images = service(tmp_path)
     context = tar_of(("Containerfile", b"FROM scratch"), ("app/run", b"x"))
-    half = len(context) // 2
-    answers = await collected(
-        serve.Build(
-            pieces(
-                node.BuildRequest(options=node.BuildRequest.Options(tags=["web"], push=True)),
-                node.BuildRequest(context=context[:half]),
-                node.BuildRequest(context=context[half:]),
-            ),
-            None,
-        )
-    )
-    assert images.calls == ["build ['Containerfile', 'app'] ['web']", "push web", "ensure web", "ensure web"]
-    assert answers[-2].line == "pushed docker.io/library/web:latest@sha256:in-the-registry"
-    assert answers[-1].digest == "sha256:digest"
+    result = await build(serve, context, tags=["web"], push=True)
+    assert images.calls[0] == "build ['Containerfile', 'app'] ['web']" and "push web" in images.calls
+    assert (result.image_id, result.digest) == (images.image.id, "sha256:in-the-registry")
     assert list((tmp_path / "uploads").iterdir()) == []
 
 
@@ -119,9 +135,9 @@ async def test_a_build_unpacks_its_context_builds_pushes_and_leaves_nothing(tmp_
 async def test_what_was_built_or_imported_is_pushed_with_the_users_own_login(tmp_path: Path) -> None:
     """Only the swarm's login counted, which should not be able to push."""
     serve, images = service(tmp_path)
-    built = node.BuildRequest.Options(tags=["r/a", "s/a"], push=True, registry_auth={"r/a": "dTpw"})
-    context = node.BuildRequest(context=tar_of(("Containerfile", b"FROM scratch")))
-    await collected(serve.Build(pieces(node.BuildRequest(options=built), context), None))
+    context, login = tar_of(("Containerfile", b"FROM scratch")), LoginSpec(name="docker.io", username="u", password="p")
+    await build(serve, context, login, tags=["r/a"], push=True)
+    await build(serve, context, tags=["s/a"], push=True)
     imported = node.ImportRequest.Options(reference="r/b", push=True, registry_auth="dTpw")
     await collected(serve.Import(pieces(node.ImportRequest(options=imported), node.ImportRequest(archive=b"x")), None))
     pushes = [call for call in images.calls if call.startswith("push")]
@@ -145,15 +161,7 @@ async def test_a_context_that_leads_outside_is_refused(
 ) -> None:
     serve, images = service(tmp_path)
     with pytest.raises(InvalidArgument):
-        await collected(
-            serve.Build(
-                pieces(
-                    node.BuildRequest(options=node.BuildRequest.Options(tags=["web"])),
-                    node.BuildRequest(context=tar_of(*members)),
-                ),
-                None,
-            )
-        )
+        await build(serve, tar_of(*members), tags=["web"])
     assert images.calls == []
     assert list((tmp_path / "uploads").iterdir()) == []
 
@@ -162,15 +170,21 @@ async def test_a_context_that_leads_outside_is_refused(
 async def test_what_is_no_archive_is_refused(tmp_path: Path) -> None:
     serve, _ = service(tmp_path)
     with pytest.raises(InvalidArgument, match="not a tar archive"):
-        await collected(
-            serve.Build(
-                pieces(
-                    node.BuildRequest(options=node.BuildRequest.Options(tags=["web"])),
-                    node.BuildRequest(context=b"no tar at all" * 100),
-                ),
-                None,
-            )
-        )
+        await build(serve, b"no tar at all" * 100, tags=["web"])
+
+
+@pytest.mark.root
+async def test_the_ignore_file_may_name_the_dockerfile(tmp_path: Path) -> None:
+    serve, images = service(tmp_path)
+    await build(serve, tar_of(("Dockerfile", b"FROM scratch"), (".dockerignore", b"*\n!app"), ("app", b"x")))
+    assert images.calls[0] == "build ['app'] []"
+
+
+@pytest.mark.root
+async def test_a_dockerfile_outside_of_the_archive_is_not_found(tmp_path: Path) -> None:
+    (tmp_path / "Outside").write_text("FROM scratch")
+    with pytest.raises(InvalidArgument, match="has no Containerfile or Dockerfile"):
+        await build(service(tmp_path)[0], tar_of(("Dockerfile", str(tmp_path / "Outside"))))
 
 
 @pytest.mark.parametrize(

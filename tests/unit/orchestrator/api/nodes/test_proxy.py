@@ -54,8 +54,8 @@ async def test_the_first_worker_with_room_builds() -> None:
 
 
 class Images(ImagesServicer):
-    async def Build(self, requests: AsyncIterator[node_pb2.BuildRequest], context: Any) -> Any:  # type: ignore[override]
-        sizes = [len(request.context) async for request in requests]
+    async def Load(self, requests: AsyncIterator[node_pb2.ImageChunk], context: Any) -> Any:  # type: ignore[override]
+        sizes = [len(request.data) async for request in requests]
         yield node_pb2.ImageProgress(line=f"{len(sizes)} parts")
         yield node_pb2.ImageProgress(image_id=str(sum(sizes)))
 
@@ -78,8 +78,8 @@ async def test_calls_are_passed_on_to_its_agent(tmp_path: Path) -> None:
     await manager.start()
     async with open_local(tmp_path / "manager") as outside:
         stub = BuildHostStub(outside)
-        parts = [node_pb2.BuildRequest(context=b"x" * 1000) for _ in range(50)]
-        answers = [answer async for answer in stub.Build(iter(parts))]  # type: ignore[attr-defined]
+        parts = [node_pb2.ImageChunk(data=b"x" * 1000) for _ in range(50)]
+        answers = [answer async for answer in stub.Load(iter(parts))]  # type: ignore[attr-defined]
         assert (answers[0].line, answers[-1].image_id) == ("50 parts", "50000")
         assert (await stub.List(node_pb2.ListImagesRequest())).images[0].id == "x"  # type: ignore[misc]
         with pytest.raises(grpc.aio.AioRpcError) as refused:
