@@ -26,7 +26,8 @@ from swarm.basics.errors import (
 )
 from swarm.basics.names import MANAGER_TLS_NAME
 from swarm.rpc.channels import open_blocking_channel, open_blocking_local
-from swarm.rules.feature_levels import FIRST, check_managers, needed_level
+from swarm.rules.feature_levels import OLDEST, check_managers, needed_level
+from swarm.rules.upgrade_routes import check_swarm
 
 from orchestrator.client import labs
 from orchestrator.client.failover import (
@@ -70,9 +71,8 @@ class Caller(Generic[StubT]):
         effects: Effects = Effects(),
         on_retry: Callable[[str], None] | None = None,
     ) -> None:
-        """With `stale`, any manager may serve reads from its replica. `level` fetches the swarm's feature level, because
-        older managers would drop fields of newer requests (`swarm.rules.feature_levels`). `on_retry` gets a notice for
-        the user if a call has to wait."""
+        """With `stale`, any manager may serve reads from its replica. `level` fetches the swarm's feature level for
+        `check_level`. `on_retry` gets a notice for the user if a call has to wait."""
         self._endpoints = endpoints
         self._make_stub = make_stub
         self._policy = policy
@@ -80,7 +80,8 @@ class Caller(Generic[StubT]):
         self._fetch_level = level
         self._effects = effects
         self._on_retry = on_retry
-        self._level = FIRST  # the highest level seen; it never decreases
+        self._level = 0  # the highest level seen; it never decreases
+        self._level_for_writes = OLDEST
         self._closed = self._is_patient = False
         self._open: dict[Endpoint, tuple[grpc.Channel, StubT]] = {}
         self.replica: Replica | None = None  # the manager and the index of the last stale read
@@ -116,14 +117,16 @@ class Caller(Generic[StubT]):
             cast(Any, request).stale = True
         self.check_level(request, timeout)
         response: Any = self._retry(lambda stub, seconds: method(stub)(request, timeout=seconds), timeout, is_write)
-        if stale and has_field(response, "replica") and response.HasField("replica"):  # older managers do not set it
+        if stale and has_field(response, "replica") and response.HasField("replica"):
             self.replica = response.replica
+        if response.DESCRIPTOR.name == "GetClusterResponse":
+            self.note_level(response.cluster.feature_level)
         return cast(ResponseT, response)
 
     def call_all(self, *reads: tuple[Callable[[StubT], grpc.UnaryUnaryMultiCallable[Any, Any]], Message]) -> list[Any]:
         """Sends (method, request) pairs in one round trip, and returns their responses. A retry repeats all of them.
 
-        Only for reads that managers of every feature level know. Raises the errors of `call`."""
+        Only for reads that need no `check_level`. Raises the errors of `call`."""
         if self._stale:  # `call` records the replica
             return [self.call(method, request) for method, request in reads]
 
@@ -139,10 +142,18 @@ class Caller(Generic[StubT]):
         return self._retry(send, None)
 
     def check_level(self, request: Message, timeout: float | None = None) -> None:
-        """Raises FailedPrecondition if older managers would ignore a field of the request. `call` checks this itself."""
-        if self._fetch_level is not None and needed_level(request).level > self._level:
+        """Raises FailedPrecondition if managers would ignore a field of the request, or if it writes to a swarm that is too
+        old. `call` checks this itself."""
+        floor = self._level_for_writes if has_field(request, "request_id") else 0
+        if self._fetch_level is not None and max(floor, needed_level(request).level) > self._level:
             self._level = self._retry(self._fetch_level, timeout)
+            if floor:
+                check_swarm(self._level)
             check_managers(request, self._level)
+
+    def allow_old_swarm(self) -> None:
+        """Lets this caller write to a swarm that is too old, to finish or undo its earlier upgrade."""
+        self._level_for_writes = 0
 
     def note_level(self, level: int) -> None:
         """Saves later calls the round trip for the swarm's feature level."""

@@ -22,10 +22,11 @@ from swarm.identity.authorization import ActionTarget, authorize
 from swarm.identity.peers import LOCAL_PEER, Peer
 from swarm.identity.redaction import redacted
 from swarm.rpc.channels import MAX_MESSAGE_BYTES
-from swarm.rules.feature_levels import FIRST, check_managers, needed_level
+from swarm.rules.feature_levels import OLDEST, check_managers, needed_level
+from swarm.rules.upgrade_routes import check_swarm
 
 from orchestrator.client.aio import AsyncCaller
-from orchestrator.client.failover import Policy
+from orchestrator.client.failover import Policy, has_field
 from orchestrator.client.target import THIS_HOST, Endpoint
 
 if TYPE_CHECKING:
@@ -137,17 +138,23 @@ class Managers:
 
     def __init__(self, find: Callable[[], Sequence[Endpoint]]) -> None:
         self.caller = AsyncCaller(find)
-        self._level = FIRST  # as far as it is known; it never decreases
+        self._level = 0  # as far as it is known; it never decreases
 
     def _service(self, make_stub: Callable[[grpc.aio.Channel], Any]) -> Any:
         return Service(self.caller, make_stub, self.check)
 
     async def check(self, request: Any) -> None:
-        """Raises FailedPrecondition if some managers of the swarm would drop a field of the request."""
-        if isinstance(request, Message) and needed_level(request).level > self._level:
+        """Raises FailedPrecondition if some managers of the swarm would drop a field of the request, or if it writes
+        to a swarm that is too old."""
+        if not isinstance(request, Message):
+            return
+        floor = OLDEST if has_field(request, "request_id") else 0
+        if max(floor, needed_level(request).level) > self._level:
             from swarm.v1.control_pb2 import GetClusterRequest
 
             self._level = (await self.control.GetCluster(GetClusterRequest())).cluster.feature_level
+            if floor:
+                check_swarm(self._level)
             check_managers(request, self._level)
 
 

@@ -111,6 +111,7 @@ from orchestrator.manager.judge import Judge
 from orchestrator.manager.keys import ManagerKeys
 from orchestrator.manager.leadership import LeaderWork
 from orchestrator.manager.migration.steps import Migration
+from orchestrator.manager.old_managers import OldManagerRuns, OldManagers
 from orchestrator.manager.options import RunOptions
 from orchestrator.manager.problems import publish_problems
 from orchestrator.manager.roles import RoleKeeper
@@ -154,6 +155,7 @@ class Manager:
         self._migration = Migration(self.store, transactions(), self._clock, id_source())
         self._transactions = transactions(is_migrated=self._migration.is_done)
         self._joining = Joining(self.consensus, options.join, self._tls, self._rng, file=options.paths.addresses)
+        self._old_managers = OldManagers(self.store, lambda at: supported_level(at, self._tls(), ASK_TIMEOUT))
         self._channels = PeerChannels(self._tls, is_barred=self._is_barred)
         self._clocks = ClockAgreement(self.consensus, self._ask_time, self._clock, self._node_id)
         self._images = AgentImages(options.agent_socket)
@@ -455,7 +457,7 @@ class Manager:
             self.store,
             self._transactions,
             self.consensus.members,
-            lambda member: supported_level(member, self._tls(), ASK_TIMEOUT),
+            lambda member: supported_level(member.address, self._tls(), ASK_TIMEOUT),
             self._node_id,
         )
 
@@ -508,9 +510,9 @@ class Manager:
         tasks: list[asyncio.Task[None]] = []
         try:
             await self._cluster.start()
-            await self.consensus.start()
+            await self.consensus.start(self._check_stored)
             collector.exempt_store()
-            tasks.append(asyncio.create_task(self._supervisor.run(loops, fatal=(ClusterLost,))))
+            tasks.append(asyncio.create_task(self._supervisor.run(loops, fatal=(ClusterLost, OldManagerRuns))))
             await self._enrolment.start()
             await self._local.start()
             tasks.append(asyncio.create_task(self._announce_ready()))
@@ -518,12 +520,18 @@ class Manager:
         finally:
             await self._shut_down(tasks)
 
+    async def _check_stored(self, commands: Iterable[bytes], members: Iterable[Member]) -> None:
+        addresses = {member.node_id: member.address for member in members}
+        others = [address for node_id, address in addresses.items() if node_id != self._node_id]
+        await self._old_managers.check_at_start(commands, others if addresses else self._options.join)
+
     def _loops(self) -> dict[str, Loop]:
         """The loops that run whether this manager leads or not."""
         loops: dict[str, Loop] = {
             **self._dispatcher.hub.loops(),
             "leadership": self._leader_work.run,
             "Raft membership": self._joining.run,
+            "old managers": partial(self._old_managers.watch, lambda: self._manager_addresses()[1:]),
             "audit log": self._audit.run,
             "health samples": partial(self._health.watch, self.store, self._clock),
             "health history": self._health.keep,

@@ -25,6 +25,7 @@ from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import Role, TlsFiles, TlsMaterial
 from swarm.identity.tokens import JoinToken, new_secret, parse_token
 from swarm.rpc.channels import open_blocking_channel, open_channel, open_enrolment_channel
+from swarm.rules.feature_levels import SUPPORTED
 from swarm.v1 import dispatcher_pb2, enrolment_pb2, node_pb2, types_pb2
 from swarm.v1.control_pb2 import GetInfoRequest
 from swarm.v1.control_pb2_grpc import ControlStub
@@ -181,6 +182,7 @@ class Intruder:
             address="198.51.100.9",
             request_id=request_id,
             availability=types_pb2.AVAILABILITY_PAUSE,
+            feature_level=SUPPORTED,
         )
         address = f"{self.lab.host('m2').address}:{names.ENROLMENT_PORT}"
         async with open_enrolment_channel(address, self.ca, names.MANAGER_TLS_NAME) as channel:

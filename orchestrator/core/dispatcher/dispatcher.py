@@ -190,6 +190,11 @@ class Dispatcher:
         if self._uplink is not None:
             self._uplink.session_ended(session)
 
+    def refused(self, node_id: str, description: types.NodeDescription) -> None:
+        """Tells the leader the version of an agent that is too old. If that gets lost, the agent's next attempt repeats it."""
+        if self._uplink is not None:
+            self._uplink.refused(node_id, description.engine_version, description.feature_level)
+
     def alive(self, session: Session) -> None:
         if self._uplink is not None and session.session_id in self._sessions:
             self._uplink.alive(session.node_id)

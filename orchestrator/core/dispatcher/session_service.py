@@ -5,6 +5,7 @@ An agent opens a stream and sends a hello. The manager admits it under these con
 * The certificate is that of a node of this cluster.
 * This manager has contact with a leader.
 * This manager's replica is at least as new as the state that the agent has seen.
+* The agent's version may run beside this one.
 
 The agent then gets its settings and its complete mirror, and after that only changes. The dispatcher passes the agent's
 reports to the `Uplink`, so this module does not know whether this manager leads.
@@ -28,6 +29,7 @@ from swarm.basics.errors import InvalidArgument, ResourceExhausted, SwarmError, 
 from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.rpc.limits import RateLimit
 from swarm.rpc.servers import caller_address, current_peer
+from swarm.rules.upgrade_routes import agent_refusal, is_too_old
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
 from orchestrator.core.dispatcher.dispatcher import Dispatcher
@@ -129,6 +131,7 @@ class SessionServicer:
             end = dispatcher.SessionEnd(reason=refusal.reason, message=refusal.message)
             await _write_all(context, [dispatcher.ManagerMessage(end=end).SerializeToString()])
             return
+        self._check_version(node_id, hello)
         source = caller_address(context)
         check_move(self._hub.snapshot, node_id, hello.description.address, source)
         wait = self._session_rate.take(node_id, self._hub.clock.monotonic())
@@ -183,6 +186,13 @@ class SessionServicer:
         return Refusal(
             dispatcher.SESSION_END_REASON_STALE, f"this manager does not know node {node_id} yet; try another one"
         )
+
+    def _check_version(self, node_id: str, hello: dispatcher.SessionHello) -> None:
+        """Raises FailedPrecondition if the agent would misread its assignments. The leader then records its version."""
+        if is_too_old(hello.description):
+            if not self._session_rate.take(node_id, self._hub.clock.monotonic()):
+                self._hub.refused(node_id, hello.description)
+            raise agent_refusal(f"node {self._hub.snapshot.nodes.name_of(node_id)}")
 
     async def _read(
         self,

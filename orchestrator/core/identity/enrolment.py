@@ -28,11 +28,13 @@ from swarm.basics.errors import (
     Unauthenticated,
 )
 from swarm.basics.ids import IdSource
-from swarm.basics.names import VXLAN_PORT, is_node_address
+from swarm.basics.names import is_node_address
 from swarm.identity.authorization import Action, allowed
 from swarm.identity.peers import Peer, Role
 from swarm.rpc.limits import RateLimit
 from swarm.rpc.servers import caller_address, current_peer
+from swarm.rules.feature_levels import OLDEST
+from swarm.rules.upgrade_routes import agent_refusal
 from swarm.specs.networking.firewall import firewall_settings
 from swarm.v1 import enrolment_pb2, types_pb2
 from swarm.v1.audit_pb2 import AuditRecord
@@ -50,7 +52,7 @@ from orchestrator.core.identity.membership import (
 )
 from orchestrator.core.identity.rejoins import redated_node, returning_node
 from orchestrator.core.identity.signing import sign
-from orchestrator.core.store import Change, Snapshot, Store, Transactions, Update, copy_of, features
+from orchestrator.core.store import Change, Snapshot, Store, Transactions, Update, copy_of
 
 log = logging.getLogger(__name__)
 
@@ -104,14 +106,8 @@ class EnrolmentService(EnrolmentServicer):
         cluster = require_cluster(self.store.snapshot())
         role = role_of_secret(cluster, request.secret)
         _check_request(request)
-        if cluster.spec.data_path_port not in (0, VXLAN_PORT) and not request.feature_level:
-            raise FailedPrecondition(
-                f'host "{request.hostname}" runs a version that cannot use the swarm\'s data path port; update it first'
-            )
-        if cluster.spec.encryption.enabled and request.feature_level < features.ENCRYPTION:
-            raise FailedPrecondition(
-                f'host "{request.hostname}" runs a version without encryption, and the swarm is encrypted; update it first'
-            )
+        if request.feature_level < OLDEST:
+            raise agent_refusal(f'host "{request.hostname}"')
         # Sign first, so that a request that cannot be signed creates no node.
         node_id = self.ids()
         chain = await self._sign(cluster, request.csr_pem, node_id, role)

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 from swarm.basics.errors import FailedPrecondition
-from swarm.basics.names import some_of
-from swarm.rules.feature_levels import DATA_PATH, level_of_node
 from swarm.v1 import types_pb2 as types
 from swarm.v1.enrolment_pb2 import JoinRequest
 
@@ -31,10 +29,6 @@ def check_join(snapshot: Snapshot, request: JoinRequest, role: types.NodeRole.Va
         _check_router(snapshot, request.hostname, request.local_address)
     if request.data_path_address:
         check_data_path(snapshot, request.hostname, request.data_path_address)
-    if request.feature_level < DATA_PATH and any(node.description.data_path_address for node in snapshot.nodes):
-        raise FailedPrecondition(
-            f'host "{request.hostname}" runs a version that cannot reach nodes with --data-path-addr; update it first'
-        )
 
 
 def check_data_path(snapshot: Snapshot, hostname: str, address: str) -> None:
@@ -44,13 +38,6 @@ def check_data_path(snapshot: Snapshot, hostname: str, address: str) -> None:
         raise FailedPrecondition(
             "--data-path-addr: only encrypted tunnels can use IPv6; give an IPv4 address, or run `swarmctl swarm update "
             "--encrypted` on a manager"
-        )
-    # A node that has not connected yet has not reported its version.
-    connected = (node for node in snapshot.nodes if node.description.engine_version)
-    if older := sorted(node_name(node) for node in connected if level_of_node(node.description) < DATA_PATH):
-        raise FailedPrecondition(
-            f"--data-path-addr cannot be used yet: the version on {some_of(older)} does not know it; "
-            "upgrade or remove these nodes first"
         )
 
 

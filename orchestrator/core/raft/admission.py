@@ -63,11 +63,9 @@ async def leave_cluster(addresses: Iterable[str], tls: TlsMaterial, timeout: flo
     await _ask_leader(addresses, tls, lambda stub, left: stub.Leave(pb.RaftLeaveRequest(), timeout=left), timeout)
 
 
-async def supported_level(member: Member, tls: TlsMaterial, timeout: float) -> int:
-    """The feature level that a manager's binary supports. Raises Unavailable."""
-    response = await _ask(
-        member.address, tls, lambda stub, left: stub.List(pb.RaftListRequest(), timeout=left), timeout
-    )
+async def supported_level(address: str, tls: TlsMaterial, timeout: float) -> int:
+    """The feature level that the manager at `address` supports. Raises Unavailable."""
+    response = await _ask(address, tls, lambda stub, left: stub.List(pb.RaftListRequest(), timeout=left), timeout)
     return max(1, response.feature_level)
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 import queue
+from collections.abc import Iterator
 
 from swarm.basics.errors import InternalError, NotLeader, SwarmError, Unavailable
 
@@ -86,6 +87,10 @@ class Commands(Handover):
         self.journal.add(command, proposal.index, self.term)
         self.waiting()[proposal.index].append((self.term, proposal))
         return True
+
+    def logged_commands(self) -> Iterator[bytes]:
+        """The state machine's commands in the log, the newest first."""
+        return (command[1:] for command, _, _ in reversed(self.journal[:]) if command[:1] == bytes([REGULAR]))
 
     # ---- applying
 

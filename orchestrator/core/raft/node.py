@@ -22,7 +22,7 @@ import shutil
 import sys
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import IO, Any
@@ -66,6 +66,8 @@ _SWITCH_INTERVAL = 0.001
 # delay the other threads by up to a switch interval each time they need the GIL.
 _SNAPSHOT_PAUSE = 0.0005
 
+CheckStored = Callable[[Iterable[bytes], Sequence[Member]], Awaitable[None]]  # gets the log's commands and members
+
 
 class RaftNode(Consensus):
     """Implements `Consensus`, which documents the methods."""
@@ -99,10 +101,14 @@ class RaftNode(Consensus):
 
     # ---- lifecycle
 
-    async def start(self) -> None:
+    async def start(self, check: CheckStored | None = None) -> None:
+        """`check` runs before this member takes part, and may raise. The state machine then has only the snapshot."""
         self._mailbox.open()
         sys.setswitchinterval(_SWITCH_INTERVAL)
-        self._core = await asyncio.to_thread(self._load)
+        core = await asyncio.to_thread(self._load)
+        if check is not None:
+            await check(core.logged_commands(), [member_of(each) for each in core.history.current.members])
+        self._core = core
         self._links.started(asyncio.get_running_loop())
         self._presence.start()
         self._stalls.start()

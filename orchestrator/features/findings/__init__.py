@@ -21,6 +21,7 @@ from orchestrator.features.findings.cluster.leaderless import leaderless_finding
 from orchestrator.features.findings.cluster.limits import limit_findings
 from orchestrator.features.findings.cluster.managers import manager_findings
 from orchestrator.features.findings.cluster.nodes import node_findings
+from orchestrator.features.findings.cluster.old_nodes import old_node_findings
 from orchestrator.features.findings.cluster.swarm import swarm_findings
 from orchestrator.features.findings.finding import STEP, Observed, most_urgent_first
 from orchestrator.features.findings.network.encryption import encryption_findings
@@ -75,6 +76,7 @@ def _checks(snapshot: Snapshot, observed: Observed, now: float) -> dict[str, Cal
         "managers": lambda: manager_findings(snapshot, observed, now),
         "tasks without a leader": lambda: leaderless_findings(snapshot, observed.answers),
         "nodes": lambda: node_findings(snapshot, observed, now),
+        "old nodes": lambda: old_node_findings(snapshot, now),
         "objects that are set aside": lambda: fault_findings(snapshot, observed.faults),
         "the managers' states": lambda: state_findings(snapshot, observed),
         "plugins": lambda: plugin_findings(snapshot),

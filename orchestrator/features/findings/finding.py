@@ -43,7 +43,7 @@ Kind = Literal[
     "restore-unfinished", "rolled-back", "server-errors", "size-limit", "stalled", "standby", "starting", "stopped",
     "superseded", "team-constraint", "unconnected", "unfit", "unreachable", "unstable", "untrusted-image", "update-paused",
     "out-of-memory", "upgrade-running", "upgrade-unfinished", "waits-for-data", "wireguard-go", "without-vote",
-    "backups-ahead", "runs-ahead", "just-started", "not-checked", "not-compared", "set-aside", "state-differs",
+    "backups-ahead", "runs-ahead", "just-started", "not-checked", "not-compared", "set-aside", "state-differs", "too-old",
 ]  # fmt: skip
 OpenKind = NewType("OpenKind", str)  # one that has a port or a role in it, or that an agent or an issuer reports
 

@@ -28,6 +28,7 @@ _NODE_ADVICE = {
     "clock-differs": "ask an administrator to synchronise the clock of {node}",
     "unstable": "ask an administrator to repair or drain {node}",
     "unfit": "ask an administrator to repair {node}",
+    "too-old": "ask an administrator to upgrade {node}",
     "down": "ask an administrator to bring {node} back",
 }
 

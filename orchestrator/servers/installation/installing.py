@@ -20,8 +20,10 @@ from swarm.host import durable
 from swarm.host.process import run
 from swarm.host.python import python
 from swarm.host.sockets import accepts
+from swarm.rules.feature_levels import OLDEST
+from swarm.rules.upgrade_routes import refusal
 
-from orchestrator.servers.installation import layout, units
+from orchestrator.servers.installation import layout, running, units
 
 GROUPS = (SOCKET_GROUP, "docker")
 START_TIMEOUT = 300.0  # seconds for systemctl, and then for swarmd
@@ -67,6 +69,8 @@ async def install(directory: Path, *, restart: bool) -> bool:
     directory = _version_directory(directory)
     if not all((directory / "bin" / name).is_file() for name in ("swarmd", "swarmctl")):
         raise InvalidArgument(f"{directory} is no installation of swarmctl: it lacks bin/swarmd or bin/swarmctl")
+    if directory == _version_directory(own_directory()):  # another one may be the way back
+        await _check_running()
     await durable.sync_trees(directory)  # neither pip nor the package's script does
     os.umask(0o022)
     for group in GROUPS:
@@ -91,6 +95,21 @@ async def install(directory: Path, *, restart: bool) -> bool:
     await systemctl("restart", layout.UNIT.name)
     await _until_listening()
     return True
+
+
+async def _check_running() -> None:
+    """Raises FailedPrecondition if this version must not replace the daemons that run."""
+    installed = (units.started_directory(_read(layout.OWN_UNIT)), layout.CURRENT, own_directory())
+    swarmctl = next(path for each in installed if each and (path := each / "bin" / "swarmctl").is_file())
+    if reason := await asyncio.to_thread(running.obstacle, str(swarmctl), str(_run_directory()), OLDEST):
+        raise refusal(reason)
+
+
+def _run_directory() -> Path:
+    try:
+        return places().run_dir
+    except FailedPrecondition:  # swarmd says what is wrong when it starts
+        return RUN_DIRECTORY
 
 
 def _version_directory(path: Path) -> Path:

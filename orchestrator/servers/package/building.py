@@ -10,6 +10,7 @@ import asyncio
 import gzip
 import hashlib
 import re
+import shlex
 import tempfile
 import threading
 import time
@@ -18,9 +19,11 @@ from pathlib import Path, PurePosixPath
 from swarm.basics.errors import InvalidArgument
 from swarm.host.process import run
 from swarm.host.python import python
+from swarm.rules.feature_levels import OLDEST
+from swarm.rules.upgrade_routes import refusal
 from swarm.version import VERSION
 
-from orchestrator.servers.installation import layout
+from orchestrator.servers.installation import layout, running
 from orchestrator.servers.package import contents, deb, wheels
 from orchestrator.servers.package.target import GLIBC_MINOR, Package, PackageTarget
 
@@ -76,6 +79,21 @@ def describe(path: Path) -> Package:
     return Package(found[0], PackageTarget(f"3.{found[1]}", fields.get("Architecture", "")))
 
 
+def scripts(package: Package) -> dict[str, bytes]:
+    """The scripts that dpkg runs, by name."""
+    values = {
+        "VERSION": package.version,
+        "PYTHON": package.target.python,
+        "OLDEST": str(OLDEST),
+        "FIND_OBSTACLE": shlex.quote(Path(running.__file__).read_text("utf-8")),
+        "REFUSAL": shlex.quote(f"Error: {refusal('%s')}\n"),
+    }
+    return {
+        name: re.sub(r"@([A-Z_]+)@", lambda found: values[found[1]], (_SCRIPTS / name).read_text("utf-8")).encode()
+        for name in ("preinst", "postinst", "prerm", "postrm")
+    }
+
+
 def _code(version: str) -> dict[str, bytes]:
     return {**contents.own_files(), "swarm/version.py": f'VERSION = "{version}"\n'.encode()}
 
@@ -99,14 +117,10 @@ def _write(path: Path, package: Package, files: deb.Tree) -> None:
         "Suggests": "apparmor",
         "Description": DESCRIPTION,
     }
-    scripts = {
-        name: (_SCRIPTS / name).read_bytes().replace(b"@VERSION@", package.version.encode())
-        for name in ("preinst", "postinst", "prerm", "postrm")
-    }
     path.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=path.parent) as scratch:
         with Path(scratch, path.name).open("wb") as stream:
-            deb.write(stream, fields, scripts, files, int(time.time()))
+            deb.write(stream, fields, scripts(package), files, int(time.time()))
         Path(scratch, path.name).replace(path)
 
 

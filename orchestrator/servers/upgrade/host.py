@@ -62,7 +62,7 @@ def with_installed(server: Server, host: Host) -> Host:
         client = json.loads(document)["client"]
         is_packaged = Path(directory).parent == layout.ROOT
         version = build_of(Path(directory).name) if is_packaged else client["version"]
-        return Installed(directory, version, client["feature_level"])
+        return Installed(directory, version, client.get("feature_level", 0))
 
     return replace(host, current=installed(layout.CURRENT), previous=installed(layout.PREVIOUS))
 

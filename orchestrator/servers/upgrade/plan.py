@@ -14,6 +14,8 @@ from dataclasses import dataclass
 
 from swarm.basics.errors import FailedPrecondition
 from swarm.basics.names import some_of
+from swarm.rules.feature_levels import OLDEST
+from swarm.rules.upgrade_routes import PREVIOUS_RELEASE, STOP_DAEMONS, check_swarm
 
 
 @dataclass(frozen=True)
@@ -28,6 +30,11 @@ class Node:
     is_up: bool  # its agent has a session, and its manager is reachable
     is_manager: bool = False
     is_leader: bool = False
+
+    @property
+    def is_too_old(self) -> bool:
+        """Whether managers of this version refuse it."""
+        return bool(self.version) and self.level < OLDEST
 
 
 @dataclass(frozen=True)
@@ -91,6 +98,7 @@ def plan_upgrade(
     """`hosts` are by node id, and lack the nodes that are left out. `problems` are those of `status`.
 
     Raises FailedPrecondition."""
+    check_levels(swarm)
     if swarm.unfinished and not is_same(swarm.unfinished, version):
         raise FailedPrecondition(
             f"the upgrade to {swarm.unfinished} is not finished; run `swarmctl swarm upgrade` with --finish or --rollback first"
@@ -102,12 +110,26 @@ def plan_upgrade(
         for node in swarm.nodes
         if (host := hosts.get(node.id)) and not (is_same(host.packaged, version) and host.runs(version, node))
     ]
-    silent = [step.node for step in steps if not (step.node.is_up and hosts[step.node.id].daemon)]
+    # Workers that are too old are out of service, so their upgrade risks nothing and has no way back.
+    serving = [step.node for step in steps if not step.node.is_too_old]
+    silent = [node for node in serving if not (node.is_up and hosts[node.id].daemon)]
     problems = problems or [f"node {node.name} does not answer" for node in silent]
-    if steps and problems and not swarm.unfinished and not force:  # later, the upgrade itself may be the cause
+    if serving and problems and not swarm.unfinished and not force:  # later, the upgrade itself may be the cause
         advice = "the swarm has problems; solve them first (see `swarmctl status`), or add --force"
         raise FailedPrecondition("\n  ".join((advice, *problems)))
-    return Plan(_batches(swarm, steps, parallelism, force=force), _notes(swarm, hosts, steps))
+    holds = bool(serving or swarm.unfinished)
+    return Plan(_batches(swarm, steps, parallelism, force=force), _notes(swarm, hosts, steps), holds)
+
+
+def check_levels(swarm: Swarm) -> None:
+    """Raises FailedPrecondition if the swarm is too old for a rolling upgrade, or a node would not work during one."""
+    check_swarm(swarm.level)
+    old = [node for node in swarm.nodes if node.is_too_old]
+    if names := [f"{node.name} ({node.version})" for node in old if node.is_manager or node.is_up]:
+        raise FailedPrecondition(
+            f"nothing was changed, because these nodes run a version below feature level {OLDEST}: {some_of(names)}. "
+            f"Upgrade them to {PREVIOUS_RELEASE} first. Or stop their daemons, and install this version there: {STOP_DAEMONS}"
+        )
 
 
 def plan_rollback(swarm: Swarm, hosts: Mapping[str, Host], *, parallelism: int, force: bool) -> Plan:
@@ -120,7 +142,7 @@ def plan_rollback(swarm: Swarm, hosts: Mapping[str, Host], *, parallelism: int, 
             continue
         kept = (each for each in (host.current, host.previous) if each and _may_precede(each.version, swarm.unfinished))
         back = next(kept, None)
-        if back is None:
+        if back is None or (back.level < OLDEST <= swarm.level and not node.is_manager):  # or it missed a release
             staying.append(node)
         elif back.level < swarm.level:
             raise FailedPrecondition(
@@ -144,7 +166,7 @@ def check_may_roll_back(swarm: Swarm) -> None:
 
 
 def check_may_finish(swarm: Swarm) -> None:
-    """Workers that are down do not count: they work with newer managers when they return."""
+    """Workers that are down do not count: a later `swarm upgrade` takes them."""
     behind = [node for node in swarm.nodes if _is_older(node.version, swarm.unfinished)]
     if names := [node.name for node in behind if node.is_up or node.is_manager]:
         raise FailedPrecondition(

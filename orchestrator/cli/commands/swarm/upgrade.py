@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
@@ -19,7 +19,7 @@ from swarm.basics.errors import (
     SwarmError,
     Unavailable,
 )
-from swarm.rules.feature_levels import FIRST, UPGRADE_LABEL, level_of_node
+from swarm.rules.feature_levels import UPGRADE_LABEL
 from swarm.specs.syntax import quantities
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
@@ -100,6 +100,8 @@ def upgrade(context: typer.Context, *, options: UpgradeFlags) -> None:
         raise FailedPrecondition("a lab runs the swarmctl that started it, and has no ssh; stop it and start it again")
     if options.rollback:
         plan.check_may_roll_back(swarm)
+    else:
+        plan.check_levels(swarm)
     with reach(swarm, options.ssh or (), destinations(target, swarm), force=options.force) as reached:
         spare = [
             reached.servers[node.id].address for node in swarm.nodes if node.is_manager and node.id in reached.servers
@@ -132,7 +134,7 @@ class Managers:
                 name=name_of(node),
                 address=node.description.address,
                 version=node.description.engine_version,
-                level=level_of_node(node.description),
+                level=node.description.feature_level,
                 is_up=node.status.state == types.NODE_STATE_READY and reachable.get(node.id, True),
                 is_manager=node.id in reachable,
                 is_leader=node.id == pages[0].leader_id,
@@ -141,7 +143,7 @@ class Managers:
             for node in page.nodes
         ]
         unfinished = cluster.spec.labels.get(UPGRADE_LABEL, "")
-        level = max(FIRST, cluster.feature_level)
+        level = max(1, cluster.feature_level)
         return plan.Swarm(cluster.id, nodes, level, unfinished, cluster.spec.autolock, cluster.ca.certificate_pem)
 
     def change(self, edit: Callable[[types.ClusterSpec], None]) -> None:
@@ -149,26 +151,24 @@ class Managers:
         for target in (self.context.find_root().obj, *(Target(host=address) for address in self.spare)):
             try:
                 with closing(Session(target.find())) as client:
+                    client.control().allow_old_swarm()  # for --finish and --rollback
                     edit_cluster(client.control(), edit)
                     return
             except (Unavailable, FailedPrecondition) as error:
                 errors.append(error)
         raise errors[0]
 
-    def problems(self) -> list[str]:
+    def problems(self, except_nodes: Collection[str] = ()) -> list[str]:
         """An interrupted run may have just restarted the managers, so it waits a little until they know the state."""
         for _ in range(START_POLLS):
-            try:
-                status = session(self.context).overview().call(lambda stub: stub.GetStatus, GetStatusRequest())
-            except FailedPrecondition:  # the first release has no findings
-                return []
+            status = session(self.context).overview().call(lambda stub: stub.GetStatus, GetStatusRequest())
             if all(one.note or one.kind != "just-started" for one in status.findings):
                 break
             time.sleep(1.0)
         return [
             f"{one.type} {one.name} {one.problem}" if one.name else one.problem
             for one in status.findings
-            if not one.note
+            if not one.note and not (one.type == "node" and one.name in except_nodes)
         ]
 
     def unlock_key(self) -> str:
@@ -187,7 +187,7 @@ class _Command:
 
     def upgrade(self, packages: Packages) -> None:
         swarm, servers, version = self.swarm, self.reached.servers, packages.exact_version()
-        problems = self.managers.problems()
+        problems = self.managers.problems([node.name for node in swarm.nodes if node.is_too_old])
         planned = plan.plan_upgrade(
             swarm, self.reached.hosts, version, problems, parallelism=self.parallelism, force=self.options.force
         )
@@ -204,11 +204,11 @@ class _Command:
         for needed in set(targets.values()):
             output.note(f"Preparing the package for Python {needed.python} on {needed.architecture}…")
             by_target[needed] = packages.get(needed)
-        if planned.steps and not swarm.unfinished:
+        if planned.holds_level and not swarm.unfinished:
             self._save_snapshot(packages.version)
         self._run(planned, version, lambda server, _: install(server, by_target[targets[server]]))
         output.line(f"{'Every host' if len(servers) == len(swarm.nodes) else 'Every other host'} runs {version}.")
-        if planned.steps or swarm.unfinished:
+        if planned.holds_level:
             output.line("If all is well, make it final:  swarmctl swarm upgrade --finish")
             output.line("Until then, this goes back:     swarmctl swarm upgrade --rollback")
 
@@ -278,7 +278,7 @@ def _finish(managers: Managers, swarm: plan.Swarm, timeout: float, *, dry_run: b
     if dry_run:
         output.line(f"Dry run: the feature level is {swarm.level}, and would be {level}.")
         return
-    finished, before = swarm.unfinished, swarm.level
+    finished = swarm.unfinished
     managers.change(settings.end)
     deadline = time.monotonic() + timeout
     while (swarm := managers.read()).level < level:
@@ -287,8 +287,6 @@ def _finish(managers: Managers, swarm: plan.Swarm, timeout: float, *, dry_run: b
         time.sleep(POLL_INTERVAL)
     output.line(f"Finished the upgrade to {finished}." if finished else "There is no upgrade to finish.")
     output.line(f"The swarm is at feature level {swarm.level}.")
-    if finished and before < swarm.level:
-        output.line("New defaults stay off until you turn them on:  swarmctl swarm recommended")
     if others := sorted({node.version for node in swarm.nodes} - {VERSION, ""}):
         output.line(f"This client is {VERSION}; nodes run {', '.join(others)}.")
 

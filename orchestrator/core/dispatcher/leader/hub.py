@@ -21,6 +21,7 @@ from swarm.basics.errors import Conflict, SwarmError
 from swarm.basics.names import NODE_LEFT
 from swarm.rpc.pacing import Pace
 from swarm.rules.task_causes import is_out_of_service
+from swarm.rules.upgrade_routes import agent_refusal, is_too_old
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
@@ -28,7 +29,7 @@ from orchestrator.core.dispatcher.assignments.mirror_diff import MirrorDiff
 from orchestrator.core.dispatcher.dispatcher import Dispatcher
 from orchestrator.core.dispatcher.leader.fitness import Fitness
 from orchestrator.core.dispatcher.leader.leases import LeaseGranter, Reply
-from orchestrator.core.dispatcher.leader.nodes import Cloned, Down, Judged, NodeIntent, NodeIntents, Ready
+from orchestrator.core.dispatcher.leader.nodes import Cloned, Down, Judged, NodeIntent, NodeIntents, Ready, Refused
 from orchestrator.core.dispatcher.leader.registry import Claim, SessionRegistry
 from orchestrator.core.dispatcher.leader.slow_nodes import SlowNodes
 from orchestrator.core.dispatcher.leader.watermark import AcknowledgementTable
@@ -162,6 +163,11 @@ class LeaderSide:
     ) -> None:
         """Accepts or ends a node's session that began at the manager `via`. An empty `via` means this manager."""
         claim = Claim(node_id, session_id, hello.boot_id, hello.boot_counter, via, resumed)
+        if is_too_old(hello.description):  # a follower of the previous release has admitted it
+            why = agent_refusal(f"node {self._hub.snapshot.nodes.name_of(node_id)}")
+            self._end(claim, dispatcher.SessionEnd(message=str(why)))
+            self.refused(node_id, hello.description.engine_version, hello.description.feature_level)
+            return
         verdict = self._registry.claim(claim)
         if verdict.loser is not None:
             end = dispatcher.SessionEnd(reason=verdict.reason, message=verdict.message)
@@ -177,6 +183,13 @@ class LeaderSide:
         self._down.discard(node_id)
         self._leaving.discard(node_id)
         self._intend(node_id, Ready(hello.boot_id, hello.description))
+
+    def refused(self, node_id: str, version: str, feature_level: int) -> None:
+        """Records the version of an agent that is too old, unless another host has the node's session.
+
+        The node counts as silent, like one that is cut off: its containers may still run, and its leases expire."""
+        if self._registry.holder(node_id) is None:
+            self._intend(node_id, Refused(version, feature_level))
 
     def unregister_session(self, node_id: str, session_id: str) -> None:
         """Records that a session has ended. The node still counts as alive until it has been silent for too long."""

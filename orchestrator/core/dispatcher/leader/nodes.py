@@ -1,4 +1,4 @@
-"""Collects what the dispatcher wants to write about nodes: ready, down, unfit, or a cloned state directory.
+"""Collects what the dispatcher wants to write about nodes: ready, down, unfit, too old, or a cloned state directory.
 
 The newest intent for each node wins. It becomes an update only if the store holds something else. Pure.
 """
@@ -16,7 +16,6 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.identity.membership import use_mesh_address
 from orchestrator.core.scheduler.volumes.given import after_report
 from orchestrator.core.store import Snapshot, Update, copy_of
-from orchestrator.core.store.features import MOVES, VOLUME_ROOM, level_of, writes_causes
 
 
 @dataclass(frozen=True)
@@ -50,22 +49,33 @@ class Judged:
     unfit: types.Unfitness | None
 
 
-NodeIntent = Ready | Down | Cloned | Judged
+@dataclass(frozen=True)
+class Refused:
+    """The node's agent is too old for a session. That does not change the node's state."""
+
+    version: str
+    feature_level: int
+
+
+NodeIntent = Ready | Down | Cloned | Judged | Refused
 
 
 class NodeIntents:
-    """Pending changes by node: the newer one of READY and DOWN, and separately the report of a clone and the verdict."""
+    """Pending changes by node: the newer one of READY and DOWN, and separately a clone, a verdict and a refusal."""
 
     def __init__(self) -> None:
         self._states: dict[str, Ready | Down] = {}
         self._clones: dict[str, Cloned] = {}
         self._verdicts: dict[str, Judged] = {}
+        self._refusals: dict[str, Refused] = {}
 
     def put(self, node_id: str, intent: NodeIntent) -> None:
         if isinstance(intent, Cloned):
             self._clones[node_id] = intent
         elif isinstance(intent, Judged):
             self._verdicts[node_id] = intent
+        elif isinstance(intent, Refused):
+            self._refusals[node_id] = intent
         else:
             self._states[node_id] = intent
 
@@ -75,10 +85,11 @@ class NodeIntents:
         taken._states, self._states = self._states, {}
         taken._clones, self._clones = self._clones, {}
         taken._verdicts, self._verdicts = self._verdicts, {}
+        taken._refusals, self._refusals = self._refusals, {}
         return taken
 
     def requeue(self, other: NodeIntents) -> None:
-        """Returns intents that could not be written. Newer ones stay. Verdicts are decided again instead."""
+        """Returns intents that could not be written. Newer ones stay. Verdicts and refusals come again by themselves."""
         self._states = {**other._states, **self._states}
         self._clones = {**other._clones, **self._clones}
 
@@ -86,7 +97,7 @@ class NodeIntents:
         """The updates that bring the store in line with the intents. `now` is in seconds since the epoch."""
         changes = []
         holders = cache(partial(_key_holders, snapshot))  # most reports have no new key
-        for node_id in sorted({*self._states, *self._clones, *self._verdicts}):
+        for node_id in sorted({*self._states, *self._clones, *self._verdicts, *self._refusals}):
             node = snapshot.nodes.get(node_id)
             if node is not None:
                 wanted = self._wanted(node, now, snapshot.cluster or types.Cluster())
@@ -100,6 +111,8 @@ class NodeIntents:
 
     def _wanted(self, node: types.Node, now: float, cluster: types.Cluster) -> types.Node:
         wanted = copy_of(node)
+        if (refused := self._refusals.get(node.id)) is not None:
+            wanted.description.engine_version, wanted.description.feature_level = refused.version, refused.feature_level
         match self._states.get(node.id):
             case Ready(boot_id, description):
                 if node.status.state != types.NODE_STATE_READY or node.status.boot_id != boot_id:
@@ -109,10 +122,8 @@ class NodeIntents:
                 wanted.description.CopyFrom(description)
                 if not wanted.description.address:
                     wanted.description.address = node.description.address
-                if level_of(cluster) < VOLUME_ROOM:
-                    wanted.description.ClearField("volume_room")
                 use_mesh_address(wanted)
-                if node.description.address not in ("", wanted.description.address) and level_of(cluster) >= MOVES:
+                if node.description.address not in ("", wanted.description.address):
                     wanted.status.moved_at.CopyFrom(timestamp(now))
             case Down(message, cause):
                 if cause == types.NODE_CAUSE_LEFT:  # its standalone containers are detached from the swarm's networks
@@ -120,8 +131,7 @@ class NodeIntents:
                 wanted.status.state = types.NODE_STATE_DOWN
                 if node.description.shutting_down:
                     message, cause = HOST_SHUT_DOWN, types.NODE_CAUSE_SHUT_DOWN
-                wanted.status.message = message
-                wanted.status.cause = cause if writes_causes(cluster) else types.NODE_CAUSE_UNSPECIFIED
+                wanted.status.message, wanted.status.cause = message, cause
         if (judged := self._verdicts.get(node.id)) is not None:
             wanted.status.ClearField("unfit")
             if judged.unfit is not None:

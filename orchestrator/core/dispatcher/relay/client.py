@@ -2,7 +2,7 @@
 
 `RelayClient` is a follower's `Uplink`. It keeps one stream to the leader open and sends:
 
-* the sessions that began and ended;
+* the sessions that began, ended, or were refused;
 * the nodes that were heard, up to four times per heartbeat period. An empty list is the follower's own heartbeat;
 * the index that each agent has programmed;
 * statuses in batches, with a few batches in flight at a time.
@@ -79,6 +79,10 @@ class RelayClient:
         self._heard.discard(session.node_id)
         relayed = dispatcher.RelaySession(node_id=session.node_id, session_id=session.session_id, ended=True)
         self._send(dispatcher.RelayUp(session=relayed))
+
+    def refused(self, node_id: str, version: str, feature_level: int) -> None:
+        refusal = dispatcher.RelayRefusal(node_id=node_id, version=version, feature_level=feature_level)
+        self._send(dispatcher.RelayUp(refusal=refusal))
 
     def leaving(self, session: Session) -> None:
         self._send(self._session_message(session, resumed=True))

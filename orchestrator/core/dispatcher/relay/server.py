@@ -156,6 +156,8 @@ class RelayServicer(DispatcherRelayServicer):
                 )
                 if relayed.leaving:
                     leader.node_left(relayed.node_id, relayed.session_id)
+            case "refusal":
+                leader.refused(message.refusal.node_id, message.refusal.version, message.refusal.feature_level)
             case "description":
                 changed = message.description
                 leader.update_description(changed.node_id, changed.session_id, changed.description)

@@ -26,6 +26,9 @@ class Uplink(Protocol):
 
     def session_ended(self, session: Session) -> None: ...
 
+    def refused(self, node_id: str, version: str, feature_level: int) -> None:
+        """The node got no session, because its version is too old."""
+
     def leaving(self, session: Session) -> None:
         """The node announced in this session that it leaves the swarm."""
 

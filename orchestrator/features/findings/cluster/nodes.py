@@ -20,6 +20,7 @@ from orchestrator.core.store.history import History
 from orchestrator.core.store.tables import node_name
 from orchestrator.features.findings.cluster.addresses import if_moved
 from orchestrator.features.findings.cluster.managers import lost_managers, to_give_up, way_back
+from orchestrator.features.findings.cluster.old_nodes import is_refused
 from orchestrator.features.findings.finding import CRITICAL, NOTE, STEP, WARNING, Kind, Observed, OpenKind, finding
 
 CONNECT_GRACE_PERIOD = 60.0  # seconds in which a new node opens its first session
@@ -74,7 +75,7 @@ def node_state(snapshot: Snapshot, node: types.Node, now: float, silence: Silenc
     """Whether the node is down, has left, has not connected yet, or is cloned."""
     name, message = node_name(node), node.status.message
     severity, since = WARNING, seconds_of(node.status.since)
-    if is_out_of_service(node):  # `fitness` has its finding
+    if is_out_of_service(node) or is_refused(node):  # `fitness` and `old_nodes` have their findings
         return None
     kind: Kind
     match node.status.state:

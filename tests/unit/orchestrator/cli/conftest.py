@@ -14,7 +14,8 @@ import grpc
 import pytest
 from swarm.basics.errors import NotFound
 from swarm.rpc.servers import RpcServer
-from swarm.v1 import control_pb2_grpc, node_pb2_grpc
+from swarm.rules.feature_levels import SUPPORTED
+from swarm.v1 import control_pb2, control_pb2_grpc, node_pb2_grpc
 
 from orchestrator.cli import main as program
 
@@ -37,6 +38,19 @@ class Script:
         return request
 
     def answer(self, method: str, request: Any) -> Any:
+        if method == "GetCluster":
+            return self._cluster(request)
+        return self._next_answer(method, request)
+
+    def _cluster(self, request: Any) -> Any:
+        """Clients check the feature level before they write. It is the newest one, unless the test gives another."""
+        response = control_pb2.GetClusterResponse()
+        if "GetCluster" in self.answers:
+            response.CopyFrom(self._next_answer("GetCluster", request))
+        response.cluster.feature_level = response.cluster.feature_level or SUPPORTED
+        return response
+
+    def _next_answer(self, method: str, request: Any) -> Any:
         self.requests.append((method, request))
         if method not in self.answers:
             raise NotFound(f"the test has no answer for {method}")

@@ -21,6 +21,7 @@ from swarm.basics.errors import (
     Unavailable,
 )
 from swarm.identity.peers import Role, TlsFiles
+from swarm.rules.feature_levels import OLDEST
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 from swarm.v1 import types_pb2 as types
@@ -60,6 +61,10 @@ def caller(
     return Caller(endpoints, ControlStub, Policy(failover_timeout=5.0), effects=Time().effects())
 
 
+def at_level(level: int) -> control.GetClusterResponse:
+    return control.GetClusterResponse(cluster=types.Cluster(feature_level=level))
+
+
 def create(managers: Caller[ControlStub]) -> control.CreateServiceResponse:
     return managers.call(lambda stub: stub.CreateService, control.CreateServiceRequest())
 
@@ -75,7 +80,7 @@ def test_a_dead_socket_is_passed_over(serve: Serve, tmp_path: Path) -> None:
 
 
 def test_reads_that_are_sent_together_fail_over_together(serve: Serve) -> None:
-    answers = {"GetCluster": control.GetClusterResponse(), "GetInfo": control.GetInfoResponse(node_id="b")}
+    answers = {"GetCluster": at_level(OLDEST), "GetInfo": control.GetInfoResponse(node_id="b")}
     demoted = Script({**answers, "GetInfo": NotManager("ask another one")})
     managers = caller(serve(demoted, "a").control_socket, serve(Script(answers), "b").control_socket)
     assert list(answers.values()) == managers.call_all(

@@ -32,7 +32,7 @@ async def test_each_loop_restarts_alone_and_is_reported(
     hosts: Callable[[str], Host], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(collector, "exempt_store", lambda: None)  # it would outlast the test
-    brief = {"bootstrap", "leader event", "feature level", "stored times", "first reports"}
+    brief = {"bootstrap", "leader event", "feature level", "stored times", "first reports", "old managers"}
     host, supervisor = hosts("m1"), FaultySupervisor("manager", brief)
     host.init()
     host.run.mkdir(parents=True, exist_ok=True)

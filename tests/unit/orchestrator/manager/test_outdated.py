@@ -11,7 +11,6 @@ from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import TlsMaterial
 from swarm.v1 import types_pb2
 
-from orchestrator.core.consensus import Member
 from orchestrator.core.identity.authority import RootAuthority, successor
 from orchestrator.core.raft.admission import supported_level
 from orchestrator.manager.bootstrap import read_bootstrap
@@ -39,20 +38,19 @@ async def test_a_manager_that_was_away_listens_to_managers_that_it_does_not_know
     """It refused them as strangers. If one of them led, it never heard what had happened, and its agents heard that they
     had been removed."""
     first, second = hosts("h1"), hosts("h2")
-    made = first.init()
+    first.init()
     former = authority_of(first)
     await first.start()
     await first.until(lambda info: bool(info.leader_id))
     await second.join(first)
     newer = manager_of(successor(former, b"", b"", time.time()), "z" * 25, age=600)
-    here = Member(made["node_id"], first.address)
 
     await second.stop()
     await first.stop()
     await first.start()  # alone it finds no leader, and cannot know what it missed
-    assert await supported_level(here, newer, DEADLINE)
+    assert await supported_level(first.address, newer, DEADLINE)
 
     await second.start(first.address)
     await first.until(lambda info: bool(info.leader_id))
     with pytest.raises(Unauthenticated):  # nothing was missed: this one is a stranger
-        await supported_level(here, newer, DEADLINE)
+        await supported_level(first.address, newer, DEADLINE)

@@ -41,7 +41,7 @@ from swarm.identity.tokens import new_secret, parse_token
 from swarm.network.addresses import split_address, with_default_port
 from swarm.rpc.channels import open_enrolment_channel
 from swarm.rpc.servers import RpcServer
-from swarm.rules.feature_levels import SUPPORTED
+from swarm.rules.feature_levels import OLDEST, SUPPORTED
 from swarm.v1 import enrolment_pb2, types_pb2
 from swarm.v1.enrolment_pb2_grpc import (
     EnrolmentStub,
@@ -55,7 +55,7 @@ from orchestrator.core.consensus import Leadership, Member
 from orchestrator.core.identity import enrolment as enrolment_module
 from orchestrator.core.identity.authority import RootAuthority, join_token
 from orchestrator.core.identity.enrolment import CertificatesService, EnrolmentService
-from orchestrator.core.identity.membership import bootstrap_objects, require_cluster, with_role
+from orchestrator.core.identity.membership import bootstrap_objects, with_role
 from orchestrator.core.identity.revocation import is_revoked
 from orchestrator.core.store import Create, Remove, Store, Transactions, Update, copy_of, kinds
 from orchestrator.manager.bootstrap import BOOTSTRAP_REQUEST
@@ -211,6 +211,7 @@ def join_request(cluster: Cluster, request_id: str) -> enrolment_pb2.JoinRequest
         hostname="host",
         address="10.1.0.9",
         request_id=request_id,
+        feature_level=SUPPORTED,
     )
 
 
@@ -702,28 +703,6 @@ def test_addresses_get_the_default_port(text: str, expected: str) -> None:
     assert with_default_port(text) == expected
 
 
-async def test_an_old_host_cannot_join_a_swarm_with_another_data_path_port(tmp_path: Path) -> None:
-    async with running() as (cluster, manager):
-        changed = copy_of(require_cluster(cluster.store.snapshot()))
-        changed.spec.data_path_port = 4242
-        await cluster.transactions.commit([Update(changed)])
-        with pytest.raises(grpc.aio.AioRpcError, match="data path port; update it first"):
-            await call_join(cluster, manager, join_request(cluster, "old"))
-        await joining(manager, cluster.token(), tmp_path)
-
-
-async def test_an_old_host_cannot_join_an_encrypted_swarm(tmp_path: Path) -> None:
-    async with running() as (cluster, manager):
-        changed = copy_of(require_cluster(cluster.store.snapshot()))
-        changed.spec.encryption.enabled = True
-        await cluster.transactions.commit([Update(changed)])
-        request = join_request(cluster, "old")
-        request.feature_level = 4
-        with pytest.raises(grpc.aio.AioRpcError, match="without encryption, and the swarm is encrypted; update it"):
-            await call_join(cluster, manager, request)
-        await joining(manager, cluster.token(), tmp_path)
-
-
 async def test_older_managers_refuse_what_they_would_ignore(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse_without_address(request: enrolment_pb2.JoinRequest) -> None:
         if not request.address:
@@ -737,3 +716,14 @@ async def test_older_managers_refuse_what_they_would_ignore(tmp_path: Path, monk
                 advertise_address="10.1.0.2", data_path_address="10.2.0.2",
             )  # fmt: skip
         assert len(cluster.store.snapshot().nodes) == 1
+
+
+@pytest.mark.parametrize("level", [0, OLDEST - 1])
+async def test_a_host_with_an_old_version_cannot_join(level: int) -> None:
+    async with running() as (cluster, manager):
+        request, before = join_request(cluster, "r1"), len(cluster.store.snapshot().nodes)
+        request.feature_level = level
+        with pytest.raises(grpc.aio.AioRpcError, match='host "host" runs a version below feature level 10') as refused:
+            await call_join(cluster, manager, request)
+        assert refused.value.code() == grpc.StatusCode.FAILED_PRECONDITION
+        assert len(cluster.store.snapshot().nodes) == before

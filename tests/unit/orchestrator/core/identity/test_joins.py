@@ -102,17 +102,6 @@ def test_no_host_claims_an_address_that_leads_elsewhere(address: str) -> None:
         check_join(swarm(), request(data_path_address=address), WORKER)
 
 
-def test_data_path_addresses_and_older_nodes_exclude_each_other() -> None:
-    new = request("192.0.2.3", data_path_address="172.16.0.3")
-    snapshot = joined(swarm(), "old", "192.0.2.2")
-    check_join(described(snapshot, "old", feature_level=SUPPORTED), new, WORKER)
-    with pytest.raises(FailedPrecondition, match="the version on old does not know it"):
-        check_join(described(snapshot, "old", feature_level=4), new, WORKER)
-    snapshot = joined(swarm(), "new", "192.0.2.3", data_path_address="172.16.0.3")
-    with pytest.raises(FailedPrecondition, match="update it first"):
-        check_join(snapshot, request("192.0.2.2", feature_level=4), WORKER)
-
-
 def test_a_data_path_on_ipv6_needs_encryption() -> None:
     check_join(swarm(), request(data_path_address="2001:db8::2"), WORKER)
     check_join(swarm(encrypted=False), request(data_path_address="172.16.0.3"), WORKER)

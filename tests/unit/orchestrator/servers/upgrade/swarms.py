@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+from swarm.rules.feature_levels import OLDEST, SUPPORTED
+
 from orchestrator.servers.upgrade.plan import Host, Installed, Node, Swarm
 
-OLD, NEW = Installed("/opt/swarmctl", "26.901.5", 4), Installed("/usr/lib/swarmctl/new", "26.1226.1", 5)
+OLD, NEW = Installed("/opt/swarmctl", "26.901.5", OLDEST), Installed("/usr/lib/swarmctl/new", "26.1226.1", SUPPORTED)
 
 
 def state(

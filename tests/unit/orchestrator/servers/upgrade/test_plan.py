@@ -8,7 +8,15 @@ from dataclasses import replace
 import pytest
 from swarm.basics.errors import FailedPrecondition
 
-from orchestrator.servers.upgrade.plan import Host, Plan, Swarm, check_may_finish, plan_rollback, plan_upgrade
+from orchestrator.servers.upgrade.plan import (
+    Host,
+    Installed,
+    Plan,
+    Swarm,
+    check_may_finish,
+    plan_rollback,
+    plan_upgrade,
+)
 from tests.unit.orchestrator.servers.upgrade.swarms import NEW, OLD, state
 
 ALL = "m1 m2 m3 w1 w2 w3"
@@ -110,7 +118,7 @@ def test_an_older_version_and_a_second_upgrade_are_refused() -> None:
 
 def test_there_is_no_way_back_after_the_level_has_risen() -> None:
     swarm, hosts = state("m1", upgraded=["m1"], level=NEW.level)
-    with pytest.raises(FailedPrecondition, match="the feature level has risen to 5, and that version knows only 4"):
+    with pytest.raises(FailedPrecondition, match="the feature level has risen to 11, and that version knows only 10"):
         rollback(swarm, hosts)
     with pytest.raises(FailedPrecondition, match="no unfinished upgrade"):
         rollback(replace(swarm, unfinished=""), hosts)
@@ -136,3 +144,37 @@ def test_finishing_needs_every_manager_and_every_worker_that_is_up() -> None:
         check_may_finish(state("m1 w1", upgraded=["m1"])[0])
     with pytest.raises(FailedPrecondition, match="start or remove m2"):
         check_may_finish(state("m1 m2", upgraded=["m1", "m2"], down=["m2"])[0])
+
+
+def with_old_node(name: str, swarm: Swarm, hosts: Mapping[str, Host]) -> tuple[Swarm, dict[str, Host]]:
+    """That node has missed the previous release."""
+    nodes = [replace(node, version="26.1.1", level=9) if node.name == name else node for node in swarm.nodes]
+    return replace(swarm, nodes=nodes), {**hosts, name: Host(name, "26.1.1")}
+
+
+@pytest.mark.parametrize("force", [False, True])
+def test_a_rolling_upgrade_starts_at_the_previous_release(force: bool) -> None:
+    with pytest.raises(
+        FailedPrecondition, match=r"swarm is at feature level 9\..*454cc5a9.*stop the daemons on all hosts"
+    ):
+        upgrade(*state(ALL, level=9), force=force)
+    for name, down in (("m2", []), ("m2", ["m2"]), ("w2", [])):
+        with pytest.raises(FailedPrecondition, match=rf"below feature level 10: {name} \(26.1.1\)\..*454cc5a9"):
+            upgrade(*with_old_node(name, *state(ALL, down=down)), force=force)
+
+
+def test_a_refused_worker_is_upgraded_after_a_finished_upgrade_and_starts_no_new_one() -> None:
+    swarm, hosts = with_old_node("w2", *state(ALL, upgraded=ALL.split(), down=["w2"], level=NEW.level))
+    plan = upgrade(replace(swarm, unfinished=""), hosts, ["service db waits for w2"])
+    assert (order(plan), plan.holds_level) == ("w2", False)
+
+
+def test_a_refused_worker_is_upgraded_with_the_other_hosts() -> None:
+    plan = upgrade(*with_old_node("w2", *state(ALL, down=["w2"])))
+    assert (order(plan), plan.holds_level) == ("m2 m3 m1 w2 w1 w3", True)
+
+
+def test_a_worker_that_missed_the_previous_release_does_not_block_the_way_back() -> None:
+    swarm, hosts = state("m1 w1", upgraded=["m1", "w1"])
+    plan = rollback(swarm, {**hosts, "w1": replace(hosts["w1"], previous=Installed("/opt/older", "26.1.1", 9))})
+    assert order(plan) == "m1" and "No earlier version to go back to: w1." in plan.notes

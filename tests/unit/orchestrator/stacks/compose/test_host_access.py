@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 
 import pytest
+from orchestrator.stacks.older_managers import adapt
 from swarm.basics.errors import InvalidArgument, PermissionDenied
 from swarm.rules.feature_levels import needed_level
 from swarm.specs.containers.cdi import show_shared
@@ -19,7 +20,6 @@ from orchestrator.core.teams.settings import check_settings
 from orchestrator.stacks.compose.docker_swarm import DockerSwarm, stacks_of
 from orchestrator.stacks.compose.nodes import Problems
 from orchestrator.stacks.model import CurrentObjects
-from orchestrator.stacks.older_managers import adapt
 from tests.unit.orchestrator.stacks.compose.test_converting import service, stack
 from tests.unit.orchestrator.stacks.compose.test_kubernetes import pod
 

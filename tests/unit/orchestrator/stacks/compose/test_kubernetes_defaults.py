@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from orchestrator.stacks.older_managers import adapt
 from swarm.basics.errors import InvalidArgument
 from swarm.basics.names import HOOK_LABEL, HOOK_WEIGHT_LABEL
 from swarm.rules.feature_levels import needed_level
@@ -16,7 +17,6 @@ from orchestrator.stacks.compose.loading import Workspace, load
 from orchestrator.stacks.compose.nodes import Problems
 from orchestrator.stacks.compose.project_files import Deployed, Files
 from orchestrator.stacks.model import CurrentObjects
-from orchestrator.stacks.older_managers import adapt
 from orchestrator.stacks.plan import plan
 from tests.unit.orchestrator.stacks.compose.test_converting import stack
 from tests.unit.orchestrator.stacks.compose.test_kubernetes import CLAIM, MOUNT, other, pod

@@ -1,0 +1,49 @@
+"""Finds out whether the daemons that run on this host are too old for a rolling upgrade.
+
+It asks the installed `swarmctl`, of whichever release, with `version` and `info`. The package's `preinst` contains this file,
+because it runs before any other is unpacked. So it imports only the standard library.
+
+A worker does not know its swarm's level. Managers of this version refuse an old one, so an old worker is an obstacle only
+while it has a session.
+"""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from typing import Any
+
+TIMEOUT = 60.0  # seconds for each command
+
+
+def obstacle(swarmctl: str, run_dir: str, oldest: int) -> str:
+    """What is below the feature level `oldest`, or "". A daemon that does not answer counts as stopped."""
+    command = [swarmctl, "--host", f"unix://{run_dir}/control.sock"]
+    versions = _ask([*command, "version"])
+    swarm_level = (versions.get("server") or {}).get("feature_level")  # only managers with a leader know it
+    if swarm_level and swarm_level < oldest:
+        return f"the swarm is at feature level {swarm_level}"
+    if versions.get("client", {}).get("feature_level", 0) >= oldest:
+        return ""
+    info = _ask([*command, "info"])
+    daemon = (info.get("nodes") or [{}])[0]
+    if (info.get("swarm") or {}).get("version") or "manager" in daemon.get("role", "").lower():
+        return f"this host is a running manager below feature level {oldest}"
+    # Early releases do not report `has_session`, but say why they have none.
+    if daemon.get("state") == "active" and (daemon.get("has_session") or not daemon.get("message")):
+        return f"this host is a running worker below feature level {oldest}, and its managers are not upgraded"
+    return ""
+
+
+def _ask(command: list[str]) -> dict[str, Any]:
+    """The environment is empty, so that no variable names another swarm."""
+    try:
+        done = subprocess.run([*command, "--format", "json"], capture_output=True, timeout=TIMEOUT, env={}, check=False)
+        return dict(json.loads(done.stdout))
+    except (OSError, subprocess.TimeoutExpired, ValueError):
+        return {}
+
+
+if __name__ == "__main__":
+    sys.stdout.write(obstacle(sys.argv[1], sys.argv[2], int(sys.argv[3])))
