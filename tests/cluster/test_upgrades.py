@@ -455,6 +455,7 @@ def fill(program: Program, lab: TestLab, directory: Path) -> None:
     import_tiny(program, lab, directory)
     (directory / "text").write_text("kept")
     (directory / "Dockerfile").write_text("FROM tiny\nCOPY text /old\n")
+    run("image pull --quiet --node w1 tiny")
     run(f"--node w1 image build --no-push -t unshared {directory}")
     run(f"cert issue --role admin ann -o {directory}/ann")
     run("node update --label-add zone=a w1")
