@@ -101,21 +101,22 @@ class Program:
         self._run([sys.executable, "-m", "orchestrator.servers.package", "--debian=12"], 600)
         return next(self.root.glob("dist/*.deb"))
 
-    def swarmctl(self, lab: str, *arguments: str, timeout: float = 90) -> str:
+    def swarmctl(self, lab: str, *arguments: str, timeout: float = 90, stdin: str = "") -> str:
         """The output of a command in a lab. Raises AssertionError if it fails, TimeoutExpired if it does not exit."""
         program = "from orchestrator.swarmctl import main; main()"
-        return self._run([sys.executable, "-c", program, *arguments], timeout, SWARM_LAB=lab)
+        return self._run([sys.executable, "-c", program, *arguments], timeout, stdin, SWARM_LAB=lab)
 
     def python(self, code: str, *arguments: str) -> str:
         """The output of a script that imports this version."""
         return self._run([sys.executable, "-c", code, *arguments], 120)
 
-    def _run(self, command: list[str], timeout: float, **environment: str) -> str:
+    def _run(self, command: list[str], timeout: float, stdin: str = "", **environment: str) -> str:
         # Python looks for modules in the working directory first.
         done = subprocess.run(
             command,
             cwd=self.root,
             env={**self.environment, **environment},
+            input=stdin,
             capture_output=True,
             text=True,
             timeout=timeout,
