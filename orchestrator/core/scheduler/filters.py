@@ -142,7 +142,7 @@ class Demand:
         if self.resources.nano_cpus > tally.nano_cpus:
             refusals.most_cpus = max(refusals.most_cpus, tally.nano_cpus)
             return Reason.CPU
-        if self.resources.memory_bytes > tally.memory_bytes:
+        if self.resources.memory_bytes > max(0, tally.memory_bytes):
             refusals.most_memory = max(refusals.most_memory, tally.memory_bytes)
             return Reason.MEMORY
         if (self.resources.generic or self.resources.shared) and tally.choose(self.resources) is None:

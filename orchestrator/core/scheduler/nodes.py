@@ -20,7 +20,7 @@ class NodeTally:
 
     node: Node
     nano_cpus: int  # free
-    memory_bytes: int  # free
+    memory_bytes: int  # free; negative if tasks use the reserve of the host
     tasks: int
     by_service: dict[str, int] = field(default_factory=dict)  # live tasks
     by_revision: dict[str, int] = field(default_factory=dict)  # live tasks

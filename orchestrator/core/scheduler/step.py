@@ -2,7 +2,7 @@
 
 The scheduler groups tasks by revision and filters the nodes once for each group. If no node has room for a task, the task
 may still get the node of its predecessor in the slot. Then it starts after its predecessor has stopped (desired state READY),
-even if the service's tasks should start first.
+even if the service's tasks should start first. Only in that place may it use the memory that the host reserves (`reserve`).
 
 A task with volumes or host directories returns to the node where its slot ran last, because its data is there. If that node
 cannot run it, a task with a named volume waits, and others get another node (`primaries`). A new task joins the services
@@ -54,6 +54,7 @@ from orchestrator.core.scheduler.members import Crowds, destinations
 from orchestrator.core.scheduler.node_cache import STEP, NodeCache
 from orchestrator.core.scheduler.nodes import NodeTally
 from orchestrator.core.scheduler.priority import has_low_priority
+from orchestrator.core.scheduler.reserve import node_with_reserve, with_reserve
 from orchestrator.core.scheduler.spread import PlacementRequest, SpreadTree, avoided_nodes, failing_node
 from orchestrator.core.scheduler.volumes.admission import admit
 from orchestrator.core.scheduler.volumes.companions import Companions, companions
@@ -148,6 +149,10 @@ def _turn(snapshot: Snapshot, revision: ServiceRevision, task: Task) -> tuple[bo
 def _order(task: Task) -> tuple[int, str, int, str]:
     """Sorts the oldest tasks first. Tasks that are not committed yet have no index and come last."""
     return task.meta.created_index or 1 << 63, task.service_id, task.slot, task.id
+
+
+def _holds_place(task: Task) -> bool:
+    return TASK_STATE_ASSIGNED <= task.status.state < TASK_STATE_COMPLETE
 
 
 def _is_among(node_ids: Collection[str], found: NodeTally) -> bool:
@@ -340,9 +345,8 @@ class _Group:
         reason = static or self.demand.dynamic_refusal(found, task, refusals)
         if reason is None:
             return self._assign(task, found)
-        leaving = None if static else self._predecessor_with_room(task, lambda other: other is found)
-        if leaving is not None:
-            return self._take_over(task, found, leaving)
+        if not static and (assigned := self._place_as_successor(task, lambda other: other is found)) is not None:
+            return assigned
         self.displaced.update(displaced_by(self.snapshot, task, self.demand, [found]))
         refusals.add(reason)
         return None
@@ -373,9 +377,9 @@ class _Group:
                 yield self._assign(task, found)
                 self.cache.put(found)
                 continue
-            leaving = self._predecessor_with_room(task, lambda each: not demand.static_refusal(each.node, unread))
-            if leaving is not None:
-                yield self._take_over(task, self.tallies[leaving.node_id], leaving)
+            assigned = self._place_as_successor(task, lambda each: not demand.static_refusal(each.node, unread))
+            if assigned is not None:
+                yield assigned
             else:
                 if task is tasks[-1]:  # once for the group; later steps make room for the others
                     self.displaced.update(displaced_by(self.snapshot, task, demand, self.tallies.values()))
@@ -396,8 +400,8 @@ class _Group:
                 tree.put(each)
             if found := tree.best(partial(self._is_refused, task, alike)):
                 return self._assign(task, found)
-            if leaving := self._predecessor_with_room(task, partial(_is_among, alike)):
-                return self._take_over(task, self.tallies[leaving.node_id], leaving)
+            if assigned := self._place_as_successor(task, partial(_is_among, alike)):
+                return assigned
         return None
 
     def _is_refused(self, task: Task, allowed: Collection[str], found: NodeTally) -> bool:
@@ -413,12 +417,24 @@ class _Group:
                 refusals.add(reason)
         return explain(refusals, self.demand)
 
+    def _place_as_successor(self, task: Task, is_suitable: Callable[[NodeTally], bool]) -> Change | None:
+        """Gives a task the place that its predecessor holds, or has left. None if the task does not fit there."""
+        if (leaving := self._predecessor_with_room(task, is_suitable)) is not None:
+            return self._take_over(task, self.tallies[leaving.node_id], leaving)
+        found = self.tallies.get(node_with_reserve(self.snapshot, task, self.demand.resources))
+        if found is None or not is_suitable(found) or self._has_predecessor_on(task, found):
+            return None
+        return None if self.demand.dynamic_refusal(with_reserve(found), task, Refusals()) else self._assign(task, found)
+
+    def _has_predecessor_on(self, task: Task, found: NodeTally) -> bool:
+        slot = self.snapshot.tasks.in_slot(task.service_id, slot_key(task))
+        return any(other.node_id == found.node.id and _holds_place(other) for other in slot)
+
     def _predecessor_with_room(self, task: Task, is_suitable: Callable[[NodeTally], bool]) -> Task | None:
         """The predecessor of a task in its slot, if its node will have room for the task after the predecessor has stopped."""
         for other in self.snapshot.tasks.in_slot(task.service_id, slot_key(task)):
             found = self.tallies.get(other.node_id)
-            holds_place = TASK_STATE_ASSIGNED <= other.status.state < TASK_STATE_COMPLETE
-            if other.id == task.id or found is None or not holds_place or not is_suitable(found):
+            if other.id == task.id or found is None or not _holds_place(other) or not is_suitable(found):
                 continue
             yields = bool(other.resources) and has_low_priority(self.snapshot, task.service_name)
             if (yields or task.desired_state != TASK_STATE_READY) and not is_live(other):
@@ -432,10 +448,10 @@ class _Group:
         if old is None:
             return False
         held, wanted = old.spec.task.reservations, self.demand.resources
-        if (
-            wanted.nano_cpus > found.nano_cpus + held.nano_cpus
-            or wanted.memory_bytes > found.memory_bytes + held.memory_bytes
-        ):
+        if found.node.id == node_with_reserve(self.snapshot, task, wanted):
+            found = with_reserve(found)
+        free_memory = max(0, found.memory_bytes + held.memory_bytes)
+        if wanted.nano_cpus > found.nano_cpus + held.nano_cpus or wanted.memory_bytes > free_memory:
             return False
         if found.choose(wanted, self._pod_resources(other)) is None:
             return False

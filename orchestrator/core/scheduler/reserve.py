@@ -1,0 +1,34 @@
+"""Decides which tasks may use the memory that a host reserves for itself. Pure.
+
+The reserve keeps further tasks off a node. But the node's tasks may have reserved that memory already, because the reserve
+came or grew after them. Their successors must still fit, or a crash or a reboot would end a database for good. So a task may
+use the reserve on the node where its slot was last, if it reserves no more memory than its predecessor. So may the task of a
+rollback, because the failed update may have lowered the reservation.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from swarm.v1.types_pb2 import TASK_STATE_ASSIGNED, Resources, Task
+
+from orchestrator.core.queries.pods import pod_of_task
+from orchestrator.core.scheduler.nodes import NodeTally
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.task_table import slot_key
+
+
+def node_with_reserve(snapshot: Snapshot, task: Task, wanted: Resources) -> str:
+    """The id of the node whose reserve an unplaced task may use. Empty if there is none."""
+    slot = snapshot.tasks.in_slot(task.service_id, slot_key(task))
+    placed = [each for each in reversed(slot) if each.node_id and each.status.state >= TASK_STATE_ASSIGNED]
+    last = pod_of_task(snapshot, placed[0]) if placed else None
+    if last is None:
+        return ""
+    is_rollback = snapshot.revisions[task.revision_id].number < last.number
+    return placed[0].node_id if is_rollback or wanted.memory_bytes <= last.spec.task.reservations.memory_bytes else ""
+
+
+def with_reserve(found: NodeTally) -> NodeTally:
+    """A copy of the tally for reading, in which the host's reserve counts as free."""
+    return replace(found, memory_bytes=found.memory_bytes + found.node.description.memory_reserve_bytes)
