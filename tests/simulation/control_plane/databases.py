@@ -56,7 +56,7 @@ class DataWorld(StackWorld):
     def __init__(self, seed: int, **options: Any) -> None:
         self.formats: Counter[str] = Counter()  # by volume
         self.formats_before: dict[str, tuple[str, int]] = {}  # by task: its volume, and the format at its start
-        self.has_old_agents = False
+        self.reports_outcomes = True
         self.may_downgrade = False  # a user has asked for it
         self.may_interrupt = False
         self.password = "old"
@@ -124,14 +124,14 @@ class DataWorld(StackWorld):
         if status.state >= types.TASK_STATE_COMPLETE and (before := self.formats_before.pop(task_id, None)):
             status.container.exit_code = 1
             task = self.snapshot.tasks.get(task_id)
-            if task is not None and task.HasField("upgrade") and not self.has_old_agents:
+            if task is not None and task.HasField("upgrade") and self.reports_outcomes:
                 status.data = self._conclude(task, status, *before)
         super().report(agent, task_id, status)
 
     def _conclude(self, task: types.Task, status: types.TaskStatus, volume: str, before: int) -> Any:
         fault = self._spec(task).task.container.image.partition("-")[2]
         is_reached = fault == "reached" or (status.HasField("running_since") and fault != "brief")
-        if is_reached or status.error == "the host restarted":
+        if is_reached or status.cause == types.TASK_CAUSE_HOST_RESTARTED:
             return types.DATA_OUTCOME_CHANGED
         if self.formats[volume] == before:
             return types.DATA_OUTCOME_UNCHANGED

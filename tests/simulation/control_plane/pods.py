@@ -12,7 +12,7 @@ from swarm.v1.types_pb2 import Service, Task, TaskStatus
 from agent.tasks.pods import sidecar_problem
 from orchestrator.core.queries.pods import main_of, sidecars_of
 from orchestrator.core.services.update_defaults import must_stop_first
-from orchestrator.core.store import Snapshot, Update, copy_of
+from orchestrator.core.store import Snapshot, copy_of
 from orchestrator.core.store.states import is_serving, is_wanted
 from orchestrator.stacks.model import Stack
 from tests.simulation.control_plane.rules import Rules
@@ -88,11 +88,6 @@ class PodWorld(StackWorld):
         self._started_at: dict[str, float] = {}
         super().__init__(seed, **options)
         self.rules = PodRules()
-
-    def set_node_level(self, node_id: str, level: int) -> None:
-        node = copy_of(self.snapshot.nodes[node_id])
-        node.description.feature_level = level
-        self._api([Update(node)])
 
     def pods(self) -> list[tuple[str, ...]]:
         """The versions of the containers of each pod that serves."""

@@ -204,14 +204,13 @@ def test_production_stays_as_it_is(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("replicas", [50, 7])
+@pytest.mark.parametrize("replicas", [50, 3])
 def test_a_rehearsal_has_the_rights_and_the_quota_of_its_team(world: CloneWorld, replicas: int) -> None:
     world._api(
         [Create(Team(id="t", spec=TeamSpec(name="shop", domains=["shop.test"], quota=Quota(replicas=replicas))))]
     )
     world.team = "shop"
-    if replicas == 7:
-        world.set_defaults(7)  # with later ones, clones take no quota from production
+    if replicas == 3:
         with pytest.raises(FailedPrecondition, match="the quota of team shop"):
             world.rehearse(with_database("B"))
     else:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from swarm.basics.clock import timestamp
 from swarm.basics.names import DISK_FILLING, DISK_FULL
+from swarm.rules.feature_levels import CLEANUP_LABEL
 from swarm.v1 import stacks_pb2 as stacks
 
 from orchestrator.core.store import Update, copy_of
@@ -75,19 +76,23 @@ def test_a_preview_gives_up_its_gpu_and_gets_it_back(world: CloneWorld, name: st
     assert serving(world, f"pr_{name}") == [1]
 
 
-def set_defaults(world: CloneWorld, level: int) -> None:
-    cluster = copy_of(world.snapshot.cluster)
-    cluster.spec.defaults_level = level
-    world._api([Update(cluster)])
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("level", "kind", "age", "goes"),
-    [(8, DISK_FILLING, 0, True), (8, DISK_FILLING, 99, False), (8, DISK_FULL, 99, True), (7, DISK_FULL, 0, False)],
+    ("is_delayed", "kind", "age", "goes"),
+    [
+        (False, DISK_FILLING, 0, True),
+        (False, DISK_FILLING, 99, False),
+        (False, DISK_FULL, 99, True),
+        (True, DISK_FULL, 0, False),
+    ],
 )
-def test_a_preview_goes_if_the_disk_runs_short(world: CloneWorld, level: int, kind: str, age: int, goes: bool) -> None:
-    set_defaults(world, level)
+def test_a_preview_goes_if_the_disk_runs_short(
+    world: CloneWorld, is_delayed: bool, kind: str, age: int, goes: bool
+) -> None:
+    if is_delayed:
+        cluster = copy_of(world.snapshot.cluster)
+        cluster.spec.labels[CLEANUP_LABEL] = "2100-01-01T00:00:00Z"
+        world._api([Update(cluster)])
     preview(world, with_database("B"))
     node = copy_of(world.snapshot.nodes[world.home])
     node.description.problems.add(kind=kind, since=timestamp(world.now - age))
@@ -98,15 +103,11 @@ def test_a_preview_goes_if_the_disk_runs_short(world: CloneWorld, level: int, ki
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("level", [7, 8])
-def test_a_broken_preview_raises_no_alert(world: CloneWorld, level: int) -> None:
-    set_defaults(world, level)
+def test_a_broken_preview_raises_no_alert(world: CloneWorld) -> None:
     preview(world, with_database("B", web="bad"))
     world.submit(with_database("B", web="bad"))
     world.run(60)
     found = [*service_findings(world.snapshot, world.now), *release_findings(world.snapshot, world.now)]
     shown = list(without_alerts_of_clones(world.snapshot, found))
     assert "pr_web" in [each.name for each in shown]
-    assert {each.name.partition("_")[0] for each in shown if not each.note} == (
-        {"shop"} if level == 8 else {"shop", "pr"}
-    )
+    assert {each.name.partition("_")[0] for each in shown if not each.note} == {"shop"}

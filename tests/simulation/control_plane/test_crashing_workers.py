@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from swarm.rules.feature_levels import WATCHED_WORKERS
 from swarm.specs.services import new_spec
 from swarm.specs.syntax.setting import SettingContext
 from swarm.v1 import stacks_pb2 as stacks
@@ -14,7 +13,6 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.controllers.progress import measure
 from orchestrator.core.queries.update_status import IN_PROGRESS
 from orchestrator.core.services.watching import WATCH_PERIOD
-from orchestrator.core.store import Update, copy_of
 from tests.simulation.control_plane.stacks import StackWorld, shop
 from tests.simulation.control_plane.world import Agent, World
 
@@ -24,15 +22,10 @@ HEALTHY = types.TaskStatus(health=types.HEALTH_STATE_HEALTHY)
 class Workers(World):
     """One service. The image `late` crashes after 20 s. Running tasks report `evidence`."""
 
-    def __init__(
-        self, flags: dict[str, Any], defaults: int = WATCHED_WORKERS, evidence: types.TaskStatus | None = None
-    ) -> None:
+    def __init__(self, flags: dict[str, Any], evidence: types.TaskStatus | None = None) -> None:
         self.evidence = evidence or types.TaskStatus()
         super().__init__(1, nodes=2)
         self.crashing_images["late"] = 20.0
-        cluster = copy_of(self.snapshot.cluster)
-        cluster.spec.defaults_level = defaults
-        self.commit("api", [Update(cluster)])
         self.id = self.create_service("worker", new_spec("good", (), {"replicas": "3", **flags}, SettingContext()))
         self.run(20)
         self.old = {task.id for task in self.serving(self.id)}
@@ -64,7 +57,7 @@ class Workers(World):
 
 
 def test_a_crash_after_the_monitor_period_fails_an_update_that_still_runs() -> None:
-    world = Workers({"update-delay": "15s", "update-monitor": "1s"}, defaults=9)
+    world = Workers({"update-delay": "15s", "update-monitor": "1s"})
     world.update("late")
     assert world.status.state == types.UPDATE_STATE_PAUSED and world.survivors() == 1
 
@@ -91,7 +84,6 @@ def test_a_good_worker_is_watched_once_and_the_command_says_why() -> None:
 @pytest.mark.parametrize(
     "options",
     [
-        {"flags": {}, "defaults": 9},
         {"flags": {"update-monitor": "5s"}},
         {"flags": {"publish": ["80"]}},
         {"flags": {}, "evidence": HEALTHY},

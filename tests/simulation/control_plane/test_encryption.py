@@ -77,7 +77,6 @@ def test_keys_rotate_on_schedule_also_with_a_new_leader() -> None:
 def test_a_rotation_waits_for_a_stuck_node_until_it_is_down_and_never_for_one_without_keys() -> None:
     world = encrypted()
     world.join(5, error="no WireGuard")
-    world.add_node(6)  # an older agent
     world.run(10)
     first = world.mesh.step
     world.meshed["n2"].stuck = world.meshed["n5"].stuck = True
@@ -135,7 +134,6 @@ def test_turning_encryption_on_and_rotating_keeps_the_running_tasks() -> None:
 def test_only_nodes_with_a_key_get_tasks_of_an_encrypted_network() -> None:
     world = MeshWorld(1, nodes=2)
     world.join(3, error="no WireGuard")
-    world.add_node(4)
     world.meshed["n2"].stuck = True
     world.commit("api", [Create(Network(id="safe", spec=NetworkSpec(name="safe", options={"encrypted": ""})))])
     spec = service_spec(4)
@@ -146,13 +144,12 @@ def test_only_nodes_with_a_key_get_tasks_of_an_encrypted_network() -> None:
     everywhere = world.create_service("everywhere", spec)
     world.run(30)
 
-    assert {task.node_id for task in world.serving(plain)} == {"n1", "n2", "n3", "n4"}
+    assert {task.node_id for task in world.serving(plain)} == {"n1", "n2", "n3"}
     assert [task.node_id for task in world.serving(replicated)] == ["n1"] * 4
     waiting = [task for task in world.tasks(everywhere) if task.status.state == TASK_STATE_PENDING]
     assert {task.node_id: task.status.message.removeprefix("no suitable node: 1 node ") for task in waiting} == {
         "n2": 'has no encryption key yet (network "safe" is encrypted)',
         "n3": "cannot encrypt (n3: no WireGuard)",
-        "n4": 'runs a version without encryption (network "safe" is encrypted)',
     }
 
     world.meshed["n2"].stuck = False

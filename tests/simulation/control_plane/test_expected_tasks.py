@@ -75,16 +75,11 @@ def metric(world: World, name: str) -> float:
     return next(float(line.split()[-1]) for line in lines if line.startswith(f"swarm_service_tasks_{name}{{"))
 
 
-@pytest.mark.parametrize(
-    ("defaults", "severity", "result"), [(10, "critical", OUTCOME_FAILED), (9, "note", OUTCOME_CONVERGED)]
-)
-def test_a_server_that_has_exited_with_0_is_down_until_a_user_stops_it(
-    defaults: int, severity: str, result: int
-) -> None:
-    world = swarm(defaults_level=defaults)
+def test_a_server_that_has_exited_with_0_is_down_until_a_user_stops_it() -> None:
+    world = swarm()
     db = start(world, on_failure())
     exit_with_0(world, db, 5432)
-    assert (shown(world), outcome(world, db)[0]) == ([("down", severity)], result)
+    assert (shown(world), outcome(world, db)[0]) == ([("down", "critical")], OUTCOME_FAILED)
     assert (metric(world, "expected"), metric(world, "desired")) == (1, 0)
     summary = summarize(TaskCounts(world.snapshot), world.snapshot.services[db])
     assert Health(findings_of(world)).badge(summary).word in ("failing", "lacks tasks")
@@ -98,7 +93,7 @@ def test_a_server_that_has_exited_with_0_is_down_until_a_user_stops_it(
 
 
 def test_a_service_that_never_listened_is_meant_to_finish() -> None:
-    world = swarm(defaults_level=10)
+    world = swarm()
     once = start(world, on_failure())
     exit_with_0(world, once)
     assert (shown(world), outcome(world, once)[0], metric(world, "expected")) == ([], OUTCOME_CONVERGED, 0)
@@ -119,24 +114,23 @@ def test_a_deployment_says_that_it_leaves_a_server_down() -> None:
     assert "starts none: swarmctl service restart shop_worker" in deploy()
 
 
-@pytest.mark.parametrize(("defaults", "severity"), [(10, "critical"), (9, "note")])
-def test_a_global_service_is_down_if_its_node_loses_the_label(defaults: int, severity: str) -> None:
+def test_a_global_service_is_down_if_its_node_loses_the_label() -> None:
     """Its task is older than its constraint. No update is under way, so the task stops."""
-    world = swarm(defaults_level=defaults)
+    world = swarm()
     set_edge(world, "n1", "true")
     web = start(world, everywhere())
     assert constrain(world, web, EDGE) == "" and len(world.serving(web)) == 1
     set_edge(world, "n1", "false")
-    assert (world.serving(web), shown(world), metric(world, "expected")) == ([], [("down", severity)], 1)
+    assert (world.serving(web), shown(world), metric(world, "expected")) == ([], [("down", "critical")], 1)
     assert "no node can run it" in outcome(world, web)[1]
-    assert (outcome(world, web)[0] == OUTCOME_CONVERGED) == (defaults < 10)
+    assert outcome(world, web)[0] != OUTCOME_CONVERGED
     set_edge(world, "n1", "true")
     assert shown(world) == []
     assert Health([]).badge(summarize(TaskCounts(world.snapshot), world.snapshot.services[web])).kind == GOOD
 
 
 def test_a_new_global_service_may_wait_for_its_first_node() -> None:
-    world, spec = swarm(defaults_level=10), everywhere(EDGE)
+    world, spec = swarm(), everywhere(EDGE)
     spec.name = "web"
     changes, (warning,) = create_service(world.snapshot, spec, ids=world.new_id)
     world._api(changes)
@@ -148,7 +142,7 @@ def test_a_new_global_service_may_wait_for_its_first_node() -> None:
 @pytest.mark.parametrize("way_out", ["label", "rollback", "correction"])
 @pytest.mark.parametrize("spec", [everywhere(), service_spec(3)], ids=["global", "replicated"])
 def test_an_update_that_fits_no_node_keeps_the_old_tasks(spec: types.ServiceSpec, way_out: str) -> None:
-    world = swarm(defaults_level=10)
+    world = swarm()
     web = start(world, spec)
     old = world.serving(web)
     constrain(world, web, EDGE)
@@ -169,7 +163,7 @@ def test_an_update_that_fits_no_node_keeps_the_old_tasks(spec: types.ServiceSpec
 
 
 def test_a_global_service_keeps_its_old_tasks_if_the_new_node_has_no_room() -> None:
-    world = swarm(defaults_level=10)
+    world = swarm()
     web = start(world, everywhere("node.id==n1"))
     old = world.serving(web)
     constrain(world, web, "node.id==n2", memory=1 << 40)
@@ -179,7 +173,7 @@ def test_a_global_service_keeps_its_old_tasks_if_the_new_node_has_no_room() -> N
 
 
 def test_a_kept_task_still_leaves_a_drained_node() -> None:
-    world = swarm(defaults_level=10)
+    world = swarm()
     web = start(world, everywhere())
     assert "its old tasks continue" in constrain(world, web, EDGE)
     world.set_availability("n1", types.AVAILABILITY_DRAIN)
@@ -187,9 +181,7 @@ def test_a_kept_task_still_leaves_a_drained_node() -> None:
     assert {task.node_id for task in world.serving(web)} == {"n2", "n3"}
 
 
-@pytest.mark.parametrize(("defaults", "constraint"), [(9, EDGE), (10, UNFINISHED_DEPLOY)])
-def test_the_tasks_stop_without_the_defaults_and_for_a_handover(defaults: int, constraint: str) -> None:
-    world = swarm(defaults_level=defaults)
+def test_the_tasks_stop_for_a_handover() -> None:
+    world = swarm()
     web = start(world, everywhere())
-    assert ("all its tasks stop" in constrain(world, web, constraint)) == (constraint == EDGE)
-    assert world.serving(web) == []
+    assert constrain(world, web, UNFINISHED_DEPLOY) == "" and world.serving(web) == []

@@ -85,16 +85,12 @@ def test_at_most_a_third_is_out_of_service_whatever_breaks_and_whoever_leads(see
     assert len(world.serving(web)) == 4
 
 
-@pytest.mark.parametrize(
-    ("nodes", "blocked", "level", "reason"),
-    [(2, 1, 8, "too few"), (6, 3, 8, "too few"), (6, 6, 8, "too few"), (3, 1, 7, "earlier version")],
-)
-def test_a_spared_node_is_only_reported(nodes: int, blocked: int, level: int, reason: str) -> None:
+@pytest.mark.parametrize(("nodes", "blocked"), [(2, 1), (6, 3), (6, 6)])
+def test_a_spared_node_is_only_reported(nodes: int, blocked: int) -> None:
     hosts = Hosts(world := World(1, nodes=nodes))
-    world.set_defaults(level)
     hosts.blocked = set(sorted(world.agents)[:blocked])
     world.run(60)
-    assert not hosts.out() and reason in said(world, "n1")
+    assert not hosts.out() and "too few" in said(world, "n1")
 
 
 def test_the_last_proxy_returns_to_service_and_a_broken_application_is_no_fault() -> None:

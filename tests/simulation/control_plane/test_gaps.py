@@ -9,7 +9,6 @@ from swarm.v1.types_pb2 import MOUNT_TYPE_BIND, RESTART_CONDITION_NONE, TASK_STA
 from orchestrator.core.controllers.losses import FLAPS, MAX_DOUBT
 from orchestrator.core.controllers.outages import GAP_WAIT, JOB_WAIT
 from orchestrator.core.controllers.progress import measure
-from orchestrator.core.store import Update, copy_of
 from orchestrator.core.store.states import is_live
 from tests.simulation.control_plane.copying import CopyingWorld
 from tests.simulation.control_plane.test_jobs import global_job, job
@@ -148,18 +147,9 @@ def test_a_job_waits_before_it_runs_elsewhere(returns: bool) -> None:
     assert ([each.id for each in world.tasks(service) if is_live(each)] == [task.id]) == returns
 
 
-def with_defaults(level: int) -> World:
-    world = World(1)
-    cluster = copy_of(world.snapshot.cluster)
-    cluster.spec.defaults_level = level
-    world.commit("api", [Update(cluster)])
-    return world
-
-
 @pytest.mark.parametrize("removed", [False, True])
-@pytest.mark.parametrize(("defaults", "repeats"), [(9, True), (10, False)])
-def test_a_lost_job_obeys_its_restart_policy(defaults: int, repeats: bool, removed: bool) -> None:
-    world, spec = with_defaults(defaults), job(1)
+def test_a_lost_job_obeys_its_restart_policy(removed: bool) -> None:
+    world, spec = World(1), job(1)
     world.job_seconds = 100, 100
     spec.task.restart.condition = RESTART_CONDITION_NONE
     service = world.create_service("job", spec)
@@ -171,15 +161,14 @@ def test_a_lost_job_obeys_its_restart_policy(defaults: int, repeats: bool, remov
         world.remove_node(task.node_id)
     world.run(JOB_WAIT + 120)
     (run,) = world.snapshot.services[service].runs
-    assert any(each.id != task.id for each in world.tasks(service)) == repeats
-    assert run.HasField("ended_at") and run.failed != repeats
-    if run.failed:
-        progress = measure(world.snapshot, world.snapshot.services[service], UpdateStatus(), world.now)
-        assert "is not restarted" in progress.message and ("lost with its node" in progress.message) != removed
+    assert all(each.id == task.id for each in world.tasks(service))
+    assert run.HasField("ended_at") and run.failed
+    progress = measure(world.snapshot, world.snapshot.services[service], UpdateStatus(), world.now)
+    assert "is not restarted" in progress.message and ("lost with its node" in progress.message) != removed
 
 
 def test_a_global_job_does_without_a_lost_host() -> None:
-    world, spec = with_defaults(10), global_job()
+    world, spec = World(1), global_job()
     world.job_seconds = 100, 100
     spec.task.restart.condition = RESTART_CONDITION_NONE
     service = world.create_service("job", spec)
@@ -192,11 +181,9 @@ def test_a_global_job_does_without_a_lost_host() -> None:
     )
 
 
-@pytest.mark.parametrize(("defaults", "seconds", "stays"), [(10, 10, True), (10, 17, False), (9, 10, False)])
-def test_a_writer_of_shared_storage_gets_no_second_writer_in_a_short_gap(
-    defaults: int, seconds: int, stays: bool
-) -> None:
-    world, spec = with_defaults(defaults), service_spec(1)
+@pytest.mark.parametrize(("seconds", "stays"), [(10, True), (17, False)])
+def test_a_writer_of_shared_storage_gets_no_second_writer_in_a_short_gap(seconds: int, stays: bool) -> None:
+    world, spec = World(1), service_spec(1)
     spec.task.container.mounts.add(type=MOUNT_TYPE_BIND, source="/nfs", target="/data")
     service = world.create_service("writer", spec)
     world.run(30)

@@ -46,16 +46,15 @@ def send_ahead(world: World) -> None:
     world.commit("dispatcher", changes)
 
 
-@pytest.mark.parametrize("defaults", [0, 8])
-def test_a_drain_moves_a_volume_only_while_the_other_members_serve(defaults: int) -> None:
-    world = Members(defaults=defaults)
+def test_a_drain_moves_a_volume_only_while_the_other_members_serve() -> None:
+    world = Members()
     world.add_node(4)
     sick, moving, _ = world.serving(world.db)
     world.set_ready(sick, False)
     drain(world, moving.node_id)
     send_ahead(world)
     world.run(60)
-    assert (moving.id in world.ready()) == ("held" in world.problems()) == bool(defaults)
+    assert moving.id in world.ready() and "held" in world.problems()
     world.set_ready(sick, True)
     world.run(10)
     assert moving.id not in world.ready()
@@ -81,9 +80,8 @@ def test_a_repeated_drain_moves_a_volume_that_had_no_target() -> None:
     assert [each.home.next_node_id for each in world.snapshot.table(kinds.VOLUME)] == ["n4"]
 
 
-@pytest.mark.parametrize("defaults", [0, 8])
-def test_a_drain_keeps_a_global_task_while_another_does_not_serve(defaults: int) -> None:
-    world, spec = Members(defaults=defaults), service_spec(1)
+def test_a_drain_keeps_a_global_task_while_another_does_not_serve() -> None:
+    world, spec = Members(), service_spec(1)
     getattr(spec.mode, "global").SetInParent()
     each = world.create_service("each", spec)
     world.run(30)
@@ -92,7 +90,7 @@ def test_a_drain_keeps_a_global_task_while_another_does_not_serve(defaults: int)
     drain(world, drained.node_id)
     world.run(60)
     is_named = any((found.name, found.kind) == ("each", "held") for found in findings_of(world))
-    assert (drained.id in world.containers()) == is_named == bool(defaults)
+    assert drained.id in world.containers() and is_named
     world.set_ready(sick, True)
     world.run(10)
     assert drained.id not in world.containers()
@@ -123,9 +121,8 @@ def test_a_drain_counts_the_member_of_a_host_that_shuts_down() -> None:
     assert {task.node_id for task in world.serving(world.db)} == {"n1", "n2"}
 
 
-@pytest.mark.parametrize("defaults", [0, 8])
-def test_a_reboot_waits_for_a_database_whose_forecast_is_unknown(defaults: int) -> None:
-    world = Members(defaults=defaults)
+def test_a_reboot_waits_for_a_database_whose_forecast_is_unknown() -> None:
+    world = Members()
     assert predicted(world, reboot="n2")["db"].outcome == "unknown" and not state(world, "n2").holds
     world.set_ready(world.serving(world.db)[0], False)
     assert state(world, "n2").holds == ["db.2 must not stop while db.1 does not serve"]
@@ -167,9 +164,8 @@ def test_a_drained_node_is_needed_until_others_have_its_copies_and_images() -> N
     assert not state(world, world.volume.home.node_id).shortages, "no wait brings a lost image back"
 
 
-@pytest.mark.parametrize("defaults", [0, 8])
-def test_a_global_service_with_data_misses_the_member_of_a_lost_node(defaults: int) -> None:
-    world, spec = Members(defaults=defaults), service_spec(1)
+def test_a_global_service_with_data_misses_the_member_of_a_lost_node() -> None:
+    world, spec = Members(), service_spec(1)
     getattr(spec.mode, "global").SetInParent()
     spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source="etcd", target="/data")
     etcd = world.create_service("etcd", spec)
@@ -180,7 +176,7 @@ def test_a_global_service_with_data_misses_the_member_of_a_lost_node(defaults: i
     world.update_service(etcd, lambda spec: spec.task.container.env.append("A=1"))
     world.run(60)
     is_named = any((found.name, found.kind) == ("etcd", "held") for found in findings_of(world))
-    assert left.issubset(world.containers()) == is_named == bool(defaults)
+    assert left.issubset(world.containers()) and is_named
     world.remove_node("n3")
     world.run(60)
     assert left.isdisjoint(world.containers()) and len(world.serving(etcd)) == 2

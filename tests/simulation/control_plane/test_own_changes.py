@@ -12,7 +12,7 @@ from swarm.v1.stacks_pb2 import RehearsalSpec
 from orchestrator.api.services.requests import change_service
 from orchestrator.core.objects.plain import update_object
 from orchestrator.core.services.edits import KEPT_EDITS, note_failure
-from orchestrator.core.store import copy_of, features, kinds
+from orchestrator.core.store import copy_of, kinds
 from orchestrator.features.delivery.releases.contents import captured, drift, stack_of
 from orchestrator.features.delivery.requests.approval import approve
 from orchestrator.features.delivery.requests.rollbacks import roll_back
@@ -313,7 +313,6 @@ def test_the_rollback_of_a_script_spares_a_release_that_began_as_its_own_failed(
 @pytest.mark.parametrize("database", ["db:2", "db:2-reached"])
 def test_a_partial_rollback_is_completed_before_the_stack_goes_further_back(database) -> None:
     world = DataWorld(1)
-    world.set_level(features.SUPPORTED, defaults=9)
     for version in "AB":
         world.release_of(forum(version))
     world.release_of(forum("C", db=database, worker="bad"))

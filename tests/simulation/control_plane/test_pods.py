@@ -7,11 +7,10 @@ from itertools import count
 from typing import Any
 
 import pytest
-from swarm.rules.feature_levels import PODS
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.store import SetTaskStatus, Update, copy_of, features
+from orchestrator.core.store import SetTaskStatus, Update, copy_of
 from orchestrator.core.store.states import is_live
 from orchestrator.stacks.model import Stack
 from tests.simulation.control_plane.pods import PodWorld, pod
@@ -263,16 +262,24 @@ def test_a_pod_goes_to_the_generic_resource_of_its_sidecar() -> None:
         assert sorted(world.containers().values()) == ["n3", "n3", "n4", "n4"]
 
 
+def loosen(world: PodWorld) -> None:
+    """Stores the tasks as a release without pods did."""
+    tasks = list(map(copy_of, world.snapshot.tasks))
+    for task in tasks:
+        task.ClearField("partner_id")
+        task.ClearField("sidecars")
+    world._api(list(map(Update, tasks)))
+    world.new_leader()
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("replicas", [4, 0], ids=["replicated", "global"])
-def test_running_sidecars_are_adopted_when_the_last_node_is_upgraded(seed: int, replicas: int) -> None:
+def test_running_sidecars_are_adopted(seed: int, replicas: int) -> None:
     world = PodWorld(seed, nodes=2)
-    world.set_node_level("n2", PODS - 1)
     release(world, pod("A", "A", replicas=replicas))
     before, pods = live(world), world.pods()
-    assert not any(task.partner_id or task.sidecars for task in world.snapshot.tasks)
-    world.set_node_level("n2", features.SUPPORTED)
+    loosen(world)
     world.run(30)
     assert (live(world), world.pods()) == (before, pods)
     assert all(task.sidecars or task.partner_id == world.joined[task.id] for task in world.snapshot.tasks)
@@ -282,14 +289,13 @@ def test_running_sidecars_are_adopted_when_the_last_node_is_upgraded(seed: int, 
 
 def test_a_sidecar_is_not_adopted_by_a_task_of_another_node() -> None:
     world = PodWorld(1, nodes=2)
-    world.set_node_level("n2", PODS - 1)
     release(world, pod("A", "A", replicas=0))
+    loosen(world)
     tasks = {(task.service_name, task.node_id): task for task in world.snapshot.tasks if is_live(task)}
     for node_id, other in (("n1", "n2"), ("n2", "n1")):
         lying = copy_of(tasks["shop_proxy", node_id])
         lying.status.partner_id = world.joined[lying.id] = tasks["shop_web", other].id
         world.commit("dispatcher", [SetTaskStatus(lying.id, lying.status)])
-    world.set_node_level("n2", features.SUPPORTED)
     world.run(30)
     bound = [task for task in world.snapshot.tasks if task.partner_id and is_live(task)]
     assert sorted((task.node_id, world.snapshot.tasks[task.partner_id].node_id) for task in bound) == [
@@ -324,8 +330,6 @@ def test_pods_come_to_rest_after_any_history(seed: int) -> None:
             (world.crash, world.heal),
             (lambda n: world.set_availability(n, types.AVAILABILITY_DRAIN),
              lambda n: world.set_availability(n, types.AVAILABILITY_ACTIVE)),
-            (lambda n: world.set_node_level(n, PODS - 1),
-             lambda n: world.set_node_level(n, features.SUPPORTED)),
         ))  # fmt: skip
         begin(node)
         world.after(rng.uniform(1, 30), lambda: end(node))

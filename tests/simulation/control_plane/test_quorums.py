@@ -13,7 +13,6 @@ from swarm.v1.control_pb2 import MoveServiceRequest
 from orchestrator.api.volumes import moves
 from orchestrator.core.controllers.disruption import holding_on
 from orchestrator.core.controllers.progress import measure
-from orchestrator.core.store import Update, copy_of
 from tests.simulation.control_plane.health import findings_of
 from tests.simulation.control_plane.quorums import QuorumWorld
 
@@ -186,23 +185,12 @@ def test_members_can_be_scaled_down_stopped_and_removed_at_once():
     assert not world.healthy()
 
 
-def test_members_never_go_to_an_older_node():
-    world = QuorumWorld(1, "slots", nodes=3)
-    old = copy_of(world.snapshot.nodes["n1"])
-    old.description.feature_level = 9
-    world._api([Update(old)])
-    world.release("A")
-    assert set(world.nodes()) == {"n2", "n3"}
-
-
-@pytest.mark.parametrize(("defaults", "least"), [(10, 2), (9, 1)])
-def test_slots_with_their_own_volumes_leave_a_drained_node_in_turn(defaults, least):
+def test_slots_with_their_own_volumes_leave_a_drained_node_in_turn():
     world = running("slots", nodes=2, volumes=True, declared=False)
-    world.set_defaults(defaults)
     for number in (3, 4):
         world.add_node(number)
     drain(world, "n1")
-    assert world.nodes() == ["n2", "n3", "n4"] and world.least == least
+    assert world.nodes() == ["n2", "n3", "n4"] and world.least == 2
 
 
 @pytest.mark.slow

@@ -103,19 +103,14 @@ def test_routes_answer_in_time_and_no_worse(world: World, statuses: dict[str, in
     assert (report.rehearsal.way_back == Rehearsal.WAY_BACK_WORKS) == (not error and statuses.get("A") != 500)
 
 
-@pytest.mark.parametrize(
-    ("later", "level", "is_proved"), [(200, 10, True), (404, 10, False), (500, 10, False), (200, 9, False)]
-)
-def test_a_route_that_fails_only_before_the_update_has_a_way_back(
-    world: World, later: int, level: int, is_proved: bool
-) -> None:
+@pytest.mark.parametrize(("later", "is_proved"), [(200, True), (404, False), (500, False)])
+def test_a_route_that_fails_only_before_the_update_has_a_way_back(world: World, later: int, is_proved: bool) -> None:
     async def ask_route(node: types.Node, task_id: str, check: types.RouteCheck) -> int:
         spec = world.snapshot.revisions[world.snapshot.tasks[task_id].revision_id].spec
         if version_of(spec) == "B":
             return 200
         return later if world.tasks_of("migrate") else 500
 
-    world.set_level(level)
     world.ask_route = ask_route
     report = world.rehearse(with_database("B"), RehearsalSpec())
     assert (report.rehearsal.way_back == Rehearsal.WAY_BACK_WORKS) == is_proved, report

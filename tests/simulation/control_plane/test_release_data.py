@@ -126,9 +126,9 @@ def test_a_database_goes_back_if_its_files_are_unchanged_or_restored(world: Data
     assert world.running("shop_db") == [("db:1", "")] and not world.releases[-1].kept
 
 
-@pytest.mark.parametrize("doubt", ["client", "old agent", "no snapshot", "power cut"])
+@pytest.mark.parametrize("doubt", ["client", "no report", "no snapshot", "power cut"])
 def test_a_database_pauses_on_its_new_version_without_evidence(world: DataWorld, doubt: str) -> None:
-    world.has_old_agents = doubt == "old agent"
+    world.reports_outcomes = doubt != "no report"
     stack = forum("B", db="db:2-reached" if doubt == "client" else "db:2-broken")
     if doubt == "no snapshot":
         stack.services[0].labels[SNAPSHOT_LABEL] = "false"
@@ -250,7 +250,7 @@ def test_a_first_release_does_not_call_a_worker_a_database() -> None:
     }
 
 
-def test_the_tasks_of_databases_lose_last_with_the_new_defaults_and_those_of_teams_need_a_limit(
+def test_the_tasks_of_databases_lose_last_and_those_of_teams_need_a_limit(
     world: DataWorld,
 ) -> None:
     def databases(limit: int = 0) -> list[str]:
@@ -261,9 +261,6 @@ def test_the_tasks_of_databases_lose_last_with_the_new_defaults_and_those_of_tea
             found += [key] * with_data_settings(world.snapshot, each, types.Task(slot=1)).is_database
         return found
 
-    world.set_defaults(8)
-    assert databases() == []
-    world.set_defaults(9)
     assert databases() == ["db"]
     world.commit("api", [Create(Team(id="t", spec=TeamSpec(name="shop")))])
     assert (databases(), databases(1 << 30)) == ([], ["db"])
@@ -496,16 +493,6 @@ def test_pruning_spares_what_a_later_release_has_added(world: DataWorld) -> None
     assert world.service("worker") is None and world.running("shop_cron")
 
 
-def test_before_feature_level_7_only_the_newest_release_is_in_progress(world: DataWorld) -> None:
-    world.set_level(6)
-    first = world.deploy(only(service("shop", "cron", "good")), prune=False)
-    world.run(1)
-    world.release_of(only(service("shop", "worker", "crashing")), prune=False)
-    assert world.snapshot.releases[first.id].state == stacks.RELEASE_STATE_SUPERSEDED and world.running("shop_cron")
-    assert not any(each.update_status.cause for each in world.snapshot.services)
-    assert [each.kind for each in findings(world)] == ["rolled-back"]
-
-
 def break_stack(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
     advance = carrying.advance
 
@@ -570,11 +557,8 @@ def test_stacks_with_data_under_lost_managers_and_nodes(seed: int, monkeypatch: 
             assert [image for image, _ in world.running(f"{name}_web")] == ["good"]
 
 
-@pytest.mark.parametrize("level", [7, 8])
-def test_an_older_agent_gets_no_new_deadline_for_a_conversion(world: DataWorld, level: int) -> None:
+def test_a_conversion_has_a_deadline(world: DataWorld) -> None:
     db = copy_of(world.service("db"))
     db.spec.task.container.image = "db:2"
-    node = copy_of(world.snapshot.nodes[world.serving(db.id)[0].node_id])
-    node.description.feature_level = level
-    new = with_data_settings(world.snapshot.with_changes([Update(node)]), db, types.Task(service_id=db.id, slot=1))
-    assert new.HasField("upgrade") and new.expected.has_deadline == (level == 8)
+    new = with_data_settings(world.snapshot, db, types.Task(service_id=db.id, slot=1))
+    assert new.HasField("upgrade") and new.expected.has_deadline

@@ -15,7 +15,7 @@ from swarm.v1.teams_pb2 import Team, TeamSpec
 
 from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.services.changes import roll_back_service
-from orchestrator.core.store import Create
+from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.requests.approval import approve
 from orchestrator.features.delivery.requests.deploying import abandon, deploy
@@ -72,15 +72,6 @@ def test_only_the_callers_own_failure_disarms_a_rollback_and_only_once(world, ho
     for version in versions:
         world.ask(roll_back)
         assert world.production() == {version}
-
-
-def test_without_the_new_defaults_anybodys_failure_disarms_each_rollback(world) -> None:
-    world.set_level(9, defaults=8)
-    fail_to_deploy(world, "release")
-    world.user = "bob"
-    for _ in range(2):
-        world.ask(roll_back)
-        assert world.production() == {"B"}
 
 
 def test_a_failure_from_before_the_current_release_disarms_nothing(world) -> None:
@@ -360,10 +351,8 @@ def test_the_retry_of_a_push_does_not_undo_a_repair(world) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("level", [9, 8])
-def test_a_mistyped_constraint_clones_production_three_times(level: int) -> None:
+def test_a_mistyped_constraint_clones_production_three_times() -> None:
     world = RequestWorld(1)
-    world.set_level(level, defaults=level)
     git, stack = Repository(world, interval=duration(60)), files("B")
     stack.services[1].task.placement.constraints.append("node.labels.typo==1")
     git.push(stack)
@@ -391,10 +380,9 @@ def test_a_request_keeps_its_outcome_when_its_rehearsal_is_forgotten(world) -> N
 CHECKED = ReleasePolicy(rehearse=True, checks=[{"service": "worker", "command": ["check"]}])
 
 
-def with_policy_of(author: str, owner: str, level: int) -> RequestWorld:
-    """`owner` is "team", "source" or "nobody"."""
+def with_policy_of(author: str, owner: str, *, has_author: bool) -> RequestWorld:
+    """`owner` is "team", "source" or "nobody". Some releases stored checks without their author."""
     world = RequestWorld(1)
-    world.set_level(level, defaults=level)
     if owner == "team":
         world._api([Create(Team(id="t", spec=TeamSpec(name="shop", domains=["shop.test"])))])
     if owner == "source":
@@ -404,6 +392,10 @@ def with_policy_of(author: str, owner: str, level: int) -> RequestWorld:
         world.team = "shop" * (author == "member")
         world.submit(files("B"), policy=CHECKED)
     world.until_quiet()
+    if not has_author:
+        stack = copy_of(stack_named(world.snapshot, "shop"))
+        stack.policy.checks[0].ClearField("author")
+        world._api([Update(stack)])
     return world
 
 
@@ -420,38 +412,24 @@ def rehearsal_with_bind_mount(world: RequestWorld, **options: ReleasePolicy) -> 
     return world.snapshot.releases[begun.id]
 
 
-@pytest.mark.parametrize("level", [8, 9])
+@pytest.mark.parametrize("has_author", [False, True])
 @pytest.mark.parametrize(("author", "owner"), [("member", "team"), ("push", "source")])
-def test_a_stored_check_has_only_the_rights_of_its_author(author: str, owner: str, level: int) -> None:
-    world = with_policy_of(author, owner, level)
-    world.set_level(9, defaults=level)
+def test_a_stored_check_has_only_the_rights_of_its_author(author: str, owner: str, has_author: bool) -> None:
+    world = with_policy_of(author, owner, has_author=has_author)
     assert "has only the rights of" in rehearsal_with_bind_mount(world).error
 
 
-@pytest.mark.parametrize(("owner", "level"), [("nobody", 8), ("nobody", 9), ("team", 9), ("source", 9)])
-def test_the_stored_check_of_an_administrator_may_use_any_setting(owner: str, level: int) -> None:
-    world = with_policy_of("administrator", owner, level)
-    world.set_level(9, defaults=level)
+@pytest.mark.parametrize(
+    ("owner", "has_author"), [("nobody", False), ("nobody", True), ("team", True), ("source", True)]
+)
+def test_the_stored_check_of_an_administrator_may_use_any_setting(owner: str, has_author: bool) -> None:
+    world = with_policy_of("administrator", owner, has_author=has_author)
     report = rehearsal_with_bind_mount(world)
     assert has_served(report), report.error
 
 
-@pytest.mark.parametrize("level", [8, 9])
-def test_an_administrator_takes_over_an_old_check_by_deploying_it(level: int) -> None:
-    world = with_policy_of("member", "team", 8)
-    world.set_level(level, defaults=8)
+def test_an_administrator_takes_over_an_old_check_by_deploying_it() -> None:
+    world = with_policy_of("member", "team", has_author=False)
     report = rehearsal_with_bind_mount(world, policy=CHECKED)
     assert has_served(report), report.error
-    assert stack_named(world.snapshot, "shop").policy.checks[0].HasField("author") == (level == 9)
-
-
-def test_a_push_that_began_at_level_8_does_not_store_its_check_as_an_administrator() -> None:
-    world = RequestWorld(1)
-    world.set_level(8, defaults=8)
-    git = Repository(world)
-    git.push(files("B", CHECKED))
-    while git.newest.state != git.newest.BUILDING:
-        world.run(0.1)
-    world.set_level(9, defaults=8)
-    world.until_quiet()
-    assert stack_named(world.snapshot, "shop").policy.checks[0].author.is_push
+    assert stack_named(world.snapshot, "shop").policy.checks[0].HasField("author")

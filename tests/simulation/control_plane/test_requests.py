@@ -10,7 +10,6 @@ import pytest
 from swarm.basics.clock import duration
 from swarm.basics.errors import FailedPrecondition, NotFound, PermissionDenied
 from swarm.rpc.keepalive import GAP_TIMEOUT
-from swarm.rules.feature_levels import needed_level
 from swarm.v1.audit_pb2 import Actor
 from swarm.v1.sources_pb2 import Source, SourceDeployment, SourceSpec
 from swarm.v1.stacks_pb2 import RehearsalSpec, Release, ReleaseCheck, ReleasePolicy
@@ -19,7 +18,7 @@ from swarm.v1.types_pb2 import NODE_STATE_DOWN, NODE_STATE_READY, Node, RouteChe
 
 from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.services.quotas import REHEARSAL_ROOM, check_quotas, team_usage
-from orchestrator.core.store import Create, Update, copy_of, features
+from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.features.delivery.releases.contents import source_drift
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.requests import deploying
@@ -66,23 +65,18 @@ class RequestWorld(CloneWorld):
         return [each.advice for each in source_findings(self.snapshot)]
 
 
-@pytest.fixture(params=[features.SUPPORTED, 8])
-def world(request: pytest.FixtureRequest) -> RequestWorld:
-    made = RequestWorld(1)
-    made.set_level(request.param, defaults=request.param)
-    return made
+@pytest.fixture
+def world() -> RequestWorld:
+    return RequestWorld(1)
 
 
-@pytest.mark.parametrize("level", [7, 8])
-def test_a_request_that_changes_nothing_supersedes_a_rehearsal(world: RequestWorld, level: int) -> None:
-    world.set_level(level, defaults=0)
+def test_a_request_that_changes_nothing_supersedes_a_rehearsal(world: RequestWorld) -> None:
     world.submit(files("B"), rehearse=RehearsalSpec())
     world.run(3)
     world.submit(files("A"), rehearse=RehearsalSpec())
     world.until_quiet()
     assert world.production() == {"A"} and len(world.releases) == 1
-    assert world.stages() == (["superseded", "unchanged"] if level == 8 else [])
-    assert needed_level(stack_named(world.snapshot, "shop")).level <= level
+    assert world.stages() == ["superseded", "unchanged"]
 
 
 def test_a_revert_wins_although_it_builds_for_longer_than_the_rehearsal_takes(world: RequestWorld) -> None:
@@ -115,17 +109,15 @@ def test_a_failed_rehearsal_is_retried_if_a_node_turns_out_lost(world: RequestWo
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("level", "has_ended"), [(7, True), (8, True), (8, False)])
-def test_a_rollback_after_a_rehearsal_keeps_the_good_release(world: RequestWorld, level: int, has_ended: bool) -> None:
-    world.set_level(level, defaults=0)
+@pytest.mark.parametrize("has_ended", [True, False])
+def test_a_rollback_after_a_rehearsal_keeps_the_good_release(world: RequestWorld, has_ended: bool) -> None:
     world.submit(files("B"))
     world.finish()
     world.submit(files("C", migrate="bad" if has_ended else "good"), rehearse=RehearsalSpec())
     if has_ended:
         world.until_quiet()
-    for _ in range(2):
-        world.ask(roll_back)
-        assert world.production() == {"B"}
+    world.ask(roll_back)
+    assert world.production() == {"B"}
     world.ask(roll_back, 1)
     assert world.production() == {"A"}
 
@@ -137,8 +129,7 @@ def test_the_policy_comes_with_its_release_and_then_applies_to_requests_without_
     assert not world.submit(files("B"), policy=POLICY, no_rehearsal=True).HasField("rehearsal")
     world.finish()
     stored = copy_of(POLICY)
-    if features.level_of(world.snapshot.cluster) >= 9:
-        stored.checks[0].author.SetInParent()  # an administrator
+    stored.checks[0].author.SetInParent()  # an administrator
     assert world.submit(files("C")).rehearsal.spec.checks == stored.checks
     flags = RehearsalSpec(check_service="worker", check_command=["other"])
     assert world.submit(files("C"), rehearse=flags).rehearsal.spec == flags
@@ -221,13 +212,6 @@ def test_a_rollback_warns_if_other_data_becomes_live(world: RequestWorld) -> Non
     world.deploy(moved)
     world.finish()
     assert any("which data is live" in each and "shop_new" in each for each in world.ask(roll_back).warnings)
-
-
-def test_without_the_new_defaults_an_unrehearsed_push_does_not_wait(world: RequestWorld) -> None:
-    world.set_level(8, defaults=0)
-    Repository(world).push(files("B", None, "shop_new"))
-    world.until_quiet()
-    assert world.stages() == ["served"]
 
 
 def test_an_approval_is_for_one_request(world: RequestWorld) -> None:
@@ -354,18 +338,6 @@ def test_a_sync_shares_a_running_rehearsal_of_the_same_files_and_settings(
     assert (git.builds, len(world.stages()), git.source.status.error) == (builds, builds, "")
 
 
-def test_a_rollback_that_changes_nothing_stops_a_push_that_still_builds(world: RequestWorld) -> None:
-    world.set_level(world.snapshot.cluster.feature_level, defaults=8)
-    git = Repository(world)
-    git.push(files("B", migrate="bad"))
-    world.until_quiet()
-    git.build_time = 5
-    git.push(files("C", None))
-    world.run(3)
-    world.ask(roll_back)
-    assert world.production() == {"A"} and git.source.spec.paused
-
-
 @pytest.mark.parametrize("rehearses", [False, True])
 def test_a_new_password_of_the_database_can_be_pushed(world: RequestWorld, rehearses: bool) -> None:
     async def ask_route(node: Node, task_id: str, check: RouteCheck) -> int:
@@ -417,29 +389,13 @@ def test_a_deployment_wins_over_a_push_that_still_builds(
         assert world.advice() == ["to deploy it: swarmctl source sync shop"]
 
 
-def test_a_rollback_after_a_push_that_did_not_build_keeps_the_good_release(world: RequestWorld) -> None:
-    world.set_level(world.snapshot.cluster.feature_level, defaults=8)
-    git = Repository(world)
-    git.push(files("B", None))
-    world.until_quiet()
-    git.build_error = NotFound("no such image")
-    git.push(files("C", None))
-    world.run(5)
-    git.build_error = None
-    assert "pauses following" in world.ask(roll_back).warnings[0]
-    world.run(30)
-    assert (world.production(), world.stages()) == ({"B"}, ["served", "failed", "unchanged"])
-
-
-@pytest.mark.parametrize(("defaults", "stage"), [(8, "waiting"), (7, "served")])
-def test_a_push_waits_if_its_way_back_could_not_be_tried(world: RequestWorld, defaults: int, stage: str) -> None:
-    world.set_level(8, defaults)
+def test_a_push_waits_if_its_way_back_could_not_be_tried(world: RequestWorld) -> None:
     world.submit(files("B", worker="old"))
     world.finish()
     world.crashing_images["old"] = 0.5  # only tasks that start from now on
     Repository(world).push(files("C"))
     world.until_quiet()
-    assert world.stages() == ["served", stage]
+    assert world.stages() == ["served", "waiting"]
 
 
 @pytest.mark.slow
@@ -456,19 +412,6 @@ def test_a_team_at_its_quota_can_rehearse_beside_a_preview(world: RequestWorld) 
         check_quotas(world.snapshot, [Update(web)])
     world.run(110)
     assert world.stages() == ["served"]
-
-
-def test_without_the_new_defaults_a_failed_build_of_another_user_stops_no_rollback(world: RequestWorld) -> None:
-    world.set_level(8, defaults=0)
-    world.submit(files("B"))
-    world.finish()
-    git = Repository(world)
-    git.build_error = NotFound("no such image")
-    git.push(files("C", None))
-    world.run(5)
-    assert world.stages()[-1] == "failed"
-    world.ask(roll_back)
-    assert world.production() == {"A"}
 
 
 @pytest.mark.slow

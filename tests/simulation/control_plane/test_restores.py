@@ -85,24 +85,21 @@ def test_a_service_that_the_release_brings_back_waits_for_its_stopped_dependency
     assert world.versions() == {"B"} and world.task_ids("extra")
 
 
-@pytest.mark.parametrize(("defaults", "severity"), [(10, "critical"), (9, "note")])
-def test_a_restore_says_that_the_stack_is_down_and_shortens_grace_periods(
-    world: StackWorld, defaults: int, severity: str
-) -> None:
+def test_a_restore_says_that_the_stack_is_down_and_shortens_grace_periods(world: StackWorld) -> None:
     def shown() -> tuple[str, str]:
         (found,) = restore_findings(world.snapshot)
         return found.severity, found.problem
 
-    stack, cluster = copy_of(stack_named(world.snapshot, "shop")), copy_of(world.snapshot.cluster)
+    stack = copy_of(stack_named(world.snapshot, "shop"))
     stack.restore.CopyFrom(plan_restore(world.snapshot, back_up(world)))
-    stack.restore.id, cluster.spec.defaults_level = "r1", defaults
-    world._api([Update(stack), Update(cluster)])
+    stack.restore.id = "r1"
+    world._api([Update(stack)])
     assert shown() == ("note", "is being restored; its services run while the swarm fetches its backups")
     (worker,) = world.serving(world.service("worker").id)
     world.agents[worker.node_id].busy.add(worker.id)  # so it does not stop
     world._write(steps.stop(world.snapshot, stack))
     world.run(5)
-    assert shown() == (severity, "is down for its restore, which waits until shop_worker.1 has stopped")
+    assert shown() == ("critical", "is down for its restore, which waits until shop_worker.1 has stopped")
     assert world.snapshot.tasks[worker.id].has_short_grace
     assert expected_tasks(world.snapshot, world.service("web")) == 2
     world.agent_step(world.agents[worker.node_id], worker.id)

@@ -201,7 +201,6 @@ def test_a_rollback_keeps_an_unmounted_config_of_another_release(world) -> None:
 
 @pytest.mark.slow
 def test_a_scripts_rollback_after_a_database_crash_downgrades_nothing(world) -> None:
-    world.set_defaults(8)  # with later ones, only the failed request of the same user disarms a rollback
     world.crashing_images["db:2"] = 1.0
     world.release_of(forum("B", db="db:2"))
     world.run(5)

@@ -8,7 +8,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import OUTCOME_CONVERGED, OUTCOME_UNSPECIFIED
 
 from orchestrator.core.controllers.progress import RolloutProgress, measure
-from orchestrator.core.store import copy_of, features
+from orchestrator.core.store import copy_of
 from orchestrator.core.store.states import is_serving
 from orchestrator.stacks.model import Stack
 from tests.simulation.control_plane.health import findings_of
@@ -22,11 +22,10 @@ SHAPES = ["stop-first", "start-first", "volumes", "ordered", "global", "pod", "s
 class Outage(PodWorld):
     """The service `web` has one replica on each node. Version B has replaced version A."""
 
-    def __init__(self, shape: str, nodes: int = 3, defaults: int = features.SUPPORTED) -> None:
+    def __init__(self, shape: str, nodes: int = 3) -> None:
         super().__init__(1, nodes=nodes)
         self.shape, self.size = shape, nodes
         self.changed = "proxy" if shape == "sidecar" else "web"
-        self.set_defaults(defaults)
         for version in "AB":
             self.deploy(self.stack(version))
             self.finish()
@@ -140,9 +139,9 @@ def test_a_rollback_does_not_end_while_no_replica_can_run() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("defaults", "replicas", "serves"), [(9, 4, True), (8, 4, False), (9, 5, False)])
-def test_a_release_ends_without_the_replica_of_a_lost_host_but_waits_for_a_new_one(defaults, replicas, serves) -> None:
-    world = Outage("stop-first", nodes=4, defaults=defaults)
+@pytest.mark.parametrize(("replicas", "serves"), [(4, True), (5, False)])
+def test_a_release_ends_without_the_replica_of_a_lost_host_but_waits_for_a_new_one(replicas, serves) -> None:
+    world = Outage("stop-first", nodes=4)
     world.lose("n2")
     stack = world.stack("C")
     stack.services[0].update.parallelism, stack.services[0].mode.replicated.replicas = replicas - 2, replicas
@@ -153,7 +152,7 @@ def test_a_release_ends_without_the_replica_of_a_lost_host_but_waits_for_a_new_o
 
 
 def test_a_deployment_waits_for_a_missing_replica_and_a_rollback_still_goes_out() -> None:
-    world = Outage("stop-first", defaults=9)
+    world = Outage("stop-first")
     world.lose("n2")
     world.deploy(world.stack("C"))
     world.run_without_outage(40)

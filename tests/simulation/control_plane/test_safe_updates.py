@@ -206,16 +206,14 @@ def test_restarts_and_new_replicas_await_the_port_without_a_deadline() -> None:
     assert [task.expected for task in shop.serving(shop.web)] == [types.Expectation(ports=[80])] * 2
 
 
-@pytest.mark.parametrize(
-    ("message", "cause"), [("not ready: an older agent", 0), ("any words", types.TASK_CAUSE_NOT_READY)]
-)
-def test_an_update_fails_if_its_task_does_not_stay_ready(message: str, cause: int) -> None:
+def test_an_update_fails_if_its_task_does_not_stay_ready() -> None:
+    message = "any words"
     shop = Shop({**DOMAIN, "ready-cmd": "check"}, {})
     shop.release("next")
     shop.run(4)
     new = copy_of(shop.serving(shop.web)[-1])
     new.status.health, new.status.message = types.HEALTH_STATE_UNHEALTHY, message
-    new.status.cause = cause
+    new.status.cause = types.TASK_CAUSE_NOT_READY
     shop.report(shop.agents[new.node_id], new.id, new.status)
     shop.run(30)
     assert stall_reason(shop.snapshot, shop.service, shop.now) == f"web.1: {message}"

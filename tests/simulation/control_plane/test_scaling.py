@@ -15,7 +15,6 @@ from swarm.v1.inside_pb2 import LookRequest, LookResponse, TaskUsage
 
 from orchestrator.core.controllers.scaling import CALM, INTERVAL
 from orchestrator.core.services.changes import update_service
-from orchestrator.core.store import features
 from orchestrator.manager.autoscaler import Autoscaler
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_outcome
@@ -140,17 +139,13 @@ def test_turning_it_on_takes_no_replica_and_turning_it_off_returns_to_the_spec()
 
 
 @pytest.mark.slow
-def test_the_count_stays_during_an_update_and_while_a_node_cannot_run_pods() -> None:
+def test_the_count_stays_during_an_update() -> None:
     scaled = Scaled(shop())
     world = scaled.world
     world.deploy(shop("B", proxy="slow"))
     assert scaled.run(30, lambda: 8) == [2] * 3
     assert world.service("web").update_status.state == types.UPDATE_STATE_UPDATING
     world.finish()
-    node_id = min(world.agents)
-    world.set_node_level(node_id, 6)
-    assert set(scaled.run(60, lambda: 8)) == {2}
-    world.set_node_level(node_id, features.SUPPORTED)
     assert scaled.run(60, lambda: 8)[-1] == 8
 
 

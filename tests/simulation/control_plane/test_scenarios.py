@@ -693,8 +693,7 @@ def test_an_update_that_fails_does_not_return_to_a_removed_network() -> None:
     world.run(10)
     with pytest.raises(InUse, match="may roll back"):
         remove_network(world.snapshot, world.snapshot.networks[network])
-    world.set_defaults(8)
-    world.commit("api", remove_network(world.snapshot, world.snapshot.networks[network]))
+    world.commit("api", [Remove(kinds.NETWORK, network)])  # as earlier releases allowed
     task = world.serving(web)[0]
     world.container_ends(world.agents[task.node_id], task.id)
     world.run(60)

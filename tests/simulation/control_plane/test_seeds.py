@@ -40,8 +40,6 @@ def draw_needs(rng: random.Random, spec: ServiceSpec, port: int) -> None:
 def test_a_random_day_keeps_the_rules_and_converges(seed: int) -> None:
     small = seed % 3 / 2  # so that services share trees, also on four nodes
     world = World(seed, nodes=4, crash_rate=0.1, reject_rate=0.02, small=small)
-    if seed % 2:
-        world.set_defaults(7)
     rng = world.rng
     services: list[str] = []
     cut: set[str] = set()

@@ -6,7 +6,7 @@ import pytest
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.controllers.rebalancing import plan_moves
-from orchestrator.core.store import copy_of, features
+from orchestrator.core.store import copy_of
 from orchestrator.core.store.states import is_serving
 from tests.simulation.control_plane.forecasts import predicted
 from tests.simulation.control_plane.health import findings_of
@@ -18,10 +18,9 @@ BETTER = {"container": {"image": "better"}}
 class Members(World):
     """A service `db` with one member and one volume on each of three nodes."""
 
-    def __init__(self, seed: int = 1, defaults: int = features.SUPPORTED) -> None:
+    def __init__(self, seed: int = 1) -> None:
         super().__init__(seed, nodes=3)
         self.starts_hang = False
-        self.set_defaults(defaults)
         spec = service_spec(3)
         spec.task.placement.max_replicas_per_node = 1
         spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source="db-{{.Task.Slot}}", target="/data")
@@ -109,14 +108,6 @@ def test_more_parallelism_overrides_the_wait() -> None:
     assert world.images() == ["better"] * 2 and "held" not in world.problems()
 
 
-def test_a_swarm_with_earlier_defaults_does_not_wait() -> None:
-    world = Members(defaults=0)
-    world.lose("n2")
-    world.change(task=BETTER)
-    world.run(60)
-    assert world.images() == ["better"] * 2
-
-
 def test_a_drain_waits_for_a_lost_member_and_its_forecast_says_so() -> None:
     world = Members()
     left = world.lose("n1")
@@ -139,10 +130,9 @@ def test_the_replicas_of_a_drained_node_do_not_hold_each_other() -> None:
     assert not world.agents["n1"].running
 
 
-@pytest.mark.parametrize("defaults", [0, 8])
 @pytest.mark.parametrize("broken", [(0, 1, 2), (1, 2), (2,)])
-def test_a_fix_reaches_tasks_that_are_not_ready(defaults: int, broken: tuple[int, ...]) -> None:
-    world = Members(defaults=defaults)
+def test_a_fix_reaches_tasks_that_are_not_ready(broken: tuple[int, ...]) -> None:
+    world = Members()
     tasks = world.serving(world.db)
     world.change(task=BETTER)
     world.run(0)  # the update has chosen the first slot
@@ -159,9 +149,8 @@ def test_an_update_that_tolerates_failures_passes_them() -> None:
     assert "good" not in world.images()
 
 
-@pytest.mark.parametrize("defaults", [0, 8])
-def test_the_advice_for_a_lost_member_touches_no_other(defaults: int) -> None:
-    world = Members(defaults=defaults)
+def test_the_advice_for_a_lost_member_touches_no_other() -> None:
+    world = Members()
     left = world.lose("n1")
     world.add_node(4)
     assert "--constraint-add node.hostname!=n1 db" in world.problems()["waits-for-data"].advice
@@ -199,16 +188,6 @@ def test_a_global_service_does_not_wait_for_nodes_that_cannot_run_it() -> None:
     world.update_service(agent, lambda spec: spec.task.container.env.append("A=1"))
     world.run(60)
     assert world.snapshot.services[agent].revision_id in {task.revision_id for task in world.serving(agent)}
-
-
-def test_before_level_8_a_new_constraint_leaves_no_task_for_an_older_leader_to_replace() -> None:
-    world = World(1, nodes=1)
-    world.set_level(7)
-    web = world.create_service("web", service_spec(1))
-    world.run(30)
-    world.update_service(web, lambda spec: spec.task.placement.constraints.append("node.hostname!=other"))
-    world.run(30)
-    assert [task.revision_id for task in world.serving(web)] == [world.snapshot.services[web].revision_id]
 
 
 @pytest.mark.parametrize("is_repaired", [True, False])

@@ -33,10 +33,8 @@ def test_a_failed_release_rolls_back_as_a_whole(world: StackWorld, fault: dict[s
     if fault.keys() & {"web", "migrate"}:
         assert world.task_ids("web") == web
 
-    world.set_defaults(8)  # with later ones, only the failed request of the same user disarms a rollback
     for name in ("web", "worker", "migrate"):  # as `deploy || rollback` does
         world.roll_back(world.service(name).id)
-    world.roll_back_stack()
     world.release("A")
     world.run(70)
     assert world.versions() == {"A"} and len(world.releases) == len(world.snapshot.services) == 3

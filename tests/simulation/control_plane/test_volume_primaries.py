@@ -19,7 +19,7 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.core.controllers.volumes import primaries
-from orchestrator.core.store import Update, copy_of, features
+from orchestrator.core.store import Update, copy_of
 from orchestrator.core.store.states import is_live
 from tests.simulation.control_plane.copying import CopyingWorld
 
@@ -201,15 +201,12 @@ def test_a_move_waits_for_its_comparison_until_there_is_an_emergency(emergency: 
     assert primary_of(world) == target and not world.volume.home.HasField("contents_at")
 
 
-def stopping_slowly(seed: int = 1, *, level: int = features.SUPPORTED) -> tuple[CopyingWorld, str]:
-    """A world whose primary node is drained, and has just begun a stop of two minutes. `level` is that of the node."""
+def stopping_slowly(seed: int = 1) -> tuple[CopyingWorld, str]:
+    """A world whose primary node is drained, and has just begun a stop of two minutes."""
     world = CopyingWorld(seed, failover=0, clock_error=CLOCK_ERROR)
     set_grace_period(world, world.db, 120)
     world.run(70)
     primary = primary_of(world)
-    node = copy_of(world.snapshot.nodes[primary])
-    node.description.feature_level = level
-    world.commit("dispatcher", [Update(node)])
     world.set_availability(primary, AVAILABILITY_DRAIN)
     while not world.volume.home.HasField("leaving_since"):
         world.run(0.5)
@@ -224,12 +221,6 @@ def test_a_drain_with_failover_honours_the_grace_period() -> None:
     assert world.users() == [primary]
     world.run(25)
     assert primary_of(world) != primary and not world.killed and not world.volume.home.HasField("contents_at")
-
-
-def test_an_older_agent_does_not_keep_its_lease_because_it_would_admit_new_containers() -> None:
-    world, _ = stopping_slowly(level=9)
-    world.run(30)
-    assert world.killed
 
 
 @pytest.mark.parametrize("cause", ["unfit", "promoted"])
@@ -273,10 +264,8 @@ def test_a_leader_that_counts_the_grace_period_as_waiting_is_noticed(monkeypatch
             cut_off_while_stopping(seed)
 
 
-@pytest.mark.parametrize("defaults", [9, 10])
-def test_services_with_long_grace_periods_stop_first_while_the_site_serves(defaults: int) -> None:
+def test_services_with_long_grace_periods_stop_first_while_the_site_serves() -> None:
     world = CopyingWorld(1, failover=30)
-    world.set_defaults(defaults)
     workers = {}
     for name, seconds in (("mail", 40), ("video", 120)):
         spec = copy_of(world.snapshot.services[world.db]).spec
@@ -287,12 +276,12 @@ def test_services_with_long_grace_periods_stop_first_while_the_site_serves(defau
     world.set_availability(primary, AVAILABILITY_DRAIN)
     world.run(100)
     assert not world.serving(workers["video"])
-    assert bool(world.serving(workers["mail"])) == bool(world.serving(world.db)) == (defaults == 10)
+    assert world.serving(workers["mail"]) and world.serving(world.db)
     outage = 0
     for _ in range(120):
         world.run(1)
         outage += not world.serving(world.db)
-    assert (outage < 15) == (defaults == 10)
+    assert outage < 15
     assert primary_of(world) != primary and all(map(world.serving, workers.values())) and not world.killed
 
 

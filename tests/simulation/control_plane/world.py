@@ -24,6 +24,7 @@ from swarm.v1.types_pb2 import (
     NODE_ROLE_WORKER,
     NODE_STATE_DOWN,
     NODE_STATE_READY,
+    TASK_CAUSE_HOST_RESTARTED,
     TASK_STATE_ACCEPTED,
     TASK_STATE_ASSIGNED,
     TASK_STATE_COMPLETE,
@@ -84,6 +85,7 @@ from tests.simulation.control_plane.rules import Rules
 from tests.support.clock import ManualClock
 
 DOWN_AFTER = 3.0  # seconds without a heartbeat
+HOST_RESTARTED = "the host restarted"
 _STEPS = (
     TASK_STATE_ACCEPTED,
     TASK_STATE_PREPARING,
@@ -301,7 +303,7 @@ class World:
         agent = self.agents[node_id]
         self.cut(node_id)
         for task_id in sorted(agent.running):
-            self._end(agent, task_id, TASK_STATE_FAILED, "the host restarted")
+            self._end(agent, task_id, TASK_STATE_FAILED, HOST_RESTARTED)
 
     def remove_node(self, node_id: str) -> bool:
         """`node rm --force` of a node that is down; its host is never heard of again."""
@@ -399,6 +401,8 @@ class World:
     def _end(self, agent: Agent, task_id: str, state: Any, error: str) -> None:
         agent.running.discard(task_id)
         made = TaskStatus(state=state, at=timestamp(self.now), error=error)
+        if error == HOST_RESTARTED:
+            made.cause = TASK_CAUSE_HOST_RESTARTED
         before = agent.tasks.get(task_id)
         if before is not None and before.HasField("running_since"):
             made.running_since.CopyFrom(before.running_since)
@@ -475,20 +479,6 @@ class World:
     def _api(self, changes: Sequence[Change]) -> None:
         result = self.commit("api", changes)
         assert not result.error_kind, result.error
-
-    def set_level(self, level: int, defaults: int | None = None) -> None:
-        """Sets the feature level. The level of the defaults stays, unless it is given."""
-        cluster = copy_of(self.snapshot.cluster)
-        cluster.feature_level = level
-        if defaults is not None:
-            cluster.spec.defaults_level = defaults
-        self._api([Update(cluster)])
-
-    def set_defaults(self, level: int) -> None:
-        """For a test of an upgraded swarm that has not opted in to the later defaults."""
-        cluster = copy_of(self.snapshot.cluster)
-        cluster.spec.defaults_level = level
-        self._api([Update(cluster)])
 
     def scale(self, service_id: str, replicas: int) -> None:
         def change(spec: ServiceSpec) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from swarm.v1.types_pb2 import AttachmentRequest, Cluster, MeshStatus, Network, NetworkSpec, Node, NodeDescription
 
-from orchestrator.core.store import Create, Snapshot, Update, copy_of, features
+from orchestrator.core.store import Create, Snapshot, Update, copy_of
 from tests.unit.orchestrator.core.allocator.test_allocator import allocate, network, service, snapshot, task
 
 OPEN = Network(id="open", spec=NetworkSpec(name="front", subnet="10.7.0.0/29", attachable=True))
@@ -14,9 +14,9 @@ def request(container: str, wanted: str = "front", address: str = "") -> Attachm
     return AttachmentRequest(container_id=container, network=wanted, names=[container, "alias"], address=address)
 
 
-def cluster(*requests: AttachmentRequest, level: int = features.SUPPORTED) -> Snapshot:
+def cluster(*requests: AttachmentRequest) -> Snapshot:
     node = Node(id="n1", description=NodeDescription(attachments=requests))
-    return snapshot(Cluster(id="c", feature_level=level), node, network("default"), OPEN)
+    return snapshot(Cluster(id="c"), node, network("default"), OPEN)
 
 
 def ask(snap: Snapshot, *requests: AttachmentRequest) -> Snapshot:
@@ -85,19 +85,13 @@ def test_a_request_that_cannot_be_met_is_answered_with_the_reason() -> None:
     ]
 
 
-def test_a_refusal_has_its_kind_once_all_managers_know_the_field() -> None:
-    for level, kinds in ((8, ["", ""]), (9, ["NotFound", "FailedPrecondition"])):
-        snap, _ = allocate(cluster(request("a", "nothing"), request("b", "default"), level=level))
-        assert [result.error_kind for result in snap.nodes["n1"].attachments] == kinds
-
-
-def test_no_request_is_answered_while_a_manager_is_older() -> None:
-    """As a leader, it would give the address to a task."""
-    assert not allocate(cluster(request("web"), level=features.ATTACHMENTS - 1))[0].nodes["n1"].attachments
+def test_a_refusal_has_its_kind() -> None:
+    snap, _ = allocate(cluster(request("a", "nothing"), request("b", "default")))
+    assert [result.error_kind for result in snap.nodes["n1"].attachments] == ["NotFound", "FailedPrecondition"]
 
 
 def test_a_container_joins_an_encrypted_network_only_if_its_node_has_a_key() -> None:
-    def reporting(snap: Snapshot, status: MeshStatus | None) -> Snapshot:
+    def reporting(snap: Snapshot, status: MeshStatus) -> Snapshot:
         node = copy_of(snap.nodes["n1"])
         node.description.CopyFrom(NodeDescription(os="linux", attachments=node.description.attachments, mesh=status))
         return allocate(snap.with_changes([Update(node)]))[0]
@@ -108,7 +102,6 @@ def test_a_container_joins_an_encrypted_network_only_if_its_node_has_a_key() -> 
     encrypted.spec.encryption.enabled = True
     snap = snap.with_changes([Update(encrypted)])
     refusal = 'network "front" is encrypted, and this node cannot encrypt: '
-    assert answers(reporting(snap, None)) == [refusal + "its version is too old"]
     assert answers(reporting(snap, MeshStatus(error="no WireGuard"))) == [refusal + "no WireGuard"]
 
     snap = reporting(snap, MeshStatus())

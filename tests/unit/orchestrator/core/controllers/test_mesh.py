@@ -5,7 +5,7 @@ from __future__ import annotations
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.controllers.mesh import keep_mesh
-from orchestrator.core.store import Create, Snapshot, Update, copy_of, features
+from orchestrator.core.store import Create, Snapshot, Update, copy_of
 from orchestrator.core.store.events import events_of
 from orchestrator.core.store.snapshot import apply_changes
 
@@ -25,7 +25,7 @@ def node(
 
 
 def swarm(*nodes: types.Node, mtu: int = 0, relay: str = "", wanted_mtu: int = 0, step: int = STEP) -> Snapshot:
-    cluster = types.Cluster(id="c", feature_level=features.SUPPORTED)
+    cluster = types.Cluster(id="c")
     cluster.spec.encryption.enabled, cluster.spec.encryption.path_mtu = True, wanted_mtu
     cluster.mesh.CopyFrom(types.Mesh(step=step, path_mtu=mtu, relay_id=relay))
     return Snapshot().with_changes([Create(cluster), *map(Create, nodes)])
@@ -58,10 +58,9 @@ def test_nodes_behind_nat_get_a_relay_that_stays_until_it_fails() -> None:
 
 
 def test_nodes_are_cut_off_if_they_cannot_get_a_key() -> None:
-    starting, broken, older, rotating = node(1, key=False), node(2, key=False), node(3), node(4)
+    starting, broken, rotating = node(1, key=False), node(2, key=False), node(3)
     broken.description.mesh.error = rotating.description.mesh.error = "the port is in use"
-    older.description.CopyFrom(types.NodeDescription(os="linux"))
-    assert kept(swarm(starting, broken, older, rotating)).cut_off == [2, 3]
+    assert kept(swarm(starting, broken, rotating)).cut_off == [2]
 
 
 def test_a_rotation_waits_for_a_node_with_an_error_while_it_has_a_key() -> None:

@@ -177,8 +177,8 @@ def test_tasks_that_did_what_was_asked_are_success(condition: Any) -> None:
     assert measured(service(1), task(1, COMPLETE)).outcome == UNDER_WAY, "it will be restarted"
 
 
-def update(state: types.UpdateState.ValueType, message: str = "", started: float = 1) -> types.UpdateStatus:
-    return types.UpdateStatus(state=state, message=message, started_at=timestamp(started))
+def update(state: types.UpdateState.ValueType, reason: str = "", started: float = 1) -> types.UpdateStatus:
+    return types.UpdateStatus(state=state, reason=reason, started_at=timestamp(started))
 
 
 @pytest.mark.parametrize(
@@ -187,12 +187,12 @@ def update(state: types.UpdateState.ValueType, message: str = "", started: float
         (update(types.UPDATE_STATE_UPDATING), UNDER_WAY, ""),
         (update(types.UPDATE_STATE_COMPLETED), control.OUTCOME_CONVERGED, "service web converged"),
         (
-            update(types.UPDATE_STATE_PAUSED, "update paused: 1 failed, first web.1: exit code 3"),
+            update(types.UPDATE_STATE_PAUSED, "1 failed, first web.1: exit code 3"),
             control.OUTCOME_PAUSED,
             "the update of service web is paused: 1 failed, first web.1: exit code 3",
         ),
         (
-            update(types.UPDATE_STATE_ROLLBACK_COMPLETED, "rolled back: 1 failed, first web.1: exit code 3"),
+            update(types.UPDATE_STATE_ROLLBACK_COMPLETED, "1 failed, first web.1: exit code 3"),
             control.OUTCOME_ROLLED_BACK,
             "the update of service web failed and was rolled back: 1 failed, first web.1: exit code 3",
         ),

@@ -66,6 +66,7 @@ def test_a_crash_loop_is_reported_in_all_its_phases(state: int, age: float, reas
 
 def test_a_prepared_task_names_what_it_waits_for() -> None:
     old, new = task(1, id_="a", node="n1", desired=SHUTDOWN), task(1, READY, id_="b", node="n1", desired=READY)
+    new.status.cause = types.TASK_CAUSE_PREPARED
     assert found(old, new) == "web.1: is ready, and waits for the old task on n1 to stop"
 
 

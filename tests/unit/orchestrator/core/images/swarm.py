@@ -12,7 +12,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.images import catalog, publishing
 from orchestrator.core.images.holders import ImageHolders
-from orchestrator.core.store import Change, Create, Remove, Snapshot, Update, copy_of, features, kinds
+from orchestrator.core.store import Change, Create, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.snapshot import Stamp, apply_changes
 from orchestrator.manager.bootstrap import with_defaults
 
@@ -35,20 +35,20 @@ def ready_node(name: str, number: int) -> types.Node:
         id=name,
         number=number,
         role=types.NODE_ROLE_MANAGER if name.startswith("m") else types.NODE_ROLE_WORKER,
-        description=types.NodeDescription(hostname=name, feature_level=features.IMAGES, architecture="amd64"),
+        description=types.NodeDescription(hostname=name, architecture="amd64"),
         status=types.NodeStatus(state=types.NODE_STATE_READY),
     )
 
 
 class Swarm:
-    def __init__(self, *names: str, level: int = features.IMAGES) -> None:
+    def __init__(self, *names: str) -> None:
         self.now = 1_700_000_000.0
         self.snapshot = Snapshot()
         self.controller = ImageHolders()
         self.disks: dict[str, set[str]] = defaultdict(set)  # node → image ids
         self.stuck: set[str] = set()  # nodes whose fetches never end
         self._numbers = 0
-        self.commit([Create(types.Cluster(id="cluster", feature_level=level, spec=with_defaults(types.ClusterSpec())))])
+        self.commit([Create(types.Cluster(id="cluster", spec=with_defaults(types.ClusterSpec())))])
         self.join(*names)
 
     def commit(self, changes: Sequence[Change]) -> None:

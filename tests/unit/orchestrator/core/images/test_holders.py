@@ -7,13 +7,13 @@ from collections.abc import Callable
 
 import pytest
 from swarm.builds.limits import DEPLOY_TIMEOUT
-from swarm.rules.feature_levels import LIMITED_GARBAGE
+from swarm.rules.feature_levels import CLEANUP_LABEL
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.api.nodes.changes import lost_with
-from orchestrator.core.images import catalog, holders, publishing
+from orchestrator.core.images import catalog, garbage, holders, publishing
 from orchestrator.core.images.holders import FETCH_TIMEOUT, REMOVAL_DELAY, SETTLE_DELAY
-from orchestrator.core.store import Remove, Update, copy_of, features, kinds
+from orchestrator.core.store import Remove, Update, copy_of, kinds
 from orchestrator.features.findings.cluster.limits import NEAR
 from orchestrator.features.findings.workloads.images import image_findings
 from tests.unit.orchestrator.core.images.swarm import Swarm, image_id, variant
@@ -52,9 +52,8 @@ def test_an_image_gets_its_second_holder_when_a_service_uses_it() -> None:
         lambda swarm: swarm.set_ready("a", False),
         lambda swarm: swarm.set_drained("a", True),
         lambda swarm: swarm.set_full("a", True),
-        lambda swarm: swarm.change("a", lambda node: setattr(node.description, "feature_level", 4)),
     ],
-    ids=["down", "drained", "full", "downgraded"],
+    ids=["down", "drained", "full"],
 )
 def test_an_unfit_holder_is_released_only_after_its_successor_has_confirmed(mishap: Callable[[Swarm], None]) -> None:
     swarm, digest = deployed("a", "b", "c")
@@ -221,9 +220,9 @@ def expendable(swarm: Swarm) -> list[str]:
     return sorted(name.name for image in catalog.table(swarm.snapshot) if image.expendable for name in image.names)
 
 
-def released(*tags: str, level: int = features.SUPPORTED) -> Swarm:
+def released(*tags: str) -> Swarm:
     """Each release has a tag of its own, and two revisions are kept."""
-    swarm = Swarm("a", "b", level=level)
+    swarm = Swarm("a", "b")
     for tag in tags:
         swarm.build(f"shop:{tag}", tag, "a")
         swarm.deploy("shop", f"shop:{tag}", kept=2)
@@ -238,7 +237,6 @@ def test_the_images_of_forgotten_releases_are_expendable_unless_a_user_names_the
     swarm.deploy("other", "shop:2")
     swarm.settle(2 * DEPLOY_TIMEOUT)
     assert expendable(swarm) == ["shop:3"]
-    assert not expendable(released("1", "2", "3", level=features.EXPENDABLE_IMAGES - 1))
 
 
 def test_a_deployment_has_time_to_use_what_it_built_and_its_bases_stay() -> None:
@@ -263,11 +261,12 @@ def test_a_full_node_does_not_pass_an_expendable_image_on_and_the_name_goes_with
     assert catalog.by_name(swarm.snapshot, "shop:1") is None
 
 
-def set_defaults(swarm: Swarm, level: int) -> Swarm:
+def delay_cleanup(swarm: Swarm, is_delayed: bool) -> None:
     cluster = copy_of(swarm.snapshot.cluster)
-    cluster.spec.defaults_level = level
+    cluster.spec.labels.clear()
+    if is_delayed:
+        cluster.spec.labels[CLEANUP_LABEL] = "2030-01-01T00:00:00Z"
     swarm.commit([Update(cluster)])
-    return swarm
 
 
 def deploy_many(swarm: Swarm, numbers: range) -> None:
@@ -285,34 +284,51 @@ def names(swarm: Swarm, repository: str) -> set[str]:
 
 
 def test_deployments_leave_a_limited_number_of_images_and_names_for_a_week() -> None:
-    swarm = Swarm("a", "b", level=features.SUPPORTED)
+    swarm = Swarm("a", "b")
     deploy_many(swarm, range(1))
     swarm.publish("shop:good", "0", "a")
     swarm.deploy("old", "worker:0")
     deploy_many(swarm, range(1, 120))
-    assert names(swarm, "shop") == {"good", "0", *map(str, range(110 - holders.KEPT_EXPENDABLE, 120))}
-    assert names(swarm, "worker") == {"0", *map(str, range(120 - publishing.KEPT_NAMES, 120))}
-    swarm.settle(holders.EXPENDABLE_AGE + 2 * REMOVAL_DELAY)
+    assert names(swarm, "shop") == {"good", "0", *map(str, range(110 - garbage.KEPT_EXPENDABLE, 120))}
+    assert names(swarm, "worker") == {"0", *map(str, range(120 - garbage.KEPT_NAMES, 120))}
+    swarm.settle(garbage.EXPENDABLE_AGE + 2 * REMOVAL_DELAY)
     assert (
         names(swarm, "shop") == {"good", "0", *map(str, range(110, 120))} and len(catalog.table(swarm.snapshot)) == 12
     )
 
 
-def test_an_upgraded_swarm_keeps_old_images_until_it_opts_in_or_nears_its_limit(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    assert holders.KEPT_WITHOUT_DEFAULTS < NEAR * publishing.MAX_IMAGES
-    monkeypatch.setattr(holders, "KEPT_WITHOUT_DEFAULTS", 5)
-    swarm = set_defaults(Swarm("a", "b", level=features.SUPPORTED), LIMITED_GARBAGE - 1)
+def test_garbage_stays_while_the_cleanup_is_delayed_and_is_listed_beforehand(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(garbage, "KEPT_EXPENDABLE", 3)
+    monkeypatch.setattr(garbage, "KEPT_NAMES", 13)
+    swarm = Swarm("a", "b")
+    delay_cleanup(swarm, True)
+    deploy_many(swarm, range(15))
+    found = garbage.beyond_limits(swarm.snapshot, swarm.now)
+    assert [image.names[0].name for image in found.images] == ["shop:0", "shop:1"]
+    assert found.names == ["worker:0", "worker:1"]
+    swarm.settle(2 * garbage.EXPENDABLE_AGE)
+    assert len(names(swarm, "shop")) == len(names(swarm, "worker")) == 15
+    assert len(garbage.beyond_limits(swarm.snapshot, swarm.now).images) == len(expendable(swarm)) == 5
+
+    delay_cleanup(swarm, False)
+    swarm.settle()
+    assert names(swarm, "shop") == set(map(str, range(5, 15)))
+    deploy_many(swarm, range(15, 16))
+    assert names(swarm, "worker") == set(map(str, range(3, 16)))
+
+
+def test_a_delayed_cleanup_lets_no_deployment_reach_the_limits_of_the_store(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert garbage.MOST_EXPENDABLE < NEAR * publishing.MAX_IMAGES and garbage.MOST_NAMES < NEAR * publishing.MAX_NAMES
+    monkeypatch.setattr(garbage, "MOST_EXPENDABLE", 5)
+    monkeypatch.setattr(garbage, "MOST_NAMES", 12)
+    swarm = Swarm("a", "b")
+    delay_cleanup(swarm, True)
     deploy_many(swarm, range(20))
-    swarm.settle(2 * holders.EXPENDABLE_AGE)
-    assert len(expendable(swarm)) == 5
-    set_defaults(swarm, LIMITED_GARBAGE).settle()
-    assert not expendable(swarm)
+    assert (len(expendable(swarm)), len(names(swarm, "worker"))) == (5, 12)
 
 
 def test_a_deployed_image_with_several_platforms_becomes_expendable() -> None:
-    swarm = Swarm("a", "b", level=features.SUPPORTED)
+    swarm = Swarm("a", "b")
     swarm.disks["a"], swarm.disks["b"] = {image_id("amd")}, {image_id("arm")}
     image = publishing.image_of([variant("amd", "a"), variant("arm", "b", "arm64")])
     swarm.commit(publishing.publish_build(swarm.snapshot, image, ["shop:1"], "inputs", swarm.now))
@@ -322,7 +338,7 @@ def test_a_deployed_image_with_several_platforms_becomes_expendable() -> None:
 
 @pytest.mark.slow
 def test_deployments_and_previews_leave_nothing_that_grows() -> None:
-    swarm, sizes = Swarm("a", "b", level=features.SUPPORTED), []
+    swarm, sizes = Swarm("a", "b"), []
     for number in range(0, 320, 4):
         swarm.build(f"preview-{number}:latest", f"preview {number}", "b")
         swarm.deploy("preview", f"preview-{number}:latest")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from swarm.basics.errors import FailedPrecondition, PermissionDenied
+from swarm.basics.errors import PermissionDenied
 from swarm.v1 import types_pb2 as types
 from swarm.v1.image_peers_pb2 import AuthorizeTransferRequest, PermitImagesRequest
 from swarm.v1.image_peers_pb2 import LocateImageRequest as Request
@@ -112,20 +112,3 @@ async def test_a_permit_expires():
     clock.advance(PERMIT_VALIDITY)
     with pytest.raises(PermissionDenied):
         await service.AuthorizeTransfer(request, None)
-
-
-async def test_nodes_of_earlier_releases_are_no_peers():
-    world = World()
-    world.add_node("new")
-    world.add_node("old", level=4)
-    world.add_task("new", ONE)
-    world.add_task("old", ONE, types.TASK_STATE_RUNNING)
-    advice = await TrackerService(lambda: world.snapshot, never, clock=ManualClock()).locate("new", Request(digest=ONE))
-    assert advice.pull and not advice.HasField("peer")
-
-
-async def test_there_is_no_advice_before_all_managers_are_upgraded():
-    world = World(level=4)
-    world.add_node("new")
-    with pytest.raises(FailedPrecondition):
-        await TrackerService(lambda: world.snapshot, never, clock=ManualClock()).locate("new", Request(digest=ONE))

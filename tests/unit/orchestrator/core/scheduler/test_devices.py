@@ -16,8 +16,8 @@ from tests.unit.orchestrator.core.scheduler.test_scheduler import message, node,
 GPU = "nvidia.com/gpu"
 
 
-def with_gpus(name: str, *kinds: str, level: int = 0) -> Node:
-    made = node(name, level=level)
+def with_gpus(name: str, *kinds: str) -> Node:
+    made = node(name)
     for kind in kinds or [GPU]:
         made.description.resources.generic.add(kind=kind, count=2, ids=["0", "1"], aliases=["GPU-a", "GPU-b", "all"])
     return made
@@ -72,13 +72,3 @@ def test_a_command_shares_the_gpus_that_its_service_has_reserved() -> None:
     job = ServiceRevision(id="z-1", service_id="z", spec=command_job(Service(spec=train.spec), "z"))
     snap, _ = run(snapshot(train, job, with_gpus("n1"), task(1, train), task(1, job)))
     assert devices(snap, "train") == devices(snap, "z") == [f"{GPU}=0 {GPU}=1"]
-
-
-@pytest.mark.parametrize(
-    "given",
-    [{"privileged": True}, {"pid": "host"}, {"ipc": "host"}, {"gpus": ["all"]}, {"generic-resource": [f"{GPU}=1"]}],
-)
-def test_an_older_node_gets_no_task_whose_setting_it_would_ignore(given: dict[str, Any]) -> None:
-    web = asking("web", given)
-    snap, _ = run(snapshot(web, with_gpus("n1", level=6), task(1, web)))
-    assert "1 node runs a version that is too old" in message(snap)

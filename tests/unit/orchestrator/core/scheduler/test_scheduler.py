@@ -6,7 +6,7 @@ from collections import Counter
 
 import pytest
 from swarm.basics.errors import InvalidArgument
-from swarm.rules.feature_levels import SUPPORTED
+from swarm.rules.feature_levels import OLDEST, SUPPORTED, Need
 from swarm.specs.scheduling.constraints import parse_constraint
 from swarm.v1.types_pb2 import (
     AVAILABILITY_DRAIN,
@@ -40,7 +40,7 @@ from swarm.v1.types_pb2 import (
     TaskStatus,
 )
 
-from orchestrator.core.scheduler import step
+from orchestrator.core.scheduler import filters, step
 from orchestrator.core.store import Change, Create, SetTaskStatus, Snapshot, Update, merge_changes
 
 GIB = 1 << 30
@@ -55,7 +55,7 @@ def node(
     cpus: float = 4,
     manager: bool = False,
     architecture: str = "amd64",
-    level: int = 0,
+    level: int = SUPPORTED,
     **labels: str,
 ) -> Node:
     return Node(
@@ -68,7 +68,7 @@ def node(
             architecture=architecture,
             resources=Resources(nano_cpus=int(cpus * 1e9), memory_bytes=memory),
             engine_labels={"disk": "ssd"} if id_ == "n1" else {},
-            feature_level=level or SUPPORTED,
+            feature_level=level,
         ),
         status=NodeStatus(state=state),
     )
@@ -372,10 +372,12 @@ def test_a_full_branch_gives_way_to_the_others() -> None:
     assert set(places(snap).values()) == {"n1", "n2", "n3"} and len(places(snap)) == 3
 
 
-def test_an_older_node_gets_no_task_whose_settings_it_would_drop() -> None:
+def test_an_older_node_gets_no_task_whose_settings_it_would_drop(monkeypatch: pytest.MonkeyPatch) -> None:
+    new_field = Need(SUPPORTED, "container.no_new_privileges")
+    monkeypatch.setattr(filters, "needed_level", lambda spec: new_field if spec.container.no_new_privileges else Need())
     plain, strict = revision("plain"), revision("strict")
     strict.spec.task.container.no_new_privileges = True
-    older = node("n1", level=1)
+    older = node("n1", level=OLDEST)
     assert message(run(snapshot(older, strict, task(1, strict)))[0]) == (
         "no suitable node: 1 node runs a version that is too old (it does not know container.no_new_privileges)"
     )

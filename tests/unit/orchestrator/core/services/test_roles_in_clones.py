@@ -24,8 +24,7 @@ def test_a_service_of_a_clone_is_an_application_if_its_original_is(has_domain: b
     assert is_database(snapshot, cloned) != has_domain
 
 
-@pytest.mark.parametrize("defaults", [7, 8])
-def test_a_published_service_stays_an_application_until_the_swarm_has_the_new_defaults(defaults: int) -> None:
-    web, cluster = writer("shop"), types.Cluster(id="c", spec=types.ClusterSpec(defaults_level=defaults))
+def test_a_published_port_does_not_make_an_application() -> None:
+    web = writer("shop")
     web.spec.ports.add(target_port=3000)
-    assert is_database(Store().snapshot().with_changes([Create(cluster), Create(web)]), web) == (defaults == 8)
+    assert is_database(Store().snapshot().with_changes([Create(web)]), web)

@@ -24,12 +24,9 @@ def test_a_member_copies_only_what_the_member_may_deploy(swarm: Swarm) -> None:
 
 
 def test_clones_take_no_quota_from_production_and_are_still_bounded(swarm: Swarm) -> None:
-    swarm.run("admin", "swarm update --defaults-level 7")
     swarm.run("admin", "team update shop --quota-replicas 2")
     swarm.run("ann", deploy(swarm, "shop"))
     swarm.run("ann", deploy(swarm, "shop-pr", "--data-from shop"))
-    assert "quota" in swarm.refused("ann", "service scale --detach shop_web=2")
-    swarm.run("admin", "swarm update --defaults-level 8")
     assert "quota" in swarm.refused("ann", deploy(swarm, "shop-more", "--data-from shop"))
     swarm.run("ann", "service scale --detach shop_web=2")
     for name in ("shop_web=3", "shop-pr_web=2"):
@@ -41,7 +38,6 @@ def test_clones_take_no_quota_from_production_and_are_still_bounded(swarm: Swarm
 
 @pytest.mark.parametrize(("name", "needed"), [("shop", 3), ("shop-pr", 4), ("shop-new", 5)])
 def test_a_refusal_advises_the_quota_that_a_preview_needs(swarm: Swarm, name: str, needed: int) -> None:
-    swarm.run("admin", "swarm update --defaults-level 8")
     swarm.run("admin", "team update shop --quota-replicas 2")
     swarm.run("ann", deploy(swarm, "shop"))
     swarm.run("ann", deploy(swarm, "shop-pr", "--data-from shop"))

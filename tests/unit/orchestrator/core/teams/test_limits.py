@@ -17,21 +17,21 @@ from swarm.v1.teams_pb2 import Team, TeamSpec
 
 from agent.images.build.run.settings import step_settings
 from orchestrator.core.controllers.core import ControlCore
-from orchestrator.core.store import Create, Snapshot, Update, copy_of, features
+from orchestrator.core.store import Create, Snapshot, Update, copy_of
 from orchestrator.core.store.snapshot import apply_changes
 from orchestrator.core.teams.builds import admitted_request
 from orchestrator.features.findings.workloads.team_limits import team_limit_findings
 from tests.unit.orchestrator.api.support import web
 
-ROLES = {"m1": types.NODE_ROLE_MANAGER, "w1": types.NODE_ROLE_WORKER, "old": types.NODE_ROLE_WORKER}
+ROLES = {"m1": types.NODE_ROLE_MANAGER, "w1": types.NODE_ROLE_WORKER}
 
 
 def cluster(**spec: Any) -> types.Cluster:
-    return types.Cluster(id="c", feature_level=features.SUPPORTED, spec=spec)
+    return types.Cluster(id="c", spec=spec)
 
 
 def node(name: str) -> types.Node:
-    description = {"hostname": name, "feature_level": features.TEAMS if name == "old" else features.SUPPORTED}
+    description = {"hostname": name}
     return types.Node(id=name, role=ROLES[name], description=description, status={"state": types.NODE_STATE_READY})
 
 
@@ -65,7 +65,7 @@ class Swarm:
 
 
 @pytest.mark.parametrize("mode", [{"replicated": {"replicas": 6}}, {"global": {}}])
-def test_tasks_keep_off_the_managers_and_off_nodes_that_know_no_limits(mode: dict[str, Any]) -> None:
+def test_tasks_keep_off_the_managers(mode: dict[str, Any]) -> None:
     assert Swarm(mode).nodes() == {"m1", "w1"}
     assert Swarm(mode, constraints=["node.role==worker"]).nodes() == {"w1"}
 
@@ -88,9 +88,9 @@ def test_an_upgraded_swarm_has_no_limits_and_is_offered_them() -> None:
         assert any("--team-limits" in each.advice and each.note for each in team_limit_findings(state)) == is_offered
 
 
-@pytest.mark.parametrize(("level", "limits", "is_default"), [(9, {}, True), (9, {"pids": 4096}, False), (8, {}, False)])
-def test_nodes_learn_whether_somebody_chose_the_limit_of_processes(level: int, limits: Any, is_default: bool) -> None:
-    swarm = types.Cluster(feature_level=level, spec={"team_limits": True})
+@pytest.mark.parametrize(("limits", "is_default"), [({}, True), ({"pids": 4096}, False)])
+def test_nodes_learn_whether_somebody_chose_the_limit_of_processes(limits: Any, is_default: bool) -> None:
+    swarm = types.Cluster(spec={"team_limits": True})
     assert task_limits(swarm, TeamSpec(limits=limits)).pids_by_default == is_default
 
 
@@ -110,7 +110,6 @@ def test_builds_get_the_limits_of_their_team() -> None:
     )
     for name, more, problem in (
         ("m1", {}, "constraint"),
-        ("old", {}, "too old"),
         ("w1", {"memory_bytes": 5 << 30}, "5GiB"),
     ):
         with pytest.raises(FailedPrecondition, match=problem):

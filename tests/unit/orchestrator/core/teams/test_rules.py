@@ -19,7 +19,7 @@ from swarm.v1.teams_pb2 import Quota, Team, TeamSpec
 
 from orchestrator.core.images import catalog
 from orchestrator.core.services.gate import check_transaction
-from orchestrator.core.store import Create, Remove, Snapshot, Update, copy_of, features, kinds
+from orchestrator.core.store import Create, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.core.teams.admission import check_opening, check_spec
 from orchestrator.core.teams.builds import admitted_request
 from orchestrator.core.teams.images import image_rights
@@ -32,7 +32,7 @@ SHOP = TeamSpec(
 )
 OF_BLOG, OF_REGISTRY = f"sha256:{'1' * 64}", f"sha256:{'2' * 64}"
 UNLISTED = f"sha256:{'4' * 64}"
-NODE = types.Node(description=types.NodeDescription(feature_level=features.TEAMS))
+NODE = types.Node()
 
 
 def state() -> Snapshot:
@@ -181,9 +181,9 @@ def test_a_digest_in_a_spec_closes_no_image() -> None:
     check_image(image_rights(state(), [SHOP]), f"ghcr.io/acme/shop@{OF_REGISTRY}")
 
 
-def build(team: str, node: types.Node = NODE, **options: Any) -> BuildOptions:
+def build(team: str, **options: Any) -> BuildOptions:
     request = BuildInput(options=options).SerializeToString()
-    return BuildInput.FromString(admitted_request(state(), {team}, node, "Solve", request)).options
+    return BuildInput.FromString(admitted_request(state(), {team}, NODE, "Solve", request)).options
 
 
 def test_the_builds_of_teams_share_no_cache() -> None:
@@ -191,8 +191,6 @@ def test_the_builds_of_teams_share_no_cache() -> None:
     assert (
         shop.limits.cache != blog.limits.cache and shop.contexts != blog.contexts and shop.build_args != blog.build_args
     )
-    with pytest.raises(FailedPrecondition, match="too old"):
-        build("shop", types.Node())
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from swarm.basics.clock import timestamp
-from swarm.rules.feature_levels import SUPPORTED
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.controllers.volumes.copies import DOWN_GRACE_PERIOD, choose_copies
@@ -14,9 +13,8 @@ from orchestrator.core.store import Create, Snapshot
 NOW = 1_000_000.0
 
 
-def node(id_: str, zone: str = "", *, down_for: float = 0.0, drained: bool = False, level: int = 0) -> types.Node:
+def node(id_: str, zone: str = "", *, down_for: float = 0.0, drained: bool = False) -> types.Node:
     made = types.Node(id=id_, spec=types.NodeSpec(labels={"zone": zone} if zone else {}))
-    made.description.feature_level = level or SUPPORTED
     made.status.state = types.NODE_STATE_DOWN if down_for else types.NODE_STATE_READY
     made.status.since.CopyFrom(timestamp(NOW - down_for))
     if drained:
@@ -53,7 +51,7 @@ def test_copies_go_to_other_zones_first() -> None:
 
 
 def test_copies_go_where_the_tasks_could_run() -> None:
-    nodes = [node("n1"), node("n2"), node("n3", drained=True), node("n4", level=3), node("n5", "b")]
+    nodes = [node("n1"), node("n2"), node("n3", drained=True), node("n5", "b")]
     assert chosen(1, nodes, constraint="node.labels.zone == b") == ["n5"]
     assert chosen(3, nodes, constraint="node.labels.zone == b") == ["n2", "n5"], "better there than nowhere"
 

@@ -12,7 +12,7 @@ from orchestrator.core.controllers.volumes.primaries import decide_primary, drai
 from orchestrator.core.scheduler.volumes.contents import conflict_on
 from orchestrator.core.scheduler.volumes.placement import default_copy
 from orchestrator.core.scheduler.volumes.remedies import remedy_commands
-from orchestrator.core.store import Create, Store, Update, copy_of, features
+from orchestrator.core.store import Create, Store, Update
 from tests.unit.orchestrator.api.volumes import test_moves as make
 
 NOW = 1_800_000_000.0
@@ -25,9 +25,9 @@ def decided(*, own: tuple[int, int], copied: tuple[int, int], drained: bool = Fa
     nodes = [types.Node(id=id_, number=number) for number, id_ in enumerate("ab", 1)]
     nodes[0].spec.availability = types.AVAILABILITY_DRAIN if drained else types.AVAILABILITY_ACTIVE
     for node, (branch, position), at in zip(nodes, (own, copied), (None, timestamp(NOW)), strict=True):
-        node.status.state, node.description.feature_level = types.NODE_STATE_READY, features.SUPPORTED
+        node.status.state = types.NODE_STATE_READY
         held = {"name": "data", "volume_id": "v", "generation": 1, "contents_at": at}
-        node.description.volumes.add(**held)
+        node.description.volumes.add(**held, compared_with="" if at else "b")
         version = node.description.contents.add(**held).version
         version.branches.add(id=branch, position=position)
         version.term.CopyFrom(versions.term_of(volume, 0))
@@ -92,32 +92,22 @@ def test_a_set_fails_over_to_a_node_with_copies_of_all_its_volumes() -> None:
     assert successor_copy(snapshot, rows).node.id == "n3"
 
 
-def at_level(snapshot, level: int):
-    cluster = copy_of(snapshot.cluster)
-    cluster.feature_level = level
-    return snapshot.with_changes([Update(cluster)])
-
-
 @pytest.mark.parametrize(
-    ("compared_with", "source", "levels", "stops"),
+    ("compared_with", "source", "stops"),
     [
-        pytest.param("", {}, (10, 10, 10), False, id="not compared"),
-        pytest.param("n3", {}, (10, 10, 10), False, id="compared with another node"),
-        pytest.param("n2", {}, (10, 10, 10), True, id="compared"),
-        pytest.param("", {}, (9, 10, 10), True, id="older swarm"),
-        pytest.param("", {}, (10, 9, 10), True, id="older source"),
-        pytest.param("", {}, (10, 10, 9), True, id="older target"),
-        pytest.param("", {"description": {"shutting_down": True}}, (10, 10, 10), True, id="shutdown"),
-        pytest.param("", {"status": {"unfit": {"fault": {"kind": 1}}}}, (10, 10, 10), True, id="unfit"),
+        pytest.param("", {}, False, id="not compared"),
+        pytest.param("n3", {}, False, id="compared with another node"),
+        pytest.param("n2", {}, True, id="compared"),
+        pytest.param("", {"description": {"shutting_down": True}}, True, id="shutdown"),
+        pytest.param("", {"status": {"unfit": {"fault": {"kind": 1}}}}, True, id="unfit"),
     ],
 )
-def test_a_planned_move_stops_the_tasks_only_after_the_comparison(compared_with, source, levels, stops) -> None:
+def test_a_planned_move_stops_the_tasks_only_after_the_comparison(compared_with, source, stops) -> None:
     old, new, data = make.node(1), make.node(2, copy_at=NOW), make.volume()
     old.MergeFrom(types.Node(**source))
     old.description.volumes.add(name="data", generation=1, compared_with=compared_with)
-    level, old.description.feature_level, new.description.feature_level = levels
     data.home.next_node_id = "n2"
-    decide_primary(at_level(make.world(old, new, data), level), data, NOW, 0)
+    decide_primary(make.world(old, new, data), data, NOW, 0)
     assert data.home.HasField("leaving_since") == stops
 
 
@@ -187,12 +177,6 @@ def test_a_set_avoids_a_node_where_one_of_its_copies_differs() -> None:
     newer, older = holder(2, files, 0, 1, holder(2, rows, 0)), holder(3, files, 60, 0, holder(3, rows, 60))
     snapshot = make.world(make.node(1, down=True), newer, older, rows, files)
     assert [successor_copy(snapshot, each).node.id for each in (rows, files)] == ["n3", "n3"]
-
-
-def test_a_swarm_of_level_9_stores_no_comparison() -> None:
-    data = make.volume()
-    decide_primary(at_level(make.world(holder(2, data, 0), data), 9), data, NOW, 0)
-    assert data.home.node_id == "n2" and not data.home.HasField("comparison")
 
 
 def silent(number: int, seconds: float) -> types.Node:

@@ -18,7 +18,6 @@ from swarm.v1.sources_pb2 import SourceDeployment as Deployment
 from swarm.v1.types_pb2 import Cluster
 
 from orchestrator.core.queries.clones import stack_named
-from orchestrator.core.queries.requests import keeps_requests
 from orchestrator.core.store import Change, Create, Store, Update, copy_of, kinds
 from orchestrator.core.store.audit import AuditLog
 from orchestrator.core.store.snapshot import Stamp, apply_changes
@@ -83,7 +82,7 @@ class Followed:
             id=f"r{number}", stack="shop", number=number, state=state, actor=Actor(user=user), **fields
         )
         made.source, made.commit = stacks.RELEASE_SOURCE_DEPLOY, self.newest.commit
-        made.request = ledger.push.number if user == "git:shop" and keeps_requests(self.snapshot) else 0
+        made.request = ledger.push.number if user == "git:shop" else 0
         decided = Submitted([[Create(made)]], made)
         (changes,) = (submitted(ledger, ledger.push, decided, self.ids) if user == "git:shop" else decided).commits
         self.commit(changes)
@@ -158,16 +157,14 @@ def test_the_next_leader_repeats_a_build_but_not_for_ever(shop: Followed) -> Non
 
 
 def test_a_build_that_keeps_failing_is_one_request_and_waits_for_a_sync(shop: Followed) -> None:
-    builds, keeps = 0, keeps_requests(shop.snapshot)
+    builds = 0
     for minute in range(24 * 60):
         if deployments.is_due(shop.source, minute * 60) or not builds:
             assert shop.poll("c2", "new", minute * 60)
             shop.exit(NotFound("no such image"), minute * 60)
             builds += 1
-    assert builds == (RULES[stacks.StackRequest.CAUSE_BUILD_FAILED].attempts if keeps else 1)
-    assert [each.detail for each in described(shop.snapshot, "shop", 0, AuditLog())] == (
-        ["no such image", ""] if keeps else []
-    )
+    assert builds == RULES[stacks.StackRequest.CAUSE_BUILD_FAILED].attempts
+    assert [each.detail for each in described(shop.snapshot, "shop", 0, AuditLog())] == ["no such image", ""]
     shop.set_spec(generation=1)
     assert shop.poll("c2", "new") and not shop.newest.retries
 
