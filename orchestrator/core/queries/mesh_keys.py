@@ -41,8 +41,3 @@ def cannot_encrypt(node: Node) -> bool:
     """Whether the node has no key, and will not get one by itself."""
     status = node.description.mesh
     return not status.peer.keys and bool(status.error)
-
-
-def is_too_old(node: Node) -> bool:
-    """Whether the node's agent does not know encryption. False for a node that has never connected."""
-    return bool(node.description.os) and not node.description.HasField("mesh")

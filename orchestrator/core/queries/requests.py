@@ -2,15 +2,10 @@
 
 from __future__ import annotations
 
-from swarm.rules.feature_levels import REQUESTS
 from swarm.v1.stacks_pb2 import Release
 
-from orchestrator.core.store import Snapshot, features
+from orchestrator.core.store import Snapshot
 from orchestrator.stacks.states import has_outcome, is_waiting
-
-
-def keeps_requests(snapshot: Snapshot) -> bool:
-    return features.level_of(snapshot.cluster) >= REQUESTS
 
 
 def open_rehearsals(snapshot: Snapshot, stack: str) -> list[Release]:

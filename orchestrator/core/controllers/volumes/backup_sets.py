@@ -14,7 +14,6 @@ from typing import NamedTuple
 
 from swarm.basics.clock import is_ahead, seconds_of
 from swarm.basics.names import STACK_LABEL
-from swarm.rules.feature_levels import BACKUP_SETS
 from swarm.specs.storage.backups import SCHEDULE
 from swarm.v1.types_pb2 import Volume
 
@@ -24,7 +23,7 @@ from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.queries.restores import is_half_restored
 from orchestrator.core.scheduler.volumes.members import volumes_by_quorum
 from orchestrator.core.scheduler.volumes.placement import users_of
-from orchestrator.core.store import Snapshot, features, kinds
+from orchestrator.core.store import Snapshot, kinds
 from orchestrator.stacks.states import has_outcome
 
 RELEASE_WAIT = 600.0  # seconds for which a release delays backups; its data may fit neither it nor the one before
@@ -81,10 +80,6 @@ def last_complete(volumes: Sequence[Volume], now: float) -> float:
     if not is_ahead(date, now):
         return date
     return min(backed_up_at(each.backup, now) if each.backup.contents_at.seconds == date else 0.0 for each in volumes)
-
-
-def has_sets(snapshot: Snapshot) -> bool:
-    return features.level_of(snapshot.cluster) >= BACKUP_SETS
 
 
 def due_sets(snapshot: Snapshot, now: float) -> Iterator[DueSet]:

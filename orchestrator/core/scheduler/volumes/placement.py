@@ -14,7 +14,6 @@ from dataclasses import dataclass
 from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.basics.clock import seconds_of, timestamp
 from swarm.rules.copy_comparisons import MAX_PATH
-from swarm.rules.feature_levels import Need
 from swarm.rules.volume_versions import latest
 from swarm.specs.scheduling.constraints import parse_constraint
 from swarm.specs.storage.volumes import binds, has_lost, has_primary, volume_mounts
@@ -49,7 +48,6 @@ from orchestrator.core.store import Snapshot, kinds
 
 RECENT = 300.0  # seconds
 MISSING = "is missing on"  # between a volume and a node that is up
-NEEDS = Need(4, "copies of volumes")  # older agents make no copies, and do not know that a volume has left them
 
 
 @dataclass(frozen=True)
