@@ -59,6 +59,7 @@ from agent.network.host.notifications import Change
 from agent.network.plane import LinuxDataPlane
 from agent.node import children, shutdown, updates
 from agent.node.cleanup import CleanedStore, Cleanup
+from agent.node.cleanup_delay import CleanupDelay
 from agent.node.docker_socket import DockerSocket
 from agent.node.host_usage import host_usage
 from agent.node.member import Member
@@ -158,7 +159,7 @@ class Daemon:
         networks = StandaloneNetworks(directories.local_networks, data_plane, clock, random.Random(rng.getrandbits(64)))
         by_owner: dict[Owner, Networks] = {Owner.TASK: data_plane, Owner.STANDALONE: networks}
         archive = LogArchive(directories.log_archive, options.log_retention, clock)
-        self._cleanup = Cleanup(options, images, archive, self._known_tasks, clock)
+        self._cleanup = Cleanup(options, images, archive, self._known_tasks, clock, CleanupDelay(options.state, clock))
         cdi = CdiFiles(options.cdi_directories)
         self._engine = Engine(
             Backends(

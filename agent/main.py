@@ -32,7 +32,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     from swarm.basics.errors import SwarmError
     from swarm.rpc import loop
 
-    from agent.node import ipv6_ports, shutdown
+    from agent.node import cleanup_delay, ipv6_ports, shutdown
     from agent.node.children import become_subreaper, lock_state, raise_open_files
     from agent.node.docker_socket import DockerSocket
     from agent.runtime.helpers import kept_in_unit
@@ -44,6 +44,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
                 return
             options = left
         lock = lock_state(options.state)
+        cleanup_delay.note_first_start(options.state)
         ipv6_ports.store_default(options.state)
         if unit == systemd.MAIN_UNIT:
             shutdown.expect(sys.argv[1:] if arguments is None else arguments)

@@ -2,6 +2,7 @@
 
 Garbage is the build cache, interrupted transfers, images that only deployments and tasks brought here (`pruning`), the logs
 of exited tasks, and the older part of the daemons' logs. A host in no swarm has no limits for images, as in Docker.
+On an upgraded host, the limits of age and number begin late (`cleanup_delay`). A short disk is freed at once.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from agent.images.storage.partial import PartialImages
 from agent.logs import files as log_files
 from agent.logs.archive import LogArchive
 from agent.logs.retention import Retention
+from agent.node.cleanup_delay import CleanupDelay
 from agent.node.host_problems import disk_problems, disks
 from agent.node.options import Options
 from agent.tasks.views import log_description
@@ -62,12 +64,14 @@ class Cleanup:
     archive: LogArchive
     tasks: Callable[[], Collection[TaskWorker] | None]
     clock: Clock
+    delay: CleanupDelay
     _checked: object = None
 
     async def run(self) -> None:
         """Runs until cancelled."""
+        steps = self.images.partial.limit, self._free_images, self._limit_logs, self._limit_garbage, self.delay.store
         while True:
-            for step in (self.images.partial.limit, self._free_images, self._limit_logs, self._limit_garbage):
+            for step in steps:
                 try:
                     await step()
                 except (SwarmError, OSError) as error:
@@ -100,7 +104,7 @@ class Cleanup:
 
     async def _limit_garbage(self) -> None:
         due = self.images.stamp(), self.clock.monotonic() // AGE_PERIOD
-        if (tasks := self.tasks()) is None or due == self._checked:
+        if (tasks := self.tasks()) is None or self.delay.left or due == self._checked:
             return
         of_tasks = {task.status.container.image_digest for task in tasks}
         archive = self.options.log_retention  # a log lasts at least as long as it would there

@@ -14,6 +14,7 @@ import pytest
 from swarm.basics.clock import timestamp
 from swarm.basics.errors import InUse, ResourceExhausted
 from swarm.concurrency.cancellation import cancel_and_wait
+from swarm.rules.feature_levels import CLEANUP_DELAY
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalContainer
 from swarm.v1.dispatcher_pb2 import SessionSettings
@@ -26,6 +27,7 @@ from agent.logs.archive import LogArchive
 from agent.logs.retention import Retention
 from agent.node import cleanup
 from agent.node.cleanup import AGE_PERIOD, DAEMON_LOG_BYTES, KEPT_LOGS, PERIOD, Cleanup
+from agent.node.cleanup_delay import CleanupDelay, note_first_start
 from agent.node.host_problems import disk_problems
 from agent.node.options import Options
 from tests.support.clock import ManualClock
@@ -46,7 +48,9 @@ class Host:
         self.tasks: list[Any] | None = []
         self.clock = ManualClock()
         self.archive = LogArchive(state / "logs" / "tasks", Retention(), self.clock)
-        self.cleanup = Cleanup(Options(state, state), self, self.archive, lambda: self.tasks, self.clock)
+        note_first_start(state)
+        delay = CleanupDelay(state, self.clock)
+        self.cleanup = Cleanup(Options(state, state), self, self.archive, lambda: self.tasks, self.clock, delay)
 
     def statvfs(self, _: object) -> Any:
         free = (100 - self.bytes) * 1000
@@ -85,8 +89,13 @@ class Host:
         return log
 
 
+upgraded = pytest.mark.parametrize("host", ["upgraded"], indirect=True)
+
+
 @pytest.fixture
-async def host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Host]:
+async def host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> AsyncIterator[Host]:
+    if getattr(request, "param", "new") == "upgraded":
+        (tmp_path / "node.json").touch()
     made = Host(tmp_path)
     monkeypatch.setattr(os, "statvfs", made.statvfs)
     running = asyncio.create_task(made.cleanup.run())
@@ -159,6 +168,26 @@ async def test_a_host_that_does_not_know_its_tasks_keeps_its_old_images_and_logs
     host.tasks, host.images, host.bytes, host.changes, host.limited = None, 0, 99, 1, []
     await asyncio.sleep(PERIOD)
     assert await host.archive.all() and not host.limited
+
+
+@upgraded
+async def test_an_upgraded_host_keeps_its_old_images_and_logs_for_a_week(host: Host) -> None:
+    old = host.task("old", 10, age=KEPT_LOGS.age)
+    host.clock.advance(CLEANUP_DELAY - AGE_PERIOD)
+    await asyncio.sleep(PERIOD)
+    assert old.exists() and not host.limited
+    host.clock.advance(AGE_PERIOD)
+    await asyncio.sleep(PERIOD)
+    assert not old.exists() and host.limited
+    assert CleanupDelay(host.state, host.clock).left == 0
+
+
+@upgraded
+async def test_an_upgraded_host_frees_a_short_disk_at_once(host: Host) -> None:
+    large = host.task("large", 64 << 20)
+    host.images, host.bytes = 1, 95
+    await asyncio.sleep(PERIOD)
+    assert host.images == 0 and not large.exists()
 
 
 async def test_the_log_of_a_running_daemon_is_rotated(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
