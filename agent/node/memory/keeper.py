@@ -128,7 +128,7 @@ class MemoryKeeper:
             return _no_reserve("its cgroup controller memory is off", advice)
         try:
             if (current := self._parent.limit()) != wanted and current in (None, self._own_limit()):
-                if used >= wanted:  # the kernel would kill some at once
+                if not rules.may_limit(wanted, used):
                     return _no_reserve("its containers use that memory already", "limit or move some services")
                 self._parent.set_limit(wanted)
                 self._switch.write_text(str(wanted))

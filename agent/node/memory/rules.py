@@ -19,6 +19,11 @@ def limit_of(host_bytes: int) -> int:
     return (host_bytes - reserve_of(host_bytes)) // MIB * MIB
 
 
+def may_limit(limit_bytes: int, used_bytes: int) -> bool:
+    """Whether the limit can begin without a kill. The containers need some room to grow, and for the files that they read."""
+    return used_bytes + min(_STEPS[-1], limit_bytes // 8) <= limit_bytes
+
+
 def shortage(free_bytes: int, before: int) -> int:
     """See `NodeDescription.memory_shortage`. A step is left only well above the point where it began."""
     return sum(free_bytes < step * (_HYSTERESIS if number < before else 1) for number, step in enumerate(_STEPS))

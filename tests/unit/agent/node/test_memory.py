@@ -12,6 +12,8 @@ from agent.node.memory.keeper import MENTIONED_FOR, MemoryKeeper, TaskMemory
 from agent.node.memory.kills import KernelLog
 from agent.node.memory.rules import MIB, reserve_of, shortage
 from agent.runtime.cgroups import Hierarchies
+from agent.runtime.host import order_switch
+from tests.unit.agent.nodes import Node
 
 LIMIT = 1600 * MIB  # of a host with 2 GiB
 TASKS = [TaskMemory("t1", "db.1", 300 * MIB), TaskMemory("t2", "web.1", 0)]
@@ -78,12 +80,12 @@ def test_free_memory_that_wavers_at_a_step_is_reported_once() -> None:
     assert steps[1:] == [0, 1, 1, 1, 1, 3, 3, 2, 0]
 
 
-def test_the_limit_follows_the_switch_and_outlasts_a_restart(host: Host) -> None:
+def test_the_limit_lasts_as_long_as_the_membership_and_outlasts_a_restart(host: Host) -> None:
     unlimited = host.limit.read_text()
-    host.use(1500 * MIB)
+    host.use(1400 * MIB)
     assert host.check() == NodeDescription() and host.limit.read_text() == unlimited
     host.keeper.begin()
-    assert host.check() == NodeDescription(memory_reserve_bytes=448 * MIB, memory_shortage=3)
+    assert host.check() == NodeDescription(memory_reserve_bytes=448 * MIB, memory_shortage=2)
     assert host.limit.read_text() == str(LIMIT)
     assert host.version == 1 or (host.group / "memory.low").read_text() == str(300 * MIB)
     host.restart()
@@ -100,14 +102,22 @@ def test_the_operators_limit_stays(host: Host) -> None:
     assert host.limit.read_text() == str(400 * MIB)
 
 
-def test_the_limit_waits_until_it_would_kill_nothing(host: Host) -> None:
-    host.use(LIMIT + MIB)
+@pytest.mark.parametrize("used", [LIMIT + MIB, LIMIT - 100 * MIB])
+def test_the_limit_waits_until_it_would_kill_nothing(host: Host, used: int) -> None:
+    host.use(used)
     host.keeper.begin()
     (problem,) = host.check().problems
     assert "use that memory already" in problem.problem and host.limit.read_text() != str(LIMIT)
     host.use(100 * MIB, cached=LIMIT)
     assert host.check() == NodeDescription(memory_reserve_bytes=448 * MIB) and host.limit.read_text() == str(LIMIT)
     assert host.check(is_stalled=True).memory_shortage == 3
+
+
+async def test_a_member_keeps_the_order_before_any_manager_has_answered(host: Host, tmp_path: Path) -> None:
+    node = Node(tmp_path, memory=host.keeper)
+    await node.running()
+    assert order_switch(host.directory).exists()
+    await node.close()
 
 
 def test_a_host_that_cannot_limit_says_so(tmp_path: Path) -> None:
