@@ -124,7 +124,9 @@ class Launch(ABC):
         if path := self.backends.volumes.bound_path(spec):
             await self.provide_host_path(f"the device {path} of the volume {spec.name}", Path(path))
         writes = self.will_start and not volume.read_only
-        await self.backends.volumes.provide(self.id, spec, content, writes=writes, mode=volume.options.mode)
+        await self.backends.volumes.provide(
+            self.id, spec, content, writes=writes, mode=volume.options.mode, is_new=self.is_new
+        )
 
     async def provide_host_path(self, subject: str, path: Path, *, create: bool = False) -> None:
         """Checks a host path that the container mounts, and marks it as used if the container starts by itself.

@@ -360,6 +360,7 @@ class Member:
         self.data_plane.attachments.begin(self.session.describe, self.assigned.networks.holds)
         await self.tasks.prepare_recovery()
         await self.assigned.load()
+        await self.tasks.accept_volume_options()
         self.recovered.set()
 
     def _volumes_changed(self) -> None:

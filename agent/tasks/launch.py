@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from copy import deepcopy
 from dataclasses import replace
@@ -237,6 +237,17 @@ class TaskLaunch(Launch):
             await self._wait_for_plugin(plugin_of(spec), spec.name)
             await self.backends.volumes.create(spec)
         return any(map(plugin_of, specs))
+
+    def known_volume_specs(self) -> Iterator[types.VolumeSpec]:
+        """What the task asks of its volumes. Leaves out those whose declarations this node lacks."""
+        for volume in settings.volumes_of(self.id, self.spec.container, ImageConfig()):
+            declared = self._host.objects.volume_named(volume.name)
+            if not volume.declared:
+                spec = deepcopy(volume.options.spec)
+                spec.name = volume.name
+                yield spec
+            elif declared is not None and declared.id == volume.declared:
+                yield declared.spec
 
     async def _spec_of(self, volume: settings.VolumeMount) -> types.VolumeSpec:
         spec = deepcopy(volume.options.spec)

@@ -14,8 +14,10 @@ import itertools
 import logging
 import random
 from collections import Counter
+from contextlib import suppress
 
-from swarm.basics.errors import DeadlineExceeded, SwarmError
+from swarm.basics.clock import seconds_of
+from swarm.basics.errors import DeadlineExceeded, InvalidArgument, SwarmError
 from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.concurrency.retry import Backoff
 from swarm.v1 import types_pb2 as types
@@ -25,6 +27,7 @@ from agent.runtime.interface import ContainerPhase, ContainerState
 from agent.session.mirror import Mirror
 from agent.tasks.closed_ports import ExpectedPorts, ports_of
 from agent.tasks.host import TaskHost
+from agent.tasks.launch import TaskLaunch
 from agent.tasks.machine import is_stop
 from agent.tasks.pods import lasting_pods, needs_healthy_partner
 from agent.tasks.records import TaskRecord
@@ -94,6 +97,19 @@ class TaskSupervisor:
             self._sweep = asyncio.create_task(
                 self._backends.loops.supervise("leftovers of tasks", self._sweep_until_clean)
             )
+
+    async def accept_volume_options(self) -> None:
+        """Lets the volumes accept the options that the adopted tasks have run with, also the tasks that have exited."""
+        volumes = self._backends.volumes
+        for worker in list(self.workers.values()):
+            status, spec = worker.status, worker.spec
+            has_run = status.HasField("running_since") or status.state == types.TASK_STATE_COMPLETE
+            if not has_run or spec is None or not spec.task.container.mounts:
+                continue
+            with suppress(InvalidArgument):  # a placeholder has become invalid, as after a change of the host's name
+                launch = TaskLaunch(worker.task, spec, self._host, lambda _: None, lambda _: None)
+                for wanted in launch.known_volume_specs():
+                    await asyncio.to_thread(volumes.accept_options, worker.task_id, wanted, seconds_of(status.at))
 
     def _hold_unstarted(self, mirror: Mirror, records: dict[str, TaskRecord]) -> None:
         """Holds back the tasks that seem not to have started, until a manager confirms them.

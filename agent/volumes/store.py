@@ -31,7 +31,15 @@ from swarm.concurrency.pulse import Pulse
 from swarm.host import durable
 from swarm.host.paths import exists
 from swarm.rules.volume_versions import is_left_behind, summary
-from swarm.specs.storage.volumes import binds, bound_path, is_directory, is_single_writer, owner_of, plugin_of
+from swarm.specs.storage.volumes import (
+    binds,
+    bound_path,
+    differences,
+    is_directory,
+    is_single_writer,
+    owner_of,
+    plugin_of,
+)
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
@@ -39,6 +47,7 @@ from swarm.v1 import types_pb2 as types
 from agent.host.disk import chown_tree, exchange, remove_tree, scratch, tree_sizes
 from agent.host.layout import Directories
 from agent.host.mounting import unmount
+from agent.volumes.accepted import AcceptedOptions
 from agent.volumes.copies import About, CopyStore
 from agent.volumes.expected import ExpectedVolumes
 from agent.volumes.history import History
@@ -97,6 +106,7 @@ class VolumeStore(VolumeUses):
         self.duplicates: dict[str, str] = {}
         self.copies = CopyStore(self._directory)
         self.history = History(self._directory)
+        self._accepted = AcceptedOptions(self._directory)
         self.expected = ExpectedVolumes(directories.state / "volumes-expected")
         self.plugins = PluginVolumes(self._directory, drivers or Drivers(), self.users, kill)
         self.swarm = SwarmHooks()
@@ -113,11 +123,18 @@ class VolumeStore(VolumeUses):
     # ------------------------------------------------------------------------------------------------------ for containers
 
     async def provide(
-        self, container_id: str, spec: types.VolumeSpec, image: Path | None, *, writes: bool = True, mode: int = 0
+        self,
+        container_id: str,
+        spec: types.VolumeSpec,
+        image: Path | None,
+        *,
+        writes: bool = True,
+        mode: int = 0,
+        is_new: bool = True,
     ) -> None:
         """Makes the volume `spec.name` ready for a container. A new one is filled with the directory `image`, with that
         directory's owner and mode, unless `mode` is set. `writes`: the container is about to start, and may write to it.
-        Raises SwarmError."""
+        Unless the container `is_new`, it has had the volume since it was created. Raises SwarmError."""
         async with self._lock(spec.name):
             try:
                 if writes:
@@ -137,7 +154,8 @@ class VolumeStore(VolumeUses):
                 elif is_single_writer(spec) and not is_single_writer(stored := self._spec(spec.name)):
                     stored.labels[SINGLE_WRITER_LABEL] = "true"  # standalone containers must find it here
                     await run_shielded(asyncio.to_thread(self._write_spec, stored))
-                check_same(spec, self._spec(spec.name), is_lenient=not self.swarm.node_id)
+                if is_new:
+                    self._check_same(spec)
                 await self._mount(container_id, spec.name, image)
                 if writes and self._has_version(spec.name):
                     await asyncio.to_thread(self.history.before_writes, spec.name)
@@ -149,6 +167,16 @@ class VolumeStore(VolumeUses):
                 raise ResourceExhausted(f"the volume {spec.name} cannot be prepared: {error}") from error
             finally:
                 self.swarm.changed()
+
+    def accept_options(self, task_id: str, wanted: types.VolumeSpec, at: float) -> None:
+        """Lets the volume accept the options that a task has run with until `at`. Reads and writes files."""
+        existing, created_at = self._spec(wanted.name), 0.0
+        if not differences(wanted, existing) or wanted.name not in self._names():
+            return
+        with suppress(FileNotFoundError):
+            created_at = self._spec_file(wanted.name).stat().st_mtime
+        if created_at <= at or wanted.name in self.used_by(task_id):  # else the task had another volume of this name
+            self._accepted.add(wanted, existing)
 
     async def fill_subpath(self, container_id: str, name: str, subpath: str, image: Path) -> None:
         """Fills a directory of a provided volume from the directory `image`, if it is empty. Raises SwarmError, OSError."""
@@ -313,7 +341,7 @@ class VolumeStore(VolumeUses):
                     self.swarm.changed()
             except OSError as error:
                 raise ResourceExhausted(f"the volume {spec.name} cannot be created: {error}") from error
-            check_same(spec, self._spec(spec.name), is_lenient=not self.swarm.node_id)
+            self._check_same(spec)
             made = containers.LocalVolume(spec=self._spec(spec.name), mountpoint=str(self.path(spec.name)))
             made.created_at.CopyFrom(timestamp(self._spec_file(spec.name).stat().st_mtime))
             made.users.extend(self.users(spec.name))
@@ -347,6 +375,7 @@ class VolumeStore(VolumeUses):
                 path.rename(directory / "removed")
                 self._spec_file(name).unlink(missing_ok=True)
                 self.history.forget(name)
+                self._accepted.forget(name)
                 self._used_file(name).unlink(missing_ok=True)
                 self._standalone_marker(name).unlink(missing_ok=True)
                 await self.swarm.stop_copying(name)
@@ -514,6 +543,11 @@ class VolumeStore(VolumeUses):
 
     def _has_version(self, name: str) -> bool:
         return bool(_REPORTED.fullmatch(name) and binds(self._spec(name))) or self.history.read(name) is not None
+
+    def _check_same(self, wanted: types.VolumeSpec) -> None:
+        """Raises FailedPrecondition. A host in no swarm ignores other options, as Docker does."""
+        existing = self._spec(wanted.name)
+        check_same(wanted, existing, is_lenient=not self.swarm.node_id or self._accepted.has(wanted, existing))
 
     def _check_writer(self, container_id: str, spec: types.VolumeSpec) -> None:
         """Raises FailedPrecondition or InUse if the container must not write. The managers check tasks against each other."""
