@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
+from copy import deepcopy
 
 from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.identity.peers import Role
@@ -42,9 +43,10 @@ from orchestrator.core.store import Change, Snapshot, Update, copy_of
 from orchestrator.core.store.hidden import without_hidden
 from orchestrator.core.teams.sight import hide_private
 from orchestrator.features.findings.network.encryption import mesh_progress
-from orchestrator.validation.clusters import check_cluster_spec
+from orchestrator.validation.clusters import check_cleanup_change, check_cluster_spec
 
 _CERTIFICATE_ROLES = {"admin": Role.ADMIN, "viewer": Role.VIEWER, "server": Role.SERVER}
+_KEPT_IF_UNSET = ("encryption", "safe_updates", "patch_layers", "team_limits")  # only an explicit value turns them off
 
 
 class ClusterCalls(Calls):
@@ -86,9 +88,10 @@ class ClusterCalls(Calls):
             if request.spec.data_path_port != cluster.spec.data_path_port:
                 raise InvalidArgument("data_path_port: only `swarm init` chooses it; it cannot change")
             before = require_cluster(snapshot).spec
-            cluster.spec.CopyFrom(request.spec)
-            if before.HasField("encryption") and not request.spec.HasField("encryption"):
-                cluster.spec.encryption.CopyFrom(before.encryption)  # the client does not know it
+            check_cleanup_change(before, request.spec)
+            if request.version == cluster.meta.version:  # otherwise it is a conflict, and the client reads again
+                _check_defaults_level(before, request.spec)
+            cluster.spec.CopyFrom(_with_kept_settings(before, request.spec))
             check_encryption_change(snapshot, before, cluster.spec)
             for named in remember_names(cluster, snapshot.nodes):
                 check_unambiguous(named)
@@ -229,3 +232,19 @@ def _tokens(snapshot: Snapshot, enrolment_port: int) -> control_pb2.GetJoinToken
 
 def _unlock_key(snapshot: Snapshot) -> control_pb2.UnlockKeyResponse:
     return control_pb2.UnlockKeyResponse(unlock_key=unlock_key.text_of(require_cluster(snapshot).unlock_key))
+
+
+def _check_defaults_level(stored: types_pb2.ClusterSpec, asked: types_pb2.ClusterSpec) -> None:
+    """Raises InvalidArgument if a client of the previous release asks for earlier defaults."""
+    if asked.HasField("defaults_level") and asked.defaults_level < stored.defaults_level:
+        raise InvalidArgument("defaults_level: all swarms have the same defaults; leave out --defaults-level")
+
+
+def _with_kept_settings(stored: types_pb2.ClusterSpec, asked: types_pb2.ClusterSpec) -> types_pb2.ClusterSpec:
+    """The spec to store. `defaults_level` is no setting, so it always keeps its value."""
+    spec = deepcopy(asked)
+    spec.ClearField("defaults_level")
+    for field, value in stored.ListFields():
+        if field.name in (*_KEPT_IF_UNSET, "defaults_level") and not spec.HasField(field.name):
+            spec.MergeFrom(types_pb2.ClusterSpec(**{field.name: value}))
+    return spec

@@ -11,6 +11,7 @@ import logging
 from collections.abc import Iterator
 from dataclasses import KW_ONLY, dataclass
 from functools import partial
+from zlib import crc32
 
 from swarm.basics.clock import Clock, seconds_of
 from swarm.basics.errors import SwarmError
@@ -41,11 +42,11 @@ class BackupReader:
 
     async def run(self) -> None:
         """Runs until cancelled. Each node reads one volume's repository at a time: the one that has waited longest."""
-        await run_jobs(self._due_jobs, self.period)
+        await run_jobs(partial(self._due_jobs, self.clock.monotonic()), self.period)
 
-    def _due_jobs(self) -> Iterator[Job]:
+    def _due_jobs(self, began: float) -> Iterator[Job]:
         snapshot = self.store.snapshot()
-        for subject in _due(snapshot, self.clock.wall()):
+        for subject in due_subjects(snapshot, self.clock.wall(), self.clock.monotonic() - began):
             ids = [subject.id, subject.home.node_id] if isinstance(subject, Volume) else [subject.id]
             yield Job(ids, partial(self._attempt_while_wanted, snapshot, subject))
 
@@ -94,8 +95,19 @@ def _is_wanted(snapshot: Snapshot, subject: Subject) -> bool:
     return bool(read_back.interval_of(snapshot.cluster)) and subject.spec.backups.target in targets
 
 
-def _due(snapshot: Snapshot, now: float) -> list[Subject]:
+def due_subjects(snapshot: Snapshot, now: float, leading_for: float) -> list[Subject]:
+    """The one that has waited longest comes first. `leading_for` is the age of this leadership in seconds."""
     interval = read_back.interval_of(snapshot.cluster)
     due = (each for each in subjects(snapshot) if interval and read_back.is_due(progress_of(each), interval, now))
-    able = (each for each in due if read_back.can_read(snapshot, each))
+    able = (each for each in due if read_back.can_read(snapshot, each) and leading_for >= _delay(each, interval))
     return sorted(able, key=lambda each: seconds_of(progress_of(each).attempted_at))
+
+
+def _delay(subject: Subject, interval: float) -> float:
+    """How long a new leader waits with a repository.
+
+    It may find many that were never read, for example after an upgrade. Their first parts are spread over one interval,
+    or the swarm would download all at once. The later parts keep that distance."""
+    if progress_of(subject).HasField("attempted_at"):
+        return 0.0
+    return interval * crc32(subject.id.encode()) / 2**32

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import math
+
 from swarm.basics.names import WIREGUARD_PORTS
 from swarm.network.mesh import SHORTEST_KEY_ROTATION, SMALLEST_PATH_MTU
+from swarm.rules.feature_levels import CLEANUP_LABEL, cleanup_begins_at
 from swarm.specs.https.console import check_console_route
 from swarm.specs.https.proxies import check_proxy_spec
 from swarm.specs.https.routes import check_route
@@ -20,8 +23,6 @@ SMALLEST_HEARTBEAT, LARGEST_HEARTBEAT = 0.1, 60.0  # seconds
 SHORTEST_VALIDITY = 3600.0  # seconds; certificates are renewed after half of their validity
 SHORTEST_READ_BACK = 60.0  # seconds
 MAX_HISTORY = 1000
-# Earlier levels have a switch for each default. A later one would opt in to defaults that nobody has seen.
-DEFAULTS_LEVELS = (7, 10)
 
 
 def check_cluster_spec(spec: types_pb2.ClusterSpec) -> None:
@@ -52,11 +53,19 @@ def check_cluster_spec(spec: types_pb2.ClusterSpec) -> None:
         if spec.encryption.enabled and spec.data_path_port in WIREGUARD_PORTS:
             raise refuse("data_path_port", f"encryption needs {spec.data_path_port}/udp; a swarm cannot have both")
     check_duration("heartbeat_period", spec.heartbeat_period, minimum=SMALLEST_HEARTBEAT, maximum=LARGEST_HEARTBEAT)
-    if spec.HasField("defaults_level"):
-        check_range("defaults_level", spec.defaults_level, *DEFAULTS_LEVELS)
     check_range("task_history_limit", spec.task_history_limit, 0, MAX_HISTORY)
     check_duration("node_certificate_validity", spec.node_certificate_validity, minimum=SHORTEST_VALIDITY)
     check_duration("backup_read_back", spec.backup_read_back, minimum=SHORTEST_READ_BACK)
+
+
+def check_cleanup_change(before: types_pb2.ClusterSpec, after: types_pb2.ClusterSpec) -> None:
+    """Raises InvalidArgument if `CLEANUP_LABEL` gets a value that is no time."""
+    value = after.labels.get(CLEANUP_LABEL)
+    if value != before.labels.get(CLEANUP_LABEL) and math.isinf(cleanup_begins_at(types_pb2.Cluster(spec=after))):
+        raise refuse(
+            f"label {CLEANUP_LABEL}",
+            f"{after.labels[CLEANUP_LABEL][:80]!r} is not an RFC 3339 time; write one like 2030-01-31T12:00:00Z",
+        )
 
 
 def _check_registry(registry: str) -> None:

@@ -31,7 +31,7 @@ Reports = list[tuple[types.Node, types.LimitReport]]
 def team_limit_findings(snapshot: Snapshot) -> Iterator[Finding]:
     if not snapshot.teams:
         return
-    yield from _offer(snapshot.cluster)
+    yield from _unlimited(snapshot.cluster)
     reports: dict[str, Reports] = defaultdict(list)
     for node in snapshot.nodes:
         if node.status.state != types.NODE_STATE_DOWN:
@@ -53,7 +53,7 @@ def _of_its_nodes(snapshot: Snapshot, service: types.Service, reports: Reports) 
     return [(node, report) for node, report in reports if node.id in node_ids]
 
 
-def _offer(cluster: types.Cluster | None) -> Iterator[Finding]:
+def _unlimited(cluster: types.Cluster | None) -> Iterator[Finding]:
     if cluster and not cluster.spec.HasField("team_limits"):
         yield finding(
             "swarm",
@@ -61,8 +61,8 @@ def _offer(cluster: types.Cluster | None) -> Iterator[Finding]:
             "no-team-limits",
             "Teams have no default limits, and can reach private networks and a cloud's credentials",
             f"allow what they need with `{swarmctl('team update --allow-add egress=CIDR TEAM')}`, then run "
-            f"`{swarmctl('swarm update --team-limits')}`; --no-team-limits ends this note",
-            severity=NOTE,
+            f"`{swarmctl('swarm update --team-limits')}`; "
+            f"or keep them off on purpose: {swarmctl('swarm update --no-team-limits')}",
         )
 
 
