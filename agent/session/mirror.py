@@ -20,12 +20,12 @@ from swarm.basics.errors import SwarmError, Unavailable
 from swarm.basics.packing import unpacked
 from swarm.network.mesh import MESH_KEY
 from swarm.rules.assignment_digests import MAX_SECTIONS, MAX_WANTED, digest, peer_section
-from swarm.rules.older_agents import joined, separated
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
 from agent.network.incremental import ShardedDict
 from agent.network.view import Confined, HostPort, NetworkView, OverlayView
+from agent.session.old_assignments import joined
 
 _KINDS: dict[str, dispatcher.AssignedKind.ValueType] = {
     "task": dispatcher.ASSIGNED_KIND_TASK,
@@ -171,7 +171,7 @@ class Mirror:
         tables = self._tables()
         sections: dict[str, list[bytes]] = {}
         for section, kind, key in self._shared():
-            change = separated(dispatcher.AssignedObject(**{kind: tables[kind][key]}))
+            change = dispatcher.AssignedObject(**{kind: tables[kind][key]})
             sections.setdefault(section, []).append(dispatcher.Assignments(changes=[change]).SerializeToString())
         digests = {name: digest(sections[name]) for name in islice(sections, MAX_SECTIONS)}
         return dispatcher.Holdings(sections=digests, interest=dispatcher.Interest(services=self._whole()[:MAX_WANTED]))
@@ -227,7 +227,7 @@ class Mirror:
                 whole.changes.extend(table.values())
                 continue
             for message in table.values():
-                whole.changes.append(separated(dispatcher.AssignedObject(**{name: message})))
+                whole.changes.append(dispatcher.AssignedObject(**{name: message}))
         return whole
 
     def endpoints_for(self, me: Self) -> Mapping[str, dispatcher.Endpoint]:

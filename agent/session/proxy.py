@@ -13,7 +13,6 @@ from collections.abc import Awaitable, Callable
 
 from swarm.basics.errors import SwarmError
 from swarm.concurrency.cancellation import cancel_and_wait
-from swarm.rules.older_agents import with_logins_opened
 from swarm.specs.https.routes import route_secrets
 from swarm.v1 import types_pb2 as types
 from swarm.v1.proxy_pb2 import ProxyLogin, ProxySettings, RoutedService
@@ -21,6 +20,7 @@ from swarm.v1.site_certificates_pb2 import SiteCertificate
 
 from agent.proxy.snapshot import ProxySnapshot
 from agent.session.mirror import Mirror, Self
+from agent.session.old_assignments import with_logins_opened
 
 log = logging.getLogger(__name__)
 

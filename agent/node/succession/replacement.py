@@ -48,9 +48,9 @@ DRAIN_INTERVAL = 0.01  # seconds
 Succeed = Callable[[processes.Handle], Awaitable[None]]
 
 
-async def replace_outdated(run: Path, state: Path, interpreter: str = "") -> None:
-    """Successors run with `interpreter`, or with this one. A failure is only logged: an outdated process beats none."""
-    run, start = run.absolute(), python(interpreter=interpreter)
+async def replace_outdated(run: Path, state: Path) -> None:
+    """A failure is only logged: an outdated process beats none."""
+    run, start = run.absolute(), python()
     running = await asyncio.to_thread(_running, run, TlsFiles(state / "certificates").locked_manager.exists())
 
     async def replace(module: str, succeed: Succeed | None, stop_timeout: float) -> None:

@@ -38,7 +38,7 @@ from orchestrator.core.dispatcher.sessions.session import NO_MANAGER, Session, w
 from orchestrator.core.dispatcher.sessions.settings import SETTINGS_KINDS, SettingsSource, period_of
 from orchestrator.core.dispatcher.sessions.statuses import StatusQueue
 from orchestrator.core.dispatcher.sessions.uplink import Uplink, for_leadership
-from orchestrator.core.store import Events, Snapshot, Store, Watch, features, kinds
+from orchestrator.core.store import Events, Snapshot, Store, Watch, kinds
 from orchestrator.core.store.faults import STRICT, Faults
 
 LARGE_DEPLOYMENT = 30  # sessions that get tasks from one batch of store events
@@ -140,11 +140,6 @@ class Dispatcher:
         """Whether this manager heard a leader recently."""
         return self._leader_contact.is_fresh(self.clock.monotonic(), self.period)
 
-    @property
-    def has_quiet_relays(self) -> bool:
-        """Whether all managers expect the rare heartbeats of `LEADER_BEAT` and `RELAY_BEAT`."""
-        return features.level_of(self.snapshot.cluster) >= features.QUIET_RELAYS
-
     def was_removed(self, node_id: str) -> bool:
         """Whether the node was removed from the swarm.
 
@@ -160,7 +155,7 @@ class Dispatcher:
         session_id = f"{int(self.clock.wall() * 1000):013x}-{self._ids()}"
         settings = self._settings.of(node_id)
         start = dispatcher.SessionStart(session_id=session_id, settings=settings, now=timestamp(self.clock.wall()))
-        outbox = Outbox(start, lambda: self._complete(session), self._enqueue, terse=hello.HasField("holdings"))
+        outbox = Outbox(start, lambda: self._complete(session), self._enqueue)
         session: Session = Session(node_id, session_id, hello, outbox, settings=settings)
         session.to_program = self.mirrors.index
         for other in [self._sessions[id_] for id_ in self._by_node.get(node_id, ())]:
@@ -429,8 +424,7 @@ class Dispatcher:
     def _complete(self, session: Session) -> tuple[int, int, list[bytes]]:
         index = self.catch_up()
         fragments = self.mirrors.complete(session.node_id, session.held, session.reader)
-        if session.held:
-            session.held = {}  # the digests describe the mirror before this set
+        session.held = {}  # the digests describe the mirror before this set
         return self.position[0], index, fragments
 
     def _end_removed(self, node_ids: Iterable[str] | None) -> None:

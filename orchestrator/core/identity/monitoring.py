@@ -13,16 +13,15 @@ from swarm.v1.types_pb2 import MonitoringKeys
 
 from orchestrator.core.identity.authority import CA_VALIDITY, begin_certificate, key_pem
 from orchestrator.core.identity.membership import require_cluster
-from orchestrator.core.store import Change, Snapshot, Update, copy_of, features
+from orchestrator.core.store import Change, Snapshot, Update, copy_of
 
 
 def set_monitoring(snapshot: Snapshot, *, enabled: bool, now: float) -> list[Change]:
-    """Raises FailedPrecondition during an upgrade."""
+    """Creates or removes the keys, unless that is done already."""
     cluster = copy_of(require_cluster(snapshot))
     if cluster.HasField("monitoring") == enabled:
         return []
     if enabled:
-        features.check_writable(features.MONITORING, features.level_of(cluster), "the token for monitoring")
         cluster.monitoring.CopyFrom(_new_keys(now))
     else:
         cluster.ClearField("monitoring")

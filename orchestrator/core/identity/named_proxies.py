@@ -1,7 +1,7 @@
 """Remembers which nodes the host names in the proxies' constraints mean. Pure.
 
 Proxies get the keys of all sites, and a host chooses its own name. So a name is looked up once: when its constraint is stored,
-or when the swarm reaches the feature level. After that, no node gains or loses anything by a new name.
+or when an old swarm is migrated. After that, no node gains or loses anything by a new name.
 
 A host that joins under the name has shown a token. It becomes the proxy if the name means no node, or as soon as an
 administrator has removed the nodes that it meant.
@@ -20,13 +20,11 @@ from swarm.specs.https.proxies import remembered
 from swarm.specs.scheduling.constraints import HOST_NAME, parse_constraint
 from swarm.v1.types_pb2 import Cluster, NamedNodes, Node
 
-from orchestrator.core.store import Snapshot, features
+from orchestrator.core.store import Snapshot
 
 
 def remember_names(cluster: Cluster, nodes: Collection[Node]) -> list[NamedNodes]:
     """Looks up the names of new constraints, and forgets those of removed ones. Returns the new entries."""
-    if features.level_of(cluster) < features.NAMED_PROXIES:
-        return []
     constraints = [each for each in map(parse_constraint, cluster.spec.proxy.constraints) if each.key == HOST_NAME]
     wanted = {each.normalized: each for each in constraints}
     for gone in [each for each in cluster.named_proxies if each.constraint not in wanted]:

@@ -33,7 +33,7 @@ from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.core.identity.revocation import longest_validity
 from orchestrator.core.identity.users.rights import has_users
-from orchestrator.core.store import Decision, Snapshot, Store, Transactions, Update, copy_of, features, kinds
+from orchestrator.core.store import Decision, Snapshot, Store, Transactions, Update, copy_of, kinds
 
 log = logging.getLogger(__name__)
 
@@ -66,12 +66,7 @@ def progress(snapshot: Snapshot) -> control_pb2.RotationProgress | None:
 
 
 def check_may_rotate(snapshot: Snapshot) -> None:
-    """Raises FailedPrecondition if no rotation may start now.
-
-    During a rotation, a second one cannot start, because members can trust two CAs but not three. It also cannot start
-    while a manager runs a version that does not send the cross-signed certificate.
-    """
-    features.check_writable(features.CA_ROTATION, features.level_of(snapshot.cluster), "a rotation of the CA")
+    """Raises FailedPrecondition during a rotation, because members can trust two CAs but not three."""
     in_progress = progress(snapshot)
     if in_progress is not None:
         raise FailedPrecondition(

@@ -88,7 +88,6 @@ def with_learner(configuration: pb.RaftConfiguration, new: Member) -> pb.RaftCon
 def _copied(configuration: pb.RaftConfiguration) -> pb.RaftConfiguration:
     copy = pb.RaftConfiguration()
     copy.CopyFrom(configuration)
-    copy.ClearField("removed")
     return copy
 
 

@@ -7,7 +7,6 @@ A pause would delay the election after a cut link. So a follower whose caller wa
 end the pause, and a live leader sends a heartbeat at once. A request for votes and a closed connection end it too.
 
 Only timeouts change. Commits and reads still need responses from a majority, so safety does not depend on this module.
-Older managers do not say that they know pauses, and get the usual heartbeats.
 """
 
 from __future__ import annotations
@@ -47,7 +46,6 @@ class Quiet(Commands):
     def _all_can_pause(self, *, responded_after: int = 0) -> bool:
         return self.commit_index == self.last_index and all(
             (progress := self.progress.get(node.id)) is not None
-            and progress.knows_pauses
             and progress.acknowledged > responded_after
             and self.match_index.get(node) == self.last_index
             for node in self.connected

@@ -61,7 +61,6 @@ class PeerProgress:
     acknowledged: int = 0  # highest sequence that it acknowledged in this term
     commit_sent: int = 0
     disk_full: bool = False  # it reported that its disk has no room
-    knows_pauses: bool = False
     transferring: int = 0  # last entry of the snapshot in transfer; 0: none
     snapshot_sent: int = 0  # last entry of the snapshot in transfer or being installed; 0: none
     snapshot_not_before: float = 0.0
@@ -204,7 +203,6 @@ class Replication(Elections):
             return
         progress = self.progress.setdefault(node.id, PeerProgress())
         self.last_response[node] = max(self.last_response[node], self.clock())  # a pause sets it to its end
-        progress.knows_pauses = response.knows_pauses
         progress.acknowledged = max(progress.acknowledged, response.sequence)
         if response.disk_full != progress.disk_full:
             progress.disk_full = response.disk_full

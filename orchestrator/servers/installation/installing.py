@@ -18,7 +18,6 @@ from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, InvalidArg
 from swarm.basics.names import NODE_SOCKET, RUN_DIRECTORY, SOCKET_GROUP, STATE_DIRECTORY
 from swarm.host import durable
 from swarm.host.process import run
-from swarm.host.python import python
 from swarm.host.sockets import accepts
 from swarm.rules.feature_levels import OLDEST
 from swarm.rules.upgrade_routes import refusal
@@ -90,8 +89,6 @@ async def install(directory: Path, *, restart: bool) -> bool:
     durable.sync(layout.OWN_UNIT.parent, *layout.OWN_UNIT.parent.glob("*.wants"))
     if not (restart and has_systemd()):
         return False
-    if directory != _version_directory(own_directory()):
-        await _hand_over(directory)
     await systemctl("restart", layout.UNIT.name)
     await _until_listening()
     return True
@@ -115,14 +112,6 @@ def _run_directory() -> Path:
 def _version_directory(path: Path) -> Path:
     path = path.resolve()
     return layout.ROOT / layout.PACKAGED_VERSION.read_text() if path == layout.PACKAGED else path
-
-
-async def _hand_over(directory: Path) -> None:
-    """Earlier releases do not replace the manager and the other processes of another version, so this version does it."""
-    await systemctl("stop", layout.UNIT.name)
-    succession = python("-m", "agent.node.succession", str(directory / "bin" / "python"), *places().options)
-    # In a scope of their own, the new processes do not end with the user's login session.
-    await run(["systemd-run", "--scope", "--quiet", "--collect", *succession], timeout=START_TIMEOUT, check=False)
 
 
 def places() -> Places:

@@ -18,7 +18,6 @@ import grpc
 
 from swarm.basics.errors import (
     Busy,
-    FailedPrecondition,
     InvalidArgument,
     OutcomeUnknown,
     SwarmError,
@@ -34,7 +33,7 @@ from swarm.identity.peers import TlsFiles, TlsMaterial
 from swarm.identity.tokens import JoinToken, ca_digest, parse_token
 from swarm.network.addresses import split_address, with_default_port
 from swarm.rpc.channels import open_channel, open_enrolment_channel
-from swarm.rules.feature_levels import FINISH_UPGRADE, SUPPORTED
+from swarm.rules.feature_levels import SUPPORTED
 from swarm.v1 import enrolment_pb2, types_pb2
 from swarm.v1.enrolment_pb2_grpc import EnrolmentStub
 
@@ -42,7 +41,6 @@ CONNECT_TIMEOUT = 5.0  # seconds, to one address
 CALL_TIMEOUT = 120.0  # seconds; a join takes long on a slow manager, or during an election
 _BACKOFF = Backoff(first=0.2, maximum=2.0, attempts=3)
 _BUSY_BACKOFF = Backoff(first=0.5, maximum=5.0, attempts=100)  # for hundreds of hosts that join at once
-_NO_ADDRESS = "the address that the node advertises is needed"  # from managers that do not know `own_address`
 
 Request = enrolment_pb2.JoinRequest | enrolment_pb2.RejoinRequest
 
@@ -95,15 +93,7 @@ async def join(
         behind_nat=behind_nat,
         local_address=local_address,
     )
-    if behind_nat or data_path_address:
-        request.address, request.own_address = "", advertise_address
-    try:
-        response = await send_request(targets, parsed, request, rng or random.Random())
-    except InvalidArgument as error:
-        if not request.own_address or _NO_ADDRESS not in str(error):
-            raise
-        flag = "--behind-nat" if behind_nat else "--data-path-addr"
-        raise FailedPrecondition(f"the swarm's managers are too old for {flag}; {FINISH_UPGRADE}") from error
+    response = await send_request(targets, parsed, request, rng or random.Random())
     await store_certificate(files, keys.key_pem, response, parsed)
     return Joined(response.node_id, response.cluster_id, response.role, tuple(response.managers), response.firewall)
 

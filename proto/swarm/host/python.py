@@ -6,11 +6,11 @@ import os
 import sys
 
 
-def python(*arguments: str, interpreter: str = "") -> tuple[str, ...]:
-    """This interpreter, or that of another version, with `arguments`, for example `-m MODULE`.
+def python(*arguments: str) -> tuple[str, ...]:
+    """This interpreter with `arguments`, for example `-m MODULE`.
 
     Without `-P`, Python would import from the current directory first, which other users may be able to write to."""
-    return (interpreter or sys.executable, "-P", *arguments)
+    return (sys.executable, "-P", *arguments)
 
 
 def start_again() -> None:

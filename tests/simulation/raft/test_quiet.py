@@ -73,27 +73,6 @@ def test_all_members_count_as_reachable_throughout_a_pause() -> None:
         assert leader.core.reachable() == made.hosts.keys()
 
 
-def test_an_older_follower_gets_the_usual_heartbeats(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It ignores the pause, and does not say that it knows pauses. Here it replaces a newer one during a pause."""
-    made, leader, older, _ = in_a_pause()
-    receive, send = older.core.message_received, older.core.send_message
-
-    def received(node_id: str, message: pb.RaftMessage) -> None:
-        message.append_entries.ClearField("pause")
-        receive(node_id, message)
-
-    def sent(node_id: str, message: pb.RaftMessage) -> bool:
-        if message.HasField("append_response"):
-            message.append_response.ClearField("knows_pauses")
-        return bool(send(node_id, message))
-
-    monkeypatch.setattr(older.core, "message_received", received)
-    monkeypatch.setattr(older.core, "send_message", sent)
-    monkeypatch.setattr(older.core, "lives", lambda _: False)  # the oldest releases do not probe a silent leader
-    assert sent_during(made, 5, monkeypatch).keys() == {"append_entries", "append_response"}
-    assert (leader.core.role, leader.core.paused_until) == (Role.LEADER, 0)
-
-
 def test_a_cut_off_leader_is_replaced_after_the_pause_and_steps_down() -> None:
     made, leader, *others = in_a_pause()
     cut_off(made, leader)

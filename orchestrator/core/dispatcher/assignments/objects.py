@@ -33,5 +33,5 @@ def fragment_of(snapshot: Snapshot, key: Key) -> bytes:
     if kind is kinds.REVISION:
         return wire.changed(dispatcher.AssignedObject(revision=obj))
     if kind is kinds.NETWORK:
-        return wire.changed_network(obj)
+        return wire.changed(dispatcher.AssignedObject(network=obj))
     return wire.changed_other(obj, memory_only=not kind.on_disk)

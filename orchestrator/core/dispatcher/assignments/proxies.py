@@ -10,8 +10,6 @@ from collections.abc import Collection, Iterable, Mapping
 from functools import partial
 from typing import Any
 
-from swarm.rules.feature_levels import level_of_node
-from swarm.rules.older_agents import with_logins_closed
 from swarm.rules.routing import routed_service
 from swarm.specs.https.console import CONSOLE_ID
 from swarm.specs.https.proxies import is_proxy_node
@@ -28,7 +26,7 @@ from orchestrator.core.identity.users.site_cookies import proxy_login
 from orchestrator.core.queries.clones import clone_owning, original_domains
 from orchestrator.core.queries.floating import election_of
 from orchestrator.core.queries.routes import console_service
-from orchestrator.core.store import Key, Kind, Snapshot, features, kinds
+from orchestrator.core.store import Key, Kind, Snapshot, kinds
 from orchestrator.core.store.faults import Faults
 
 SETTINGS_ID = "proxy"
@@ -82,7 +80,7 @@ class Proxies:
             self._selection, node_ids = selection, [*node_ids, *snapshot.nodes.ids()]
         for node_id in node_ids:
             node = snapshot.nodes.get(node_id)
-            selected = node is not None and _runs_proxy(cluster, node)
+            selected = node is not None and is_proxy_node(cluster, node)
             if selected and node_id not in self._nodes:
                 self._nodes.add(node_id)
                 self._needs.add(node_id, self._secrets)
@@ -112,7 +110,7 @@ class Proxies:
         routed, clone, secrets = None, None, set()
         if service is not None and service.spec.routes and not service.removing:  # its domains are free already
             revisions = snapshot.revisions.of_service(service_id)
-            routed = with_logins_closed(routed_service(service, revisions))
+            routed = routed_service(service, revisions)
             if clone := clone_owning(snapshot, service.spec.name):
                 routed.original_domains.extend(sorted(original_domains(snapshot, clone)))
             self._service_of.update({revision.id: service_id for revision in revisions})
@@ -143,10 +141,6 @@ def _touched_sessions(snapshot: Snapshot, touched: Mapping[Kind[Any], list[str]]
     yield from touched.get(kinds.CREDENTIAL, ())
     if kinds.USER in touched or kinds.PROVIDER in touched:
         yield from (session.id for session in snapshot.table(kinds.CREDENTIAL) if session.site_cookies)
-
-
-def _runs_proxy(cluster: types.Cluster, node: types.Node) -> bool:
-    return level_of_node(node.description) >= features.ROUTES and is_proxy_node(cluster, node)
 
 
 def _settings(cluster: types.Cluster, election: Election | None) -> ProxySettings:

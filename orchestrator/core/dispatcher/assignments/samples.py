@@ -32,13 +32,13 @@ GROWTH = 4  # factor by which the number of serving tasks grows before all sampl
 
 @dataclass(eq=False)
 class Reader:
-    """One session. `wanted` names the groups that it gets whole; it is None if the agent knows no samples."""
+    """One session. `wanted` names the groups that it gets whole."""
 
     node_id: str
-    wanted: set[str] | None = None
+    wanted: set[str] = field(default_factory=set)
 
     def wants(self, group: Group) -> bool:
-        return self.wanted is None or group.name in self.wanted
+        return group.name in self.wanted
 
 
 Sent = defaultdict[Reader, Fragments]
@@ -69,8 +69,6 @@ class _Audience:
 
     def notice(self, reader: Reader) -> Fragments:
         """Notifies the agent that the service is large, and whether it has all endpoints."""
-        if reader.wanted is None:
-            return {}
         group = self.group
         large = dispatcher.LargeService(
             network_id=group.network_id, service_id=group.service_id, whole=reader in self.whole
@@ -101,7 +99,7 @@ class _Audience:
             held = [*self.backends[reader], *self.group.on_node.get(reader.node_id, ())]
             held += [key for key, node_id in changed.items() if node_id == reader.node_id]
         self.forget(reader)
-        return {key: wire.removed(key) for key in (held if reader.wanted is None else (*held, self._key))}
+        return {key: wire.removed(key) for key in (*held, self._key)}
 
     def follow(self, change: GroupChange, readers: Mapping[str, list[Reader]], sent: Sent) -> None:
         """Adds to `sent` what each reader must get for a change of the group. `readers` has the readers of each node."""
@@ -161,7 +159,7 @@ class Samples:
         self._readers: dict[str, list[Reader]] = {}  # by node
         self._audiences: dict[str, _Audience] = {}  # by the name of the group
 
-    def complete(self, reader: Reader, network_ids: Iterable[str], held: Digests | None) -> list[bytes]:
+    def complete(self, reader: Reader, network_ids: Iterable[str], held: Digests) -> list[bytes]:
         """The large groups of these networks as part of a complete set."""
         self.forget(reader)
         self._readers.setdefault(reader.node_id, []).append(reader)
@@ -229,8 +227,7 @@ class Samples:
 
         The nodes may be using it, so they keep all of it until their agents have checked."""
         for reader in self._on(node_ids):
-            if reader.wanted is not None:
-                reader.wanted.add(audience.group.name)
+            reader.wanted.add(audience.group.name)
             audience.whole.add(reader)
             sent[reader].update(audience.notice(reader))
 

@@ -34,22 +34,22 @@ class Section:
         self.fragments[key] = fragment
         return fragment
 
-    def complete(self, held: Digests | None) -> Iterable[bytes]:
-        """The section as part of a complete set. `held` is None for an agent that does not know sections."""
-        if held is not None and self.name in held:
+    def complete(self, held: Digests) -> Iterable[bytes]:
+        """The section as part of a complete set."""
+        if self.name in held:
             self._digest = self._digest or digest(self.fragments.values())
             if held[self.name] == self._digest:
                 return [wire.kept(self.name)]
-        if held is None or len(self.fragments) < PACK_FROM:
+        if len(self.fragments) < PACK_FROM:
             return self.fragments.values()
         if self._packed is None:
             self._packed = wire.packed(self.fragments.values())
         return self._packed
 
-    def complete_without(self, key: wire.Key, held: Digests | None) -> Iterable[bytes]:
+    def complete_without(self, key: wire.Key, held: Digests) -> Iterable[bytes]:
         """Like `complete`, but without one object. Only one node gets this, so it is not compressed."""
         others = self.fragments.copy()
         others.pop(key, None)
-        if held is not None and self.name in held and held[self.name] == digest(others.values()):
+        if self.name in held and held[self.name] == digest(others.values()):
             return [wire.kept(self.name)]
         return others.values()

@@ -144,11 +144,11 @@ class Mirrors:
     # ----------------------------------------------------------------------------------------- queries of a session
 
     def complete(self, node_id: str, held: Digests | None = None, reader: Reader | None = None) -> list[bytes]:
-        """All fragments of the node's mirror. `held` is None for an agent that does not know sections.
+        """All fragments of the node's mirror. `held` are the sections that its agent has.
 
         Only a `reader` gets endpoints of large services. Later diffs have its changes, until `samples` forgets it.
         """
-        network_ids = sorted(self.networks_of(node_id))
+        network_ids, held = sorted(self.networks_of(node_id)), held or {}
         fragments = self.samples.complete(reader, network_ids, held) if reader is not None else []
         for network_id in network_ids:
             fragments.append(fragment_of(self.snapshot, (kinds.NETWORK, network_id)))

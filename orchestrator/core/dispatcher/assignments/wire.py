@@ -18,7 +18,6 @@ from typing import NamedTuple
 from google.protobuf.message import Message
 from swarm.basics.packing import packed as packed_any
 from swarm.network.mesh import MESH_KEY
-from swarm.rules.older_agents import separated
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
@@ -75,7 +74,7 @@ def other_key(type_: type[Message], id_: str) -> Key:
 
 def changed(object_: dispatcher.AssignedObject) -> bytes:
     """The fragment for a new or changed object."""
-    return _field(_CHANGE_TAG, separated(object_).SerializeToString())
+    return _field(_CHANGE_TAG, object_.SerializeToString())
 
 
 def changed_other(message: Message, *, memory_only: bool) -> bytes:
@@ -85,17 +84,7 @@ def changed_other(message: Message, *, memory_only: bool) -> bytes:
 
 def changed_task(task: types.Task) -> bytes:
     """Like `changed`, but avoids a copy of the task."""
-    if task.host_ports:
-        return changed(dispatcher.AssignedObject(task=task))
     return _field(_CHANGE_TAG, _field(_TASK_TAG, task.SerializeToString()))
-
-
-def changed_network(network: types.Network) -> bytes:
-    """Like `changed`. An older agent skips an encrypted network, so it must also remove the plain one that it may hold.
-
-    Agents apply the removals of a message before its changes."""
-    removal = removed(network_key(network.id)) if network.encrypted else b""
-    return removal + changed(dispatcher.AssignedObject(network=network))
 
 
 def changed_mesh(cluster: types.Cluster | None) -> bytes | None:

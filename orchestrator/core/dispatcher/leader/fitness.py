@@ -17,7 +17,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from swarm.basics.clock import seconds_of, timestamp
-from swarm.rules.feature_levels import has_defaults, level_of_node
 from swarm.rules.task_causes import cannot_run_proxy, is_out_of_service
 from swarm.v1.types_pb2 import NODE_STATE_READY, HostFault, Node, Unfitness
 
@@ -25,9 +24,8 @@ from orchestrator.core.queries.addresses import lost_address
 from orchestrator.core.queries.floating import exclusion_of
 from orchestrator.core.queries.proxies import proxy_nodes
 from orchestrator.core.queries.tunnels import SETTLED, has_ipv6_tunnel, has_keys
-from orchestrator.core.store import Snapshot, features
+from orchestrator.core.store import Snapshot
 
-LEVEL = 8  # from it, agents answer TCP probes, and managers know verdicts
 ROUNDS = 3
 SHORTEST_ROUND = 1.0  # seconds, because heartbeats that were held up arrive together
 WITNESSES = 2  # with fewer, nobody knows which end of a tunnel is broken
@@ -63,8 +61,6 @@ class Fitness:
 
     def step(self, snapshot: Snapshot, now: float, steady: float) -> dict[str, Unfitness | None]:
         """The verdicts that differ from the store's, by node id. None means that the node is fit again."""
-        if features.level_of(snapshot.cluster) < LEVEL:
-            return {}
         self._follow(snapshot)
         changed: dict[str, Unfitness | None] = {}
         for node in self._concerned[:MAX_JUDGED]:
@@ -118,8 +114,6 @@ class Fitness:
         return None
 
     def _spared(self, snapshot: Snapshot, node: Node, now: float) -> Unfitness.Spared.ValueType:
-        if not has_defaults(snapshot.cluster, LEVEL):
-            return Unfitness.SPARED_OLD_DEFAULTS
         if self._last_proxies is None:
             proxies = proxy_nodes(snapshot)
             self._last_proxies = set() if any(map(_can_take_clients, proxies)) else {each.id for each in proxies}
@@ -163,7 +157,7 @@ def _witnesses(snapshot: Snapshot, node: Node, now: float) -> Sequence[Node]:
     def has_tunnels(each: Node) -> bool:
         is_settled = each.status.state == NODE_STATE_READY and now >= seconds_of(each.status.since) + SETTLED
         is_able = has_keys(each) if ingress.encrypted else not has_ipv6_tunnel(each)
-        return is_settled and is_able and level_of_node(each.description) >= LEVEL
+        return is_settled and is_able
 
     if not has_tunnels(node):
         return ()

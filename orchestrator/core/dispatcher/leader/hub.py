@@ -313,7 +313,7 @@ class LeaderSide:
                 del self._expected[node_id]
                 self._acknowledgements.drop(node_id)
             self._judge(now)
-            if now >= next_beat or not self._hub.has_quiet_relays:
+            if now >= next_beat:
                 next_beat = now + LEADER_BEAT - TICK / 2
                 for relay in self._relays.values():
                     relay.alive(self.period, self._hub.clock.wall())

@@ -84,7 +84,7 @@ class LocalReads:
                 await round_.changed.wait_until(lambda: len(round_.silent) <= enough, WINDOW_TIMEOUT)  # noqa: B023
                 limit = max(WINDOW, len(round_.silent) + WINDOW // 2)
             session = self._session_of(item.node_id)
-            if session is None or not session.hello.takes_reads:
+            if session is None:
                 continue
             if reads.volume_reports and session.volumes is not None:
                 round_.found(ReadResult(id=item.id, outcome=ReadResult.OUTCOME_DONE, responses=[session.volumes]))

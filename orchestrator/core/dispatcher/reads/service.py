@@ -1,7 +1,7 @@
 """Asks agents through their sessions, whichever manager has them. It is also the gRPC service `SessionReads`.
 
 Only the leader knows which manager has a node's session. So each other manager gets all reads that this one cannot send, and
-skips those of other nodes. A manager that is older or does not answer just adds no results.
+skips those of other nodes. A manager that does not answer just adds no results.
 """
 
 from __future__ import annotations

@@ -63,7 +63,6 @@ class RelayClient:
         self._programmed: dict[str, int] = {}
         self._watermark = 0
         self._responded = asyncio.Event()
-        self._takes_more = False  # whether the leader accepts bundles
         self._programmed_waiting = asyncio.Event()
         self._statuses_waiting = asyncio.Event()
         self._batches: list[StatusBatch] = []  # sent but not acknowledged, in order
@@ -172,7 +171,7 @@ class RelayClient:
         while True:
             message = await queue.get()
             size = message.ByteSize()
-            while self._takes_more and size < BUNDLE_BYTES and not queue.empty():
+            while size < BUNDLE_BYTES and not queue.empty():
                 message.more.append(queue.get_nowait())
                 size += message.more[-1].ByteSize()
             yield message
@@ -202,7 +201,6 @@ class RelayClient:
                     message = await call.read()
                 if message is grpc.aio.EOF:
                     return "the leader ended the relay"
-                self._takes_more = message.takes_more
                 self._responded.set()
                 for each in (message, *message.more):
                     self._take(each)
@@ -238,7 +236,7 @@ class RelayClient:
     async def _send_alive(self) -> None:
         silent = RELAY_BEAT  # intervals
         while True:
-            if self._heard or silent >= RELAY_BEAT or not self._hub.has_quiet_relays:
+            if self._heard or silent >= RELAY_BEAT:
                 self._send(dispatcher.RelayUp(alive=dispatcher.RelayAlive(node_ids=sorted(self._heard))))
                 self._heard.clear()
                 silent = 0

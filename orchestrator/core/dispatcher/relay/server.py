@@ -108,8 +108,7 @@ class RelayServicer(DispatcherRelayServicer):
         try:
             while (message := await connection.queue.get()) is not None and self._leader() is leader:
                 message.takes_more = True
-                if first.hello.takes_more:
-                    message.more.extend(connection.waiting())
+                message.more.extend(connection.waiting())
                 yield message
             raise NotLeader("this relay ended; open another one")
         finally:

@@ -34,17 +34,11 @@ class Outbox:
     """Collects and merges the messages for one agent.
 
     `complete` builds the agent's complete mirror from the current state. `enqueue(outbox, urgent)` asks for a call of
-    `release`. `terse`: the agent knows `Assignments.status_ack` and `same_endpoints`."""
+    `release`."""
 
     def __init__(
-        self,
-        start: dispatcher.SessionStart,
-        complete: CompleteMirror,
-        enqueue: Callable[[Outbox, bool], None],
-        *,
-        terse: bool = False,
+        self, start: dispatcher.SessionStart, complete: CompleteMirror, enqueue: Callable[[Outbox, bool], None]
     ) -> None:
-        self._terse = terse
         self._enqueue = enqueue
         self._same_endpoints = True
         self._make_complete = complete
@@ -172,9 +166,7 @@ class Outbox:
             self._complete, self._position, self._sent_watermark = False, (epoch, index), 0
             yield from wire.messages(fragments, epoch=epoch, index=index, complete=True)
         elif self._changes:
-            (epoch, index), fragments = self._position, list(self._changes.values())
-            if self._terse:
-                extras = dispatcher.Assignments(status_ack=self._acknowledged, same_endpoints=self._same_endpoints)
-                fragments, self._acknowledged = [*fragments, extras.SerializeToString()], 0
-            self._changes, self._size, self._same_endpoints = {}, 0, True
+            extras = dispatcher.Assignments(status_ack=self._acknowledged, same_endpoints=self._same_endpoints)
+            (epoch, index), fragments = self._position, [*self._changes.values(), extras.SerializeToString()]
+            self._changes, self._size, self._same_endpoints, self._acknowledged = {}, 0, True, 0
             yield from wire.messages(fragments, epoch=epoch, index=index, complete=False)

@@ -29,7 +29,7 @@ def check_hello(hello: dispatcher.SessionHello) -> None:
 
 
 def check_description(description: types.NodeDescription) -> None:
-    """Fits the description of an older agent in place. Raises InvalidArgument if it is malformed or still too large."""
+    """Fits the description to the limits, in place. Raises InvalidArgument if it is malformed or still too large."""
     description.CopyFrom(fit_description(description))
     if description.ByteSize() > MAX_DESCRIPTION_BYTES:
         raise InvalidArgument(

@@ -32,7 +32,7 @@ class Session:
     session_id: str
     hello: dispatcher.SessionHello
     outbox: Outbox
-    held: Digests | None = None  # the sections that the agent holds; None if it does not know sections
+    held: Digests = field(init=False)  # the sections that the agent holds
     acknowledged: int = 0  # the last index that the agent acknowledged
     to_program: int = 0  # the last sent index that changed its endpoint table
     settings: dispatcher.SessionSettings = field(default_factory=dispatcher.SessionSettings)
@@ -43,13 +43,11 @@ class Session:
     def __post_init__(self) -> None:
         self.take_volume_report(self.hello.volume_report)
         self.hello.ClearField("volume_report")
-        holdings = self.hello.holdings
-        self.reader = Reader(self.node_id, wanted_of(holdings.interest) if holdings.HasField("interest") else None)
-        if self.hello.HasField("holdings"):
-            sections = holdings.sections
-            self.held = {name[:MAX_NAME]: sections[name][:MAX_NAME] for name in islice(sections, MAX_SECTIONS)}
-            self.hello.ClearField("holdings")  # the leader gets the hello, and does not need them
-            self.hello = copy.deepcopy(self.hello)  # only a new message frees their memory
+        self.reader = Reader(self.node_id, wanted_of(self.hello.holdings.interest))
+        sections = self.hello.holdings.sections
+        self.held = {name[:MAX_NAME]: sections[name][:MAX_NAME] for name in islice(sections, MAX_SECTIONS)}
+        self.hello.ClearField("holdings")  # the leader gets the hello, and does not need them
+        self.hello = copy.deepcopy(self.hello)  # only a new message frees their memory
 
     @property
     def reporter(self) -> str:

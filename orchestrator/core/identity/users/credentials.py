@@ -16,7 +16,7 @@ from swarm.basics.ids import ID_LENGTH
 from swarm.identity.peers import LOG_IN_AGAIN
 from swarm.v1.users_pb2 import Access, Credential, User
 
-from orchestrator.core.store import Change, Create, Remove, Snapshot, Update, copy_of, features, kinds
+from orchestrator.core.store import Change, Create, Remove, Snapshot, Update, copy_of, kinds
 
 HOUR = 3600.0
 DAY = 24 * HOUR
@@ -98,14 +98,11 @@ def hold(snapshot: Snapshot, session_id: str, now: float) -> Change:
     return Update(copy_of(session))
 
 
-def after_use(snapshot: Snapshot, credential: Credential, now: float) -> Credential:
+def after_use(credential: Credential, now: float) -> Credential:
     """The same object if the use changes nothing."""
     if credential.type != Credential.TOKEN:
         return extended(credential, now)
-    if (
-        features.level_of(snapshot.cluster) < features.LAST_LOGINS
-        or now < seconds_of(credential.used_at) + USE_PRECISION
-    ):
+    if now < seconds_of(credential.used_at) + USE_PRECISION:
         return credential
     used = copy_of(credential)
     used.used_at.CopyFrom(timestamp(now))

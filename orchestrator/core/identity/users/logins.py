@@ -45,7 +45,7 @@ def by_token(snapshot: Snapshot, shown: str, token: str, now: float) -> Login:
         session = new_credential(token, user, Credential.SESSION, now + IDLE_TIMEOUT, seconds_of(credential.ends_at))
         changes = [credentials.end(credential), *credentials.add(snapshot, session, now)]
         return Login(user, session, token, changes, "invitation")
-    session = credentials.after_use(snapshot, credential, now)
+    session = credentials.after_use(credential, now)
     how = "token" if session.type == Credential.TOKEN else ""
     return Login(user, session, shown, [] if session is credential else [Update(session)], how)
 

@@ -16,7 +16,6 @@ import websocket
 from swarm.basics.clock import timestamp
 from swarm.basics.errors import DeadlineExceeded, InternalError
 from swarm.concurrency.cancellation import cancel_and_wait
-from swarm.rules.older_agents import with_logins_closed, with_logins_opened
 from swarm.specs.https.console import CONSOLE_ID, SITE_COOKIE, SITE_LOGIN_PATH, ConsoleSettings, cookie_digest
 from swarm.specs.https.routes import ADMINS
 from swarm.v1.proxy_pb2 import ProxyLogin
@@ -211,16 +210,9 @@ def test_tasks_get_the_users_name_and_not_the_cookie(node: Node, one: int) -> No
             assert (seen.get("cookie"), seen.get("x-forwarded-user")) == (kept, user)
 
 
-def test_the_route_is_closed_without_a_console_and_for_agents_that_do_not_know_it(node: Node, one: int) -> None:
-    whole = guarded(one, login("ann", "shop"))
-    sent = with_logins_closed(whole.services[0])
-    assert with_logins_opened(sent) == whole.services[0]
-    for route in sent.routes:
-        route.ClearField("login")
-    for alone in (whole.services[0], sent):
-        node.apply(replace(whole, services=(alone,)))
-        assert [status(node, "ann", path) for path in ("/admin", "/")] == [503, 200]
-    assert "login needs a newer swarmd" in node.problems()
+def test_the_route_is_closed_without_a_console(node: Node, one: int) -> None:
+    node.apply(guarded(one, login("ann", "shop")))
+    assert [status(node, "ann", path) for path in ("/admin", "/")] == [503, 200]
 
 
 @pytest.mark.slow

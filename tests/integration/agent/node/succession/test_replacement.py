@@ -114,7 +114,8 @@ async def test_no_query_is_refused_while_the_resolver_is_upgraded_and_taken_back
         try:
             for mark, interpreter in (("new", sys.executable), ("release", release)):
                 monkeypatch.setenv(MARK, mark)
-                await replace_outdated(run, tmp_path, interpreter)
+                monkeypatch.setattr(sys, "executable", interpreter)
+                await replace_outdated(run, tmp_path)
                 pids.append(processes.read_pid(run / PID))
                 assert processes_of(run) == {pids[-1]}
         finally:
@@ -151,7 +152,9 @@ async def test_a_guard_stays_until_its_successor_runs(
     await replace_outdated(run, tmp_path)
     assert processes_of(run) == {first}, "it runs the same code"
     monkeypatch.setenv(MARK, "new")
-    await replace_outdated(run, tmp_path, "/bin/false")
+    with monkeypatch.context() as broken:
+        broken.setattr(sys, "executable", "/bin/false")
+        await replace_outdated(run, tmp_path)
     assert processes_of(run) == {first}, "its successor did not start"
     await replace_outdated(run, tmp_path)
     (second,) = processes_of(run)

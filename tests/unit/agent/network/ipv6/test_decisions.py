@@ -5,7 +5,6 @@ from __future__ import annotations
 from ipaddress import IPv4Address
 from pathlib import Path
 
-from swarm.rules import older_agents
 from swarm.specs.networking.ports import describe, published
 from swarm.v1.dispatcher_pb2 import AssignedObject, ServiceEndpoint
 
@@ -13,6 +12,7 @@ from agent.network.ipv6 import addresses
 from agent.network.ipv6.listeners import Listener, ipv4_side, listeners
 from agent.node import ipv6_ports
 from agent.node.options import parse
+from agent.session.old_assignments import joined
 
 
 def test_a_port_with_an_ipv4_address_is_never_relayed_and_one_with_an_ipv6_address_always() -> None:
@@ -27,13 +27,11 @@ def test_each_ipv6_address_has_a_loopback_address_of_its_own() -> None:
     assert [ipv4_side(one) for one in ("", "192.0.2.1")] == ["", "192.0.2.1"]
 
 
-def test_a_port_with_an_ipv6_address_is_sent_in_a_field_of_its_own() -> None:
+def test_a_port_with_an_ipv6_address_is_read_from_the_field_that_level_10_uses() -> None:
     ports = published("[2001:DB8:0::1]:8080:80")
     assert describe(ports) == "[2001:db8::1]:8080->80/tcp"
     whole = AssignedObject(service=ServiceEndpoint(ports=ports))
-    sent = older_agents.separated(whole)
-    assert not sent.service.ports and not sent.limited_ports
-    assert older_agents.joined(sent) == whole
+    assert joined(AssignedObject(service=ServiceEndpoint(), ipv6_ports=ports)) == whole == joined(whole)
 
 
 def test_only_a_new_host_opens_its_ports_on_ipv6_by_itself(tmp_path: Path) -> None:

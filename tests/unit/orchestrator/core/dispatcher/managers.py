@@ -183,6 +183,7 @@ class Agent:
                 self.settings = message.settings
             case "assignments":
                 self.mirror.take([message.SerializeToString()])
+                self.acknowledged = max(self.acknowledged, message.assignments.status_ack)
                 if self.acknowledging:
                     ack = dispatcher.NetworkAck(index=message.assignments.index)
                     self.say(dispatcher.AgentMessage(network_ack=ack))

@@ -163,10 +163,9 @@ async def test_errors_and_large_results_come_from_the_port(asking: Asking) -> No
     assert [host.client.started for host in asking.hosts.values()] == [1, 1]
 
 
-async def test_older_agents_are_called_at_their_ports(asking: Asking) -> None:
-    (session,) = asking.swarm.managers["m1"].service.hub.sessions()
-    session.hello.takes_reads = False
-    asking.hosts["n2"].handlers.clear()  # it takes reads, but not of this method
+async def test_agents_that_decline_a_method_are_called_at_their_ports(asking: Asking) -> None:
+    for host in asking.hosts.values():
+        host.handlers.clear()
     assert await asking.ask() == AT_PORTS
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Iterable
 from typing import Any
 
@@ -132,7 +133,8 @@ class ReferenceMirror:
         parts, self._parts = self._parts, []
         if parts[0].complete:
             self.objects = {}
-        for part in parts:
+        unpacked = (zlib.decompress(data) for part in parts for data in part.packed)
+        for part in (*map(dispatcher.Assignments.FromString, unpacked), *parts):
             for change in part.changes:
                 self.objects[key_of(change)] = change
             for removal in part.removals:

@@ -219,7 +219,6 @@ async def test_a_host_with_a_data_path_address_keeps_its_own_address() -> None:
     async with running() as (cluster, manager):
         request = join_request(cluster, "r1")
         request.address, request.own_address, request.data_path_address = "", "10.1.0.9", "172.16.0.9"
-        request.feature_level = SUPPORTED
         joined = await call_join(cluster, manager, request)
         described = cluster.store.snapshot().nodes[joined.node_id].description
         assert (described.address, described.data_path_address) == ("10.1.0.9", "172.16.0.9")
@@ -701,21 +700,6 @@ async def test_a_certificate_of_another_ca_is_not_taken(tmp_path: Path) -> None:
 )
 def test_addresses_get_the_default_port(text: str, expected: str) -> None:
     assert with_default_port(text) == expected
-
-
-async def test_older_managers_refuse_what_they_would_ignore(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    def refuse_without_address(request: enrolment_pb2.JoinRequest) -> None:
-        if not request.address:
-            raise InvalidArgument("address: the address that the node advertises is needed")  # as in every release
-
-    monkeypatch.setattr(enrolment_module, "_check_request", refuse_without_address)
-    async with running() as (cluster, manager):
-        with pytest.raises(FailedPrecondition, match="managers are too old for --data-path-addr"):
-            await join(
-                cluster.token(), [manager.address], files=TlsFiles(tmp_path), hostname="h", request_id="r1",
-                advertise_address="10.1.0.2", data_path_address="10.2.0.2",
-            )  # fmt: skip
-        assert len(cluster.store.snapshot().nodes) == 1
 
 
 @pytest.mark.parametrize("level", [0, OLDEST - 1])

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import random
 
 import pytest
@@ -15,9 +14,8 @@ from swarm.v1.site_certificates_pb2 import SiteCertificate
 from orchestrator.core.dispatcher.assignments.tracker import Mirrors
 from orchestrator.core.identity.membership import bootstrap_objects, join_changes, require_cluster
 from orchestrator.core.queries.proxies import proxy_nodes
-from orchestrator.core.store import Create, Update, copy_of, features
+from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.features.findings.routes.proxies import proxy_findings
-from orchestrator.manager.upgrades import FeatureKeeper
 from tests.unit.orchestrator.api.support import CONTEXT, Api, web
 from tests.unit.orchestrator.core.dispatcher.assignments.test_tracker import complete
 
@@ -28,7 +26,7 @@ KEY = b"the key of a site"
 class Swarm(Api):
     """The manager m1, a route, and the workers w1 (`edge`) and w2 (`other`)."""
 
-    async def begin(self, *constraints: str, level: int = features.SUPPORTED) -> Swarm:
+    async def begin(self, *constraints: str) -> Swarm:
         spec = types.ClusterSpec(name="default", proxy={"constraints": constraints})
         first = bootstrap_objects(
             spec,
@@ -41,7 +39,6 @@ class Swarm(Api):
             ids=self.ids,
             rng=random.Random(3),
         )
-        first[0].object.feature_level = level
         routed = types.Service(id="web", spec=web())
         routed.spec.routes.add(domain="a.test")
         site = SiteCertificate(id="site", spec={"name": "a.test"}, private_key_pem=KEY, in_use=True)
@@ -61,7 +58,6 @@ class Swarm(Api):
             availability=types.AVAILABILITY_ACTIVE,
         )
         await self.transactions.commit(changes)
-        await self.change(node_id, description={"feature_level": features.SUPPORTED})
 
     async def change(self, node_id: str, **fields: object) -> None:
         node = copy_of(self.snapshot.nodes[node_id])
@@ -84,19 +80,12 @@ class Swarm(Api):
         assert bool(outage) == (not proxy_nodes(self.snapshot))
         return [each for each in warnings if each not in outage]
 
-    async def upgrade(self) -> None:
-        cluster = require_cluster(self.snapshot)
-        members = [each.member for each in self.log.status().members]
-        keeper = FeatureKeeper(self.store, self.transactions, lambda: members, lambda _: asyncio.sleep(0, 0), "m1")
-        await keeper.run()
-        assert require_cluster(self.snapshot).spec == cluster.spec
-
     def proxies(self) -> set[str]:
         """The workers that get the site's key."""
         mirrors = Mirrors(self.snapshot)
         found = {id_ for id_ in self.snapshot.nodes.ids() if KEY.decode() in str(complete(mirrors, id_).objects)}
-        assert found == {node.id for node in proxy_nodes(self.snapshot)} - {"m1"}
-        return found
+        assert found == {node.id for node in proxy_nodes(self.snapshot)}
+        return found - {"m1"}
 
     def notes(self) -> list[Finding]:
         return [each for each in proxy_findings(self.snapshot) if each.kind == "proxy-constraint" and each.note]
@@ -209,18 +198,6 @@ async def test_none_of_two_successors_is_chosen() -> None:
     assert swarm.proxies() == set() and swarm.notes()
     await swarm.remove("w3")
     assert swarm.proxies() == {"w4"} and not swarm.notes()
-
-
-async def test_an_upgrade_keeps_the_proxies_that_the_name_selects() -> None:
-    swarm = await Swarm().begin(level=9)
-    (warning,) = await swarm.select(EDGE)
-    assert warning.startswith(f"a host can claim to meet {EDGE}") and swarm.notes()
-    await swarm.join("w3", "edge")
-    assert swarm.proxies() == {"w1", "w3"} and not require_cluster(swarm.snapshot).named_proxies
-    await swarm.upgrade()
-    await swarm.rename("w2", "edge")
-    await swarm.select(EDGE)
-    assert swarm.proxies() == {"w1", "w3"} and "selects nodes w1, w3" in swarm.notes()[0].problem
 
 
 @pytest.mark.parametrize(

@@ -27,7 +27,7 @@ from orchestrator.core.identity.authority import DAY, RootAuthority, Subject, jo
 from orchestrator.core.identity.rejoins import returning_node
 from orchestrator.core.identity.revocation import is_revoked
 from orchestrator.core.raft import membership, recovery
-from orchestrator.core.store import Remove, Update, copy_of, features, kinds
+from orchestrator.core.store import Remove, Update, copy_of, kinds
 from orchestrator.features.findings import all_findings
 from orchestrator.manager import rejoining
 from orchestrator.manager.clocks.certificate import needs_earlier_date, sign_again
@@ -106,7 +106,6 @@ async def test_a_locked_manager_rejoins_beside_its_agent_unless_it_votes(host: H
 
 async def test_a_rejoin_is_in_the_audit_log_before_the_host_has_its_certificate(host: Host) -> None:
     cluster = copy_of(host.cluster.store.snapshot().cluster)
-    cluster.feature_level = features.AUDIT
     await host.cluster.transactions.commit([Update(cluster)])
     host.expire("m1", Role.MANAGER, RootAuthority.create("other", time.time()))
     await host.rejoins(host.cluster.token(MANAGER))

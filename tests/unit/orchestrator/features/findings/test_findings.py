@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.basics.clock import timestamp
-from swarm.rules.feature_levels import HEARTBEAT_LABEL, UPGRADE_LABEL
+from swarm.rules.feature_levels import HEARTBEAT_LABEL, SUPPORTED, UPGRADE_LABEL
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
@@ -38,7 +38,7 @@ def node(name: str, *, manager: bool = False, version: str = "1.0") -> types.Nod
     made = types.Node(id=name, role=role, spec=types.NodeSpec(name=name))
     made.status.state = types.NODE_STATE_READY
     made.status.since.CopyFrom(timestamp(NOW - DAY))
-    made.description.engine_version = version
+    made.description.engine_version, made.description.feature_level = version, SUPPORTED
     return made
 
 

@@ -1,4 +1,4 @@
-"""What nodes get of the mesh, and what older agents see of an encrypted network."""
+"""What nodes get of the mesh."""
 
 from __future__ import annotations
 
@@ -75,9 +75,7 @@ async def test_a_node_uses_only_the_tasks_that_it_can_reach(number: int, reached
 
 
 @pytest.mark.parametrize("compact_above", [0, 1 << 20])
-async def test_a_downgraded_agent_finds_no_encrypted_network_in_its_file(
-    compact_above: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_network_that_becomes_encrypted_is_stored_so(compact_above: int, tmp_path: Path) -> None:
     world, mirror, file = World(), Mirror(), MirrorFile(tmp_path / "assignments", compact_above)
     mirrors = Mirrors(await world.initialize())
 
@@ -100,6 +98,3 @@ async def test_a_downgraded_agent_finds_no_encrypted_network_in_its_file(
 
     loaded = file.load()
     assert loaded is not None and loaded.networks[INGRESS].encrypted and loaded.meshes[MESH_KEY].step == 4
-    monkeypatch.setattr("agent.session.mirror.joined", lambda received: received)  # it does not know the field
-    older = file.load()
-    assert older is not None and older.peers and not older.networks

@@ -20,7 +20,7 @@ from agent.proxy.snapshot import ProxySnapshot
 from orchestrator.core.dispatcher.assignments import wire
 from orchestrator.core.dispatcher.assignments.mirror_diff import MirrorDiff
 from orchestrator.core.dispatcher.assignments.tracker import Mirrors
-from orchestrator.core.store import Change, Create, Remove, Snapshot, Update, copy_of, features, kinds
+from orchestrator.core.store import Change, Create, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.features.findings.routes.proxies import proxy_findings
 from tests.unit.orchestrator.core.dispatcher.assignments.test_tracker import complete
 from tests.unit.orchestrator.core.dispatcher.worlds import BACK, INGRESS, World, node, revision, service, task
@@ -35,8 +35,6 @@ class Swarm:
         self.world = World()
         await self.world.initialize(0)
         nodes = [node(number, manager=number == 1) for number in (1, 2, 3)]
-        for each in nodes:
-            each.description.feature_level = features.ROUTES
         self.mirrors = Mirrors(await self.world.commit(*map(Create, nodes)))
         self.agents = {node_id: complete(self.mirrors, node_id) for node_id in NODES}
         _, self._watch = self.world.store.watch()
@@ -108,11 +106,6 @@ async def test_proxy_nodes_get_the_routes_with_their_certificates_and_secrets() 
     changed.spec.availability = types.AVAILABILITY_DRAIN
     await swarm.commit(Update(changed))
     assert swarm.held("n2"), "DNS still names a drained node"
-
-    changed = copy_of(swarm.snapshot.nodes["n2"])
-    changed.description.feature_level = features.ROUTES - 1
-    await swarm.commit(Update(changed))
-    assert not any(map(swarm.held, NODES))
 
 
 async def test_each_revision_has_the_port_of_its_image() -> None:
@@ -218,7 +211,7 @@ _CHANGES = (_change_service, _change_certificate, _change_node, _change_selectio
 async def test_proxy_nodes_follow_the_console_and_the_logins() -> None:
     swarm = await Swarm().start()
     await swarm.commit(Create(routed("web", Route(domain="a.test", login="shop"))))
-    assert swarm.held("n1")["web"].routes[0].allow, "an older agent closes it"
+    assert not swarm.held("n1")["web"].routes[0].allow
     assert [(each.type, each.kind) for each in proxy_findings(swarm.snapshot)] == [("service", "no-console")]
 
     cluster = copy_of(swarm.snapshot.cluster)
@@ -227,7 +220,7 @@ async def test_proxy_nodes_follow_the_console_and_the_logins() -> None:
     session = Credential(id="session", user_id="u", site_cookies=[SiteCookie(host="a.test", digest="D")])
     await swarm.commit(Update(cluster), Create(secret("pem")), Create(ann), Create(session))
     assert swarm.held("n1").keys() == {"proxy", "web", "console", "pem", "session"} and not swarm.held("n2")
-    assert [(each.type, each.kind) for each in proxy_findings(swarm.snapshot)] == [("node", "no-console")]
+    assert not list(proxy_findings(swarm.snapshot))
 
     newer = types.Secret(id="newer", number=2, spec=secret("pem").spec)
     await swarm.commit(Create(newer), Remove(kinds.USER, "u"))

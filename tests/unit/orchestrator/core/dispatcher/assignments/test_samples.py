@@ -37,15 +37,15 @@ async def world_of(nodes: int, replicas: int = 0) -> World:
 class Nodes:
     """The agents' real mirrors, connected to the mirrors of a manager."""
 
-    def __init__(self, world: World, threshold: Threshold, older: str = "") -> None:
+    def __init__(self, world: World, threshold: Threshold) -> None:
         snapshot, self.watch = world.store.watch()
         self.mirrors = Mirrors(snapshot, threshold)
-        self.held = {Reader(id_, None if id_ == older else set()): Mirror() for id_ in sorted(snapshot.nodes.ids())}
+        self.held = {Reader(id_): Mirror() for id_ in sorted(snapshot.nodes.ids())}
         for reader in self.held:
             self.connect(reader)
 
     def connect(self, reader: Reader) -> None:
-        held = None if reader.wanted is None else dict(self.held[reader].holdings().sections)
+        held = dict(self.held[reader].holdings().sections)
         self.send(reader, *self.mirrors.complete(reader.node_id, held, reader), complete=True)
 
     def send(self, reader: Reader, *fragments: bytes, complete: bool = False) -> None:
@@ -109,7 +109,7 @@ def random_change(world: World, rng: random.Random, step: int) -> Change:
 async def test_nodes_hold_true_and_sufficient_samples_in_any_history(seed: int) -> None:
     rng = random.Random(seed)
     world = await world_of(7, replicas=seed % 2 * 10)
-    nodes = Nodes(world, Threshold(0, 3), older="n1")
+    nodes = Nodes(world, Threshold(0, 3))
     groups = [f"{network}/{name}" for network in (INGRESS, BACK, FRONT) for name in ("web", "db")]
     for step in range(240):
         await world.commit(random_change(world, rng, step))

@@ -16,8 +16,8 @@ from tests.unit.orchestrator.core.dispatcher.worlds import BACK, FRONT, World, n
 ME = Self("n1", 1, "192.0.2.1")
 
 
-def connect(mirror: Mirror, mirrors: Mirrors, *, older: bool = False) -> dispatcher.Assignments:
-    held = None if older else dict(mirror.holdings().sections)
+def connect(mirror: Mirror, mirrors: Mirrors) -> dispatcher.Assignments:
+    held = dict(mirror.holdings().sections)
     message = dispatcher.Assignments.FromString(b"".join(mirrors.complete("n1", held)))
     message.complete = True
     mirror.receive(message)
@@ -31,11 +31,10 @@ async def test_an_agent_gets_only_what_differs_from_its_disk(tmp_path: Path) -> 
     web.published_ports.add(published_port=80, target_port=80, host_ip="127.0.0.1")
     tasks = [task(f"t{number}", f"n{number}", BACK, address=number + 4) for number in range(1, 40)]
     mirrors = Mirrors(await world.commit(Create(web), Create(task("f", "n1", FRONT, address=99)), *map(Create, tasks)))
-    first, plain = Mirror(), Mirror()
-    packed, whole = connect(first, mirrors), connect(plain, mirrors, older=True)
-    assert not whole.packed and not whole.kept and len(plain.peers) == 799
+    first = Mirror()
+    packed, whole = connect(first, mirrors), first.complete_set()
+    assert len(first.network_view(ME).peers) == 799
     assert packed.ByteSize() < whole.ByteSize() / 2
-    assert first.network_view(ME) == plain.network_view(ME)
 
     file = MirrorFile(tmp_path / "assignments")
     file.write(file.entry([packed], first))
@@ -49,7 +48,7 @@ async def test_an_agent_gets_only_what_differs_from_its_disk(tmp_path: Path) -> 
     snapshot = await world.commit(Create(node(801)), Remove(kinds.TASK, "t2"), Remove(kinds.TASK, "f"))
     mirrors.apply(snapshot, [(kinds.NODE, "n801"), (kinds.TASK, "t2"), (kinds.TASK, "f")])
     assert connect(loaded, mirrors).ByteSize() < whole.ByteSize() / 10
-    connect(plain, mirrors, older=True)
+    connect(plain := Mirror(), mirrors)
     assert (loaded.peers, loaded.endpoints, loaded.services) == (plain.peers, plain.endpoints, plain.services)
 
 

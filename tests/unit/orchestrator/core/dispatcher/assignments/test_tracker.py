@@ -97,7 +97,7 @@ async def test_a_report_of_a_node_reaches_its_tasks_only_if_it_concerns_them() -
 
 
 async def test_standalone_containers_are_known_on_their_networks() -> None:
-    """For other nodes, which may be older, each is a service with one task."""
+    """For other nodes, each is a service with one task."""
     world = World()
     await world.initialize()
     snapshot = await world.commit(Create(task("t1", "n2", BACK)))

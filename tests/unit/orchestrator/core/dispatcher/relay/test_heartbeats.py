@@ -40,15 +40,12 @@ class Leader:
         return dispatcher.RelayDown()
 
 
-@pytest.mark.parametrize(("is_quiet", "gap"), [(True, 1.0), (False, INTERVAL)])
-async def test_a_follower_relays_nodes_soon_and_is_otherwise_quiet(is_quiet, gap, monkeypatch) -> None:
-    """Beside older managers it is not quiet, because they would take that for a lost follower."""
+async def test_a_follower_relays_nodes_soon_and_is_otherwise_quiet(monkeypatch) -> None:
+    gap = 1.0
     beats: list[tuple[float, list[str]]] = []
     monkeypatch.setattr(client, "start_call", lambda method, requests: Leader(method, requests, beats))
     monkeypatch.setattr(client, "DispatcherRelayStub", Mock())
-    follower = hub()
-    follower.has_quiet_relays = is_quiet
-    relay = client.RelayClient(follower, MagicMock(), rng=random.Random(1))
+    relay = client.RelayClient(hub(), MagicMock(), rng=random.Random(1))
     running = asyncio.create_task(relay.run())
     await asyncio.sleep(5.1)
     gaps = [later[0] - earlier[0] for earlier, later in itertools.pairwise(beats[1:])]

@@ -16,8 +16,8 @@ def peer(node_id: str, name: str = "") -> bytes:
     return wire.changed(dispatcher.AssignedObject(peer=dispatcher.NodePeer(node_id=node_id, name=name)))
 
 
-def made(*, terse: bool = False, enqueue=lambda outbox, urgent: None) -> Outbox:
-    return Outbox(dispatcher.SessionStart(session_id="s1"), lambda: (1, 10, [peer("whole")]), enqueue, terse=terse)
+def made(*, enqueue=lambda outbox, urgent: None) -> Outbox:
+    return Outbox(dispatcher.SessionStart(session_id="s1"), lambda: (1, 10, [peer("whole")]), enqueue)
 
 
 def said(outbox: Outbox) -> list[dispatcher.ManagerMessage]:
@@ -66,11 +66,11 @@ def test_of_changes_and_numbers_the_newest_are_sent_once() -> None:
     for number in (4, 9, 7):
         outbox.acknowledge(number)
         outbox.watermark(number)
-    assignments, ack, watermark = said(outbox)
+    assignments, watermark = said(outbox)
     assert assignments.assignments.index == 12
     assert [change.peer.name for change in assignments.assignments.changes] == ["new"]
     assert [removal.key for removal in assignments.assignments.removals] == ["n2"]
-    assert (ack.status_ack.sequence, watermark.watermark.index) == (9, 9)
+    assert (assignments.assignments.status_ack, watermark.watermark.index) == (9, 9)
 
 
 def test_an_agent_that_does_not_read_gets_its_whole_mirror_instead() -> None:
@@ -108,24 +108,22 @@ async def test_only_the_start_and_the_end_bypass_the_send_queue() -> None:
     assert (queued, sending.done()) == ([False, False, False, True, True], False)
     outbox.release()
     sent = [dispatcher.ManagerMessage.FromString(data) for data in await sending]
-    assert kinds(sent) == ["settings", "leases", "assignments", "status_ack", "watermark"]
+    assert kinds(sent) == ["settings", "leases", "assignments", "watermark"]
     outbox.end(dispatcher.SESSION_END_REASON_REMOVED, "")
     assert len(await outbox.next()) == 1
 
 
-def test_assignments_carry_the_acknowledgement_unless_the_agent_is_older() -> None:
-    new, old = made(terse=True), made()
-    for outbox in (new, old):
-        said(outbox)
-        outbox.add(1, 11, {wire.peer_key("n1"): peer("n1")}, same_endpoints=True)
-        outbox.acknowledge(7)
-    (message,) = said(new)
+def test_assignments_carry_the_acknowledgement() -> None:
+    outbox = made()
+    said(outbox)
+    outbox.add(1, 11, {wire.peer_key("n1"): peer("n1")}, same_endpoints=True)
+    outbox.acknowledge(7)
+    (message,) = said(outbox)
     assert message.assignments.status_ack == 7 and message.assignments.same_endpoints
-    assert kinds(said(old)) == ["assignments", "status_ack"]
 
 
 def test_a_set_with_any_changed_endpoint_needs_a_network_ack() -> None:
-    outbox = made(terse=True)
+    outbox = made()
     said(outbox)
     for index in (11, 12):
         outbox.add(1, index, {wire.peer_key("n1"): peer("n1")}, same_endpoints=index == 12)
