@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.core.store import Snapshot
+from orchestrator.features.findings.cluster.cleanup import cleanup_findings
 from orchestrator.features.findings.cluster.clocks import future_findings
 from orchestrator.features.findings.cluster.faults import fault_findings, state_findings, unchecked_findings
 from orchestrator.features.findings.cluster.fitness import fitness_findings
@@ -107,6 +108,7 @@ def _checks(snapshot: Snapshot, observed: Observed, now: float) -> dict[str, Cal
         "restores": lambda: restore_findings(snapshot),
         "limits of teams": lambda: team_limit_findings(snapshot),
         "limits": lambda: limit_findings(snapshot, now),
+        "the clean-up": lambda: cleanup_findings(snapshot),
         "subnets": lambda: subnet_findings(snapshot),
         "unfinished deployments": lambda: unfinished_findings(snapshot),
         "the swarm's settings": lambda: swarm_findings(snapshot, observed, now),

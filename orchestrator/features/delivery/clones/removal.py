@@ -47,20 +47,27 @@ def why_abandoned(snapshot: Snapshot, stack: stacks.Stack, now: float) -> SwarmE
     clone = stack.copy
     if not clone.source or clone.error:
         return None
-    used = {volume.node_id for volume in clone.volumes}
-    for node_id in sorted(used):
+    for node_id in sorted({volume.node_id for volume in clone.volumes}):
         if is_lost(snapshot.nodes.get(node_id), now) and not is_filled(clone):
             name = snapshot.nodes.name_of(node_id)
             return FailedPrecondition(f'the volumes of {clone.source} were not copied: node "{name}" is down')
-    if delays_cleanup(snapshot.cluster):
+    if delays_cleanup(snapshot.cluster) or (node := short_node(snapshot, stack)) is None:
         return None
+    return ResourceExhausted(
+        f'the clone is removed, because node "{node_name(node)}" runs out of disk space; free some'
+    )
+
+
+def short_node(snapshot: Snapshot, stack: stacks.Stack) -> Node | None:
+    """A node that has volumes or tasks of this clone, and is short of disk space. None if the stack is no clone."""
+    if not stack.copy.source:
+        return None
+    used = {volume.node_id for volume in stack.copy.volumes}
     for node in snapshot.nodes:
         if _lacks_disk(node, stack):
             running = (task.service_name for task in snapshot.tasks.on_node(node.id) if not is_ended(task))
             if node.id in used or any(each.startswith(f"{stack.spec.name}_") for each in running):
-                return ResourceExhausted(
-                    f'the clone is removed, because node "{node_name(node)}" runs out of disk space; free some'
-                )
+                return node
     return None
 
 

@@ -4,19 +4,23 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
+from itertools import chain
 from typing import NamedTuple
 
 from swarm.basics.clock import seconds_of
 from swarm.rules import reports
+from swarm.rules.feature_levels import delays_cleanup
 from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
+from swarm.v1.types_pb2 import Image
 
 from orchestrator.core.identity.certificates import MAX_CERTIFICATES
 from orchestrator.core.images import catalog
+from orchestrator.core.images.garbage import Garbage, beyond_limits
 from orchestrator.core.images.publishing import MAX_IMAGES, MAX_NAMES
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.tables import node_name
-from orchestrator.features.findings.finding import finding
+from orchestrator.features.findings.finding import NOTE, WARNING, finding
 from orchestrator.validation.capacity import MAX_LOGINS, MAX_PLUGINS, MAX_SOURCES
 from orchestrator.validation.trust import MAX_RULES
 
@@ -29,24 +33,41 @@ class Usage(NamedTuple):
     used: int
     limit: int
     advice: str
+    garbage: int = 0  # the part of `used` that goes when a delayed clean-up begins
+
+    @property
+    def is_problem(self) -> bool:
+        return self.used >= self.limit or self.used - self.garbage >= self.limit * NEAR
 
 
 def limit_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
     """`now` is the wall-clock time."""
-    for name, what, used, limit, advice in _usages(snapshot, now):
-        if used >= limit * NEAR:
-            state = "reached" if used >= limit else "nearly reached"
-            problem = f"is {state}: there are {used:,} {what}, and {limit:,} are allowed"
-            yield finding("limit", name, "near-limit", problem, advice)
+    for usage in chain(_image_usages(snapshot, now), _usages(snapshot, now)):
+        if usage.used >= usage.limit * NEAR:
+            state = "reached" if usage.used >= usage.limit else "nearly reached"
+            problem = f"is {state}: there are {usage.used:,} {usage.what}, and {usage.limit:,} are allowed"
+            if usage.garbage:
+                problem += f". The clean-up will remove {usage.garbage:,} of them"
+            severity = WARNING if usage.is_problem else NOTE
+            yield finding("limit", usage.name, "near-limit", problem, usage.advice, severity=severity)
+
+
+def _image_usages(snapshot: Snapshot, now: float) -> Iterator[Usage]:
+    images = catalog.table(snapshot)
+    garbage = beyond_limits(snapshot, now) if delays_cleanup(snapshot.cluster) else Garbage([], [])
+    advice = f"remove names with `{swarmctl('image rm NAME')}`; `{swarmctl('image ls --swarm')}` lists them"
+    yield Usage("images", "images of the swarm's own", len(images), MAX_IMAGES, advice, len(garbage.images))
+    surplus = set(garbage.names)
+
+    def names_of(image: Image) -> Usage:
+        going = sum(each.name in surplus for each in image.names)
+        return Usage("image-names", f"names of the image {image.id[7:19]}", len(image.names), MAX_NAMES, advice, going)
+
+    if crowded := [names_of(image) for image in images if len(image.names) >= MAX_NAMES * NEAR]:
+        yield max(crowded, key=lambda usage: (usage.is_problem, usage.used))
 
 
 def _usages(snapshot: Snapshot, now: float) -> Iterator[Usage]:
-    images = catalog.table(snapshot)
-    advice = f"remove names with `{swarmctl('image rm NAME')}`; `{swarmctl('image ls --swarm')}` lists them"
-    yield Usage("images", "images of the swarm's own", len(images), MAX_IMAGES, advice)
-    if (most := max(images, key=lambda image: len(image.names), default=None)) is not None:
-        yield Usage("image-names", f"names of the image {most.id[7:19]}", len(most.names), MAX_NAMES, advice)
-
     issued = snapshot.cluster.certificates if snapshot.cluster is not None else ()
     valid = sum(seconds_of(each.expires_at) > now for each in issued)
     advice = f"issue fewer or shorter-lived ones, and wait until others expire; `{swarmctl('swarm ca --rotate')}` ends them all"

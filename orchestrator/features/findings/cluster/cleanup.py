@@ -1,0 +1,42 @@
+"""The clean-up that waits after an upgrade: when it begins, and what it will remove."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+
+from swarm.basics.names import some_of
+from swarm.rules.feature_levels import CLEANUP_LABEL, cleanup_begins_at, delays_cleanup
+from swarm.specs.scheduling.schedules import show_time
+from swarm.text.advice import swarmctl
+from swarm.v1.overview_pb2 import Finding
+
+from orchestrator.core.images.garbage import beyond_limits
+from orchestrator.core.store import Snapshot, kinds
+from orchestrator.features.delivery.clones.removal import short_node
+from orchestrator.features.findings.finding import NOTE, finding
+
+NAMED = 5  # of each sort of thing that goes
+
+
+def cleanup_findings(snapshot: Snapshot) -> Iterator[Finding]:
+    if snapshot.cluster is None or not delays_cleanup(snapshot.cluster):
+        return
+    begins_at = cleanup_begins_at(snapshot.cluster)
+    when = f"at {show_time(begins_at, '')}" if math.isfinite(begins_at) else f"once the label {CLEANUP_LABEL} is a time"
+    garbage = beyond_limits(snapshot, begins_at)
+    images = [each.name for image in garbage.images for each in image.names[-1:]]
+    clones = [each.spec.name for each in snapshot.table(kinds.STACK) if short_node(snapshot, each)]
+    going = {"old images": images, "old tags": garbage.names, "clones on short disks, with their data": sorted(clones)}
+    listed = "; ".join(f"{what} ({some_of(names, NAMED)})" for what, names in going.items() if names)
+    problem = (
+        f"The limits of garbage begin {when}. As things stand, the managers then remove {listed or 'nothing'}. "
+        "Hosts also limit their old images and the logs of exited tasks"
+    )
+    advice = (
+        f"to keep an image, run `{swarmctl('image tag IMAGE NAME')}` on a host that has it; "
+        "to keep a clone, leave room on its disks. "
+        f"To choose another time: `{swarmctl('swarm update --label-add {}=TIME', CLEANUP_LABEL)}`. "
+        f"To begin now: {swarmctl('swarm update --label-rm {}', CLEANUP_LABEL)}"
+    )
+    yield finding("swarm", "", "cleanup-waits", problem, advice, severity=NOTE)
