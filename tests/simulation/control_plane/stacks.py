@@ -7,12 +7,14 @@ from typing import Any
 from swarm.basics.names import STACK_LABEL
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
+from swarm.v1.control_pb2 import DeployStackRequest
 
 from orchestrator.core.store import Update, copy_of, kinds
 from orchestrator.features.delivery.releases import beginning
 from orchestrator.features.delivery.releases.contents import service_named
 from orchestrator.features.delivery.releases.history import Commits
 from orchestrator.features.delivery.releases.options import ReleaseOptions
+from orchestrator.features.delivery.requests import deploying
 from orchestrator.features.delivery.requests.rollbacks import roll_back
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.plan import merged
@@ -85,6 +87,12 @@ class StackWorld(ReleaseWorld):
         submitted = beginning.deploy(self.snapshot, stack, options, self.now, ids=self.new_id)
         self._write(submitted.commits)
         return submitted.release
+
+    def request_release(self, stack: Stack) -> None:
+        """Deploys with a recorded request, by which a rollback knows that it follows the caller's own failure."""
+        options, request = ReleaseOptions(), DeployStackRequest(name=stack.name)
+        self._write(deploying.deploy(self.snapshot, stack, options, self.now, request=request, ids=self.new_id).commits)
+        self.finish()
 
     def roll_back_stack(self, number: int = 0) -> None:
         self._write(

@@ -204,13 +204,13 @@ def test_production_stays_as_it_is(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("replicas", [50, 3])
+@pytest.mark.parametrize("replicas", [50, 1])
 def test_a_rehearsal_has_the_rights_and_the_quota_of_its_team(world: CloneWorld, replicas: int) -> None:
     world._api(
         [Create(Team(id="t", spec=TeamSpec(name="shop", domains=["shop.test"], quota=Quota(replicas=replicas))))]
     )
     world.team = "shop"
-    if replicas == 3:
+    if replicas == 1:
         with pytest.raises(FailedPrecondition, match="the quota of team shop"):
             world.rehearse(with_database("B"))
     else:

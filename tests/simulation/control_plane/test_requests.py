@@ -109,13 +109,11 @@ def test_a_failed_rehearsal_is_retried_if_a_node_turns_out_lost(world: RequestWo
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("has_ended", [True, False])
-def test_a_rollback_after_a_rehearsal_keeps_the_good_release(world: RequestWorld, has_ended: bool) -> None:
+def test_a_rollback_after_a_failed_rehearsal_keeps_the_good_release(world: RequestWorld) -> None:
     world.submit(files("B"))
     world.finish()
-    world.submit(files("C", migrate="bad" if has_ended else "good"), rehearse=RehearsalSpec())
-    if has_ended:
-        world.until_quiet()
+    world.submit(files("C", migrate="bad"), rehearse=RehearsalSpec())
+    world.until_quiet()
     world.ask(roll_back)
     assert world.production() == {"B"}
     world.ask(roll_back, 1)

@@ -202,7 +202,7 @@ def test_a_rollback_keeps_an_unmounted_config_of_another_release(world) -> None:
 @pytest.mark.slow
 def test_a_scripts_rollback_after_a_database_crash_downgrades_nothing(world) -> None:
     world.crashing_images["db:2"] = 1.0
-    world.release_of(forum("B", db="db:2"))
+    world.request_release(forum("B", db="db:2"))
     world.run(5)
     world.roll_back_stack()  # `deploy || stack rollback`
     world.finish()

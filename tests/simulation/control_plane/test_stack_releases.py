@@ -26,7 +26,7 @@ def world() -> StackWorld:
 @pytest.mark.parametrize("fault", FAULTS, ids=str)
 def test_a_failed_release_rolls_back_as_a_whole(world: StackWorld, fault: dict[str, str]) -> None:
     web = world.task_ids("web")
-    world.release("B", **fault)
+    world.request_release(shop("B", **fault))
     _, failed, back = world.releases
     assert (failed.state, failed.failed_service) == (stacks.RELEASE_STATE_ROLLED_BACK, f"shop_{next(iter(fault))}")
     assert (back.restores, back.error, list(back.changes)) == (1, "", []) and has_served(back)
@@ -35,6 +35,7 @@ def test_a_failed_release_rolls_back_as_a_whole(world: StackWorld, fault: dict[s
 
     for name in ("web", "worker", "migrate"):  # as `deploy || rollback` does
         world.roll_back(world.service(name).id)
+    world.roll_back_stack()
     world.release("A")
     world.run(70)
     assert world.versions() == {"A"} and len(world.releases) == len(world.snapshot.services) == 3
