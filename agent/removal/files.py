@@ -19,7 +19,7 @@ _STATE = (
     "node.json", "manager", "certificates", "assignments", "tasks", "containers", "rootfs", "engine", "network", "firewall",
     "images", "images-held", "images-named", "images-temporary", "uploads", "build-cache", "build-contexts", "build-work",
     "volumes-expected", "logs", "crun", "seccomp.bpf", "swarmd.lock", "ipv6-ports", "images-private", "trust-rules",
-    "usage-history", "rebooted-from", "vrrp", "paths-expected", "addresses", "images-partial",
+    "usage-history", "rebooted-from", "vrrp", "paths-expected", "addresses", "images-partial", "cleanup-delay",
 )  # fmt: skip
 _BUILDAH = Path("/var/lib/containers")  # buildah has a cache here, which it shares with Podman
 

@@ -233,16 +233,6 @@ def _cut(message: str) -> str:
 
 # What grpc.aio says, with the status INTERNAL, if the connection breaks while it sends a message.
 _BROKEN_WHILE_SENDING = "Internal error from Core"
-_CLOSED_WHILE_SENDING = "it closed while a message was sent"
-_UNKNOWN_METHOD = "does not offer this call"
-
-
-def is_unknown_method(error: SwarmError) -> bool:
-    """Whether a streaming call may have failed because a server is too old to have it.
-
-    An old manager denies everybody the relayed calls that it does not know. A new one can lose the node's reason, if that
-    arrives while the manager sends the first message."""
-    return any(words in str(error) for words in (_UNKNOWN_METHOD, _CLOSED_WHILE_SENDING, " may not call /"))
 
 
 def from_rpc(error: grpc.RpcError, peer: str = "") -> SwarmError:
@@ -257,7 +247,7 @@ def from_rpc(error: grpc.RpcError, peer: str = "") -> SwarmError:
         return kind(details)
     code = error.code().name
     if details == _BROKEN_WHILE_SENDING:
-        code, details = "UNAVAILABLE", _CLOSED_WHILE_SENDING
+        code, details = "UNAVAILABLE", "it closed while a message was sent"
     return _BY_STATUS.get(code, InternalError)(_describe(code, details, peer or "the other side"))
 
 
@@ -280,7 +270,7 @@ def _describe(code: str, details: str, peer: str) -> str:
         case "DEADLINE_EXCEEDED":
             return f"{peer} did not answer in time"
         case "UNIMPLEMENTED":
-            return f"{peer} {_UNKNOWN_METHOD}; use port 2378, and the same version of the program on both sides"
+            return f"{peer} does not offer this call; use port 2378, and the same version of the program on both sides"
         case _:
             return f"{peer}: {details}"
 

@@ -1,7 +1,7 @@
 """Fits a node's reports to the limits of the managers. Pure.
 
 Reports enter the Raft log, so their size is limited. A node whose report is refused has no session, and so never learns
-what would make the report smaller. So the agent fits each report before it sends it. Managers fit those of older agents.
+what would make the report smaller. So the agent fits each report before it sends it. Managers fit what they get again.
 
 A description consists of a fixed part and of lists, each with its most important entries first. The lists take the room
 in rounds, so a long one cannot displace another one altogether. Image reports that do not fit follow in later

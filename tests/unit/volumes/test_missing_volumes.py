@@ -97,6 +97,7 @@ def test_service_ps_shows_a_long_way_out_whole() -> None:
     )
     primary.description.missing_volumes.append("d" * 100)
     waiting.desired_state, waiting.status.state = types.TASK_STATE_RUNNING, types.TASK_STATE_PENDING
+    waiting.status.cause = types.TASK_CAUSE_AWAITS_DATA
     waiting.status.message = why_missing(Snapshot(), waiting, spec, primary).message
     row = task_row(Line(waiting, control.TaskNames(), history=False), True, 0.0)
     assert len(waiting.status.message) > MAX_ERROR

@@ -48,8 +48,3 @@ def quorum_of(spec: ServiceSpec) -> Quorum | None:
     if stack and spec.name.startswith(f"{stack}_"):
         return Quorum(stack, name, is_in_stack=True)
     return Quorum(spec.name, name, is_in_stack=False)
-
-
-def declaration_of(spec: ServiceSpec) -> str:
-    """The label of a declaration that older managers and nodes would ignore. Empty if the service has none."""
-    return QUORUM_LABEL if quorum_of(spec) else SINGLETON_LABEL if is_singleton(spec) else ""

@@ -62,7 +62,7 @@ def test_containers_keep_their_addresses_whatever_else_the_node_has() -> None:
     assert list(fit_description(whole).attachments) == requests
 
 
-def test_a_manager_takes_the_large_description_of_an_older_agent() -> None:
+def test_a_manager_fits_a_description_that_is_too_large() -> None:
     sent = types.NodeDescription(images=images(10_000), volume_drivers=[{"name": "nfs", "error": "one\n\ttwo\x1b"}])
     check_description(sent)
     assert sent.ByteSize() <= MAX_DESCRIPTION_BYTES and len(sent.images) > 700 and not sent.problems
