@@ -1,17 +1,13 @@
-"""How much memory a host keeps from its containers, and how short of memory it is. Pure."""
+"""How much memory a host's containers may use, and how short of memory it is. Pure."""
 
 from __future__ import annotations
 
+from swarm.rules.memory_reserve import reserve_of
+
 MIB = 1 << 20
-_BASE_RESERVE = 384 * MIB  # the system, swarmd, a manager, the resolver and the proxy
 _STEPS = (512 * MIB, 256 * MIB, 128 * MIB)  # of free memory; they are few, because each change is a write to Raft
 _HYSTERESIS = 1.25
 WORST_SHORTAGE = len(_STEPS)
-
-
-def reserve_of(host_bytes: int) -> int:
-    """It grows with the host, as the kernel's own needs do. Even a tiny host leaves three quarters to its containers."""
-    return min(host_bytes // 4, _BASE_RESERVE + host_bytes // 32)
 
 
 def limit_of(host_bytes: int) -> int:

@@ -19,7 +19,7 @@ from swarm.basics.errors import (
     SwarmError,
     Unavailable,
 )
-from swarm.rules.feature_levels import UPGRADE_LABEL
+from swarm.rules.feature_levels import SUPPORTED, UPGRADE_LABEL
 from swarm.specs.syntax import quantities
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
@@ -30,6 +30,7 @@ from orchestrator.cli.flags.swarm_settings import edit_cluster
 from orchestrator.cli.formatting import output
 from orchestrator.cli.images.publishing import cluster_of
 from orchestrator.cli.invocation import new_session, session
+from orchestrator.cli.objects.inventory import read_inventory
 from orchestrator.cli.progress.hosts import HostProgress
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client import contexts
@@ -40,6 +41,7 @@ from orchestrator.servers.hosts import install
 from orchestrator.servers.package.choice import Packages
 from orchestrator.servers.remote import Server, each, fail
 from orchestrator.servers.upgrade import host, plan, settings, snapshots
+from orchestrator.servers.upgrade.changes import coming_changes
 from orchestrator.servers.upgrade.rollout import POLL_INTERVAL, Reached, Rollout, reach
 from orchestrator.wording.objects import name_of
 
@@ -64,7 +66,9 @@ class UpgradeFlags:
     wait_timeout: Annotated[
         str, typer.Option("--wait-timeout", metavar="DURATION", help="Time for each host to return (exit code 7)")
     ] = "5m"
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only check the hosts and show the plan")] = False
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="Only check the hosts, and show the plan and what will change")
+    ] = False
     force: Annotated[
         bool,
         typer.Option("--force", help="Continue if the swarm has problems, and leave out hosts that ssh cannot reach"),
@@ -79,7 +83,7 @@ class UpgradeFlags:
 def upgrade(context: typer.Context, *, options: UpgradeFlags) -> None:
     """Upgrade every host to the version of this swarmctl, over ssh. Containers keep running.
 
-    The new version's features stay off, and --rollback goes back, until you run this command with --finish.
+    Features that need a higher feature level stay off, and --rollback goes back, until you run this command with --finish.
     """
     timeout = seconds_of(quantities.duration(options.wait_timeout, "--wait-timeout"))
     parallelism = quantities.count(options.parallelism or "1", "--parallelism", MAX_PARALLELISM) or MAX_PARALLELISM
@@ -171,6 +175,10 @@ class Managers:
             if not one.note and not (one.type == "node" and one.name in except_nodes)
         ]
 
+    def changes(self) -> list[str]:
+        """What the new version will change for this swarm."""
+        return coming_changes(read_inventory(session(self.context).control()))
+
     def unlock_key(self) -> str:
         client = session(self.context).control()
         return client.call(lambda stub: stub.GetUnlockKey, control.GetUnlockKeyRequest()).unlock_key
@@ -198,7 +206,9 @@ class _Command:
         fail(failures, "nothing was changed, because these hosts cannot be upgraded:")
         if self.options.dry_run:
             packages.check(targets.values())
-        if not self._show(planned):
+        # After an interruption, the changes may have begun already.
+        is_first_run = planned.holds_level and not swarm.unfinished and swarm.level < SUPPORTED
+        if not self._show(planned, self.managers.changes() if is_first_run else ()):
             return
         by_target = {}
         for needed in set(targets.values()):
@@ -222,7 +232,7 @@ class _Command:
             self._run(planned, self.swarm.unfinished, lambda server, step: host.go_back(server, step.directory))
             output.line(f"Rolled back the upgrade to {self.swarm.unfinished}.")
 
-    def _show(self, planned: plan.Plan) -> bool:
+    def _show(self, planned: plan.Plan, changes: Sequence[str] = ()) -> bool:
         """Prints the plan. Returns whether to carry it out."""
         for number, batch in enumerate(planned.batches, start=1):
             for step in batch:
@@ -232,6 +242,10 @@ class _Command:
                 output.line(f"{number}. {node.name} ({role}, {server.name}): {running} → {step.version}")
         for note in planned.notes:
             output.line(note)
+        if changes:
+            output.line("What changes for this swarm:")
+        for change in changes:
+            output.line(f"* {change}")
         if self.options.dry_run:
             output.line("Dry run: nothing was changed." if planned.batches else "No host needs a change.")
         return not self.options.dry_run

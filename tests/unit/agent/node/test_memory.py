@@ -6,11 +6,12 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from swarm.rules.memory_reserve import reserve_of
 from swarm.v1.types_pb2 import NodeDescription
 
 from agent.node.memory.keeper import MENTIONED_FOR, MemoryKeeper, TaskMemory
 from agent.node.memory.kills import KernelLog
-from agent.node.memory.rules import MIB, reserve_of, shortage
+from agent.node.memory.rules import MIB, shortage
 from agent.runtime.cgroups import Hierarchies
 from agent.runtime.host import order_switch
 from tests.unit.agent.nodes import Node
