@@ -10,7 +10,6 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-import grpc
 import pytest
 from swarm.basics.errors import NotFound
 from swarm.rpc.servers import RpcServer
@@ -136,17 +135,15 @@ class Served:
             await server.stop(0)
 
     def _images(self) -> Any:
-        uploads = {"Build", "Import", "Load", "Upload"}
+        uploads = {"Import", "Load", "Upload"}
         images = _servicer(node_pb2_grpc.ImagesServicer, self.script, {*uploads, "Pull", "Push", "Save"}, uploads)
         images.Solve = self._solve
         return images
 
     async def _solve(self, requests: AsyncIterator[Any], context: Any) -> AsyncIterator[Any]:
-        """The answer is a stream for the options, or a `Builds` that serves the call. Without one, the node is an old one."""
+        """The answer is a stream for the options, or a `Builds` that serves the call."""
         answer = self.script.answers.get("Solve")
-        if answer is None:
-            await context.abort(grpc.StatusCode.UNIMPLEMENTED, "Method not found!")
-        elif hasattr(answer, "solve"):
+        if hasattr(answer, "solve"):
             async with aclosing(answer.solve(requests)) as outputs:
                 async for output in outputs:
                     yield output

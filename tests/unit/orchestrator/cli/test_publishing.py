@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 from swarm.basics.errors import InUse, NotFound, Unavailable
-from swarm.rules.feature_levels import OWN_IMAGES
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import image_catalog_pb2 as catalog
 from swarm.v1 import node_pb2 as node
@@ -19,8 +18,8 @@ Run = Callable[..., Result]
 ID = "sha256:" + "1" * 64
 
 
-def answer(script: Script, *, level: int = OWN_IMAGES, registry: str = "", node_id: str = "n1") -> None:
-    cluster = types.Cluster(feature_level=level, spec=types.ClusterSpec(default_registry=registry))
+def answer(script: Script, *, registry: str = "", node_id: str = "n1") -> None:
+    cluster = types.Cluster(spec=types.ClusterSpec(default_registry=registry))
     script.answers |= {
         "GetCluster": control.GetClusterResponse(cluster=cluster),
         "Tag": node.TagImageResponse(image_id=ID, reference="docker.io/library/web:2"),
@@ -53,16 +52,16 @@ def test_tag_import_and_load_publish_names_without_a_registry(script: Script, sw
     assert published(script) == ["web:2", "base:latest", "db:1", "ann/cache:1"]
 
 
-@pytest.mark.parametrize(
-    ("level", "registry", "node_id", "warning"),
-    [(4, "", "n1", ""), (OWN_IMAGES, "registry.example", "n1", ""), (OWN_IMAGES, "", "", "too old")],
-)
-def test_other_swarms_and_older_nodes_publish_nothing(
-    script: Script, swarmctl: Run, *, level: int, registry: str, node_id: str, warning: str
-) -> None:
-    answer(script, level=level, registry=registry, node_id=node_id)
+def test_a_swarm_with_a_default_registry_publishes_nothing(script: Script, swarmctl: Run) -> None:
+    answer(script, registry="registry.example")
     done = swarmctl("image", "tag", "web", "web:2")
-    assert done.code == 0 and warning in done.err and bool(done.err) == bool(warning) and not published(script)
+    assert (done.code, done.err) == (0, "") and not published(script)
+
+
+def test_a_host_outside_the_swarm_cannot_publish(script: Script, swarmctl: Run) -> None:
+    answer(script, node_id="")
+    done = swarmctl("image", "tag", "web", "web:2")
+    assert done.code == 10 and "not part of the swarm" in done.err and not published(script)
 
 
 def test_a_name_is_removed_from_the_swarm_and_from_the_host(script: Script, swarmctl: Run) -> None:

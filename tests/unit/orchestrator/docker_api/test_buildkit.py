@@ -13,7 +13,7 @@ from typing import Any
 
 import grpc
 import pytest
-from swarm.basics.errors import FailedPrecondition, InternalError, from_rpc
+from swarm.basics.errors import FailedPrecondition, InternalError
 from swarm.buildkit.control_pb2 import StatusResponse
 from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.http.server import HttpServer
@@ -34,7 +34,7 @@ from orchestrator.docker_api.node import build
 from orchestrator.docker_api.remote import Managers
 from orchestrator.docker_api.router import DockerApi
 from tests.unit.orchestrator.docker_api.buildkit_client import Client, Files
-from tests.unit.orchestrator.docker_api.support import api_with, ask, document
+from tests.unit.orchestrator.docker_api.support import api_with, document
 
 IMAGE = "sha256:" + "a" * 64
 DOCKERFILE = b"FROM r.example/base\nRUN x\n"
@@ -246,12 +246,3 @@ async def test_a_quiet_classic_build_shows_output_only_if_it_fails() -> None:
     assert dict(images.builds[0].contexts) == {"": "git@example.com:app.git"}
     *_, output, failure = await classic(images, q="1", target="broken")
     assert (output, failure["errorDetail"]["code"]) == ({"stream": "said\n"}, 3)
-
-
-async def test_a_daemon_of_an_earlier_release_must_be_restarted() -> None:
-    async def unknown(inputs: Any) -> AsyncIterator[BuildOutput]:
-        raise from_rpc(grpc.aio.AioRpcError(grpc.StatusCode.UNIMPLEMENTED, grpc.aio.Metadata(), grpc.aio.Metadata()))
-        yield
-
-    api = api_with(build.routes, SimpleNamespace(images=SimpleNamespace(Solve=unknown)))
-    assert "restart it to build" in (await ask(api, "POST", "/build")).json["message"]

@@ -11,7 +11,7 @@ from typing import Any
 
 import grpc
 import pytest
-from swarm.basics.errors import PermissionDenied, Unavailable
+from swarm.basics.errors import Unavailable
 from swarm.rpc.channels import open_local
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import system_pb2 as system
@@ -28,7 +28,6 @@ from orchestrator.api.nodes import parts
 from orchestrator.api.nodes.diagnosis import GROUP, partners, tunnel_findings
 from orchestrator.cli import main
 from orchestrator.cli.formatting import output
-from orchestrator.client.caller import Caller
 from orchestrator.core.store import Create
 from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of
 from tests.unit.orchestrator.api.support import ServedApi
@@ -227,7 +226,6 @@ def test_the_doctor_reports_problems_and_repairs_networks(
     assert '! host1: node "host1" does not answer' in run("doctor")[1]
 
 
-@pytest.mark.parametrize("is_older", [False, True])
 @pytest.mark.parametrize(
     ("words", "shown"),
     [
@@ -236,17 +234,12 @@ def test_the_doctor_reports_problems_and_repairs_networks(
         (("doctor",), "on host1, w1"),
     ],
 )
-def test_a_terminal_gets_all_answers_also_from_older_managers(
-    run: Run, monkeypatch: pytest.MonkeyPatch, words: tuple[str, ...], shown: str, is_older: bool
+def test_a_terminal_gets_all_answers(
+    run: Run, monkeypatch: pytest.MonkeyPatch, words: tuple[str, ...], shown: str
 ) -> None:
-    def refuse(*_: object, **__: object) -> None:
-        raise PermissionDenied("root may not call /swarm.v1.System/Stream")
-
     monkeypatch.setattr(output, "is_terminal", lambda stream=None: True)
     monkeypatch.setattr(parts, "PART_INTERVAL", 0.001)
     monkeypatch.setattr(checks, "check_host", lambda *_: asyncio.sleep(0, []))
-    if is_older:
-        monkeypatch.setattr(Caller, "stream", refuse)
     _, out, err = run(*words)
     assert shown in out and (out + err).count('node "host1" does not answer') == 1
 

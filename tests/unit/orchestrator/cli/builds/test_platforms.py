@@ -62,7 +62,7 @@ def test_only_an_image_that_the_swarm_keeps_gets_all_platforms_by_default(
 ) -> None:
     (tmp_path / "Dockerfile").write_text("FROM scratch")
     script.answers |= {
-        "GetCluster": control.GetClusterResponse(cluster={"feature_level": 5}),
+        "GetCluster": control.GetClusterResponse(),
         "GetState": node.LocalState(node_id="m1"),
         "ListImageHosts": ListImageHostsResponse(hosts=[INTEL, ARM]),
         "Solve": [BuildOutput(result={"image_id": "sha256:a"})],

@@ -192,24 +192,19 @@ def test_only_used_files_are_sent_and_only_if_they_changed(build: Run, builder: 
 
 
 class Wire:
-    """Counts the bytes of builds in both directions. With `older`, it drops the requests' fields that older programs lack."""
+    """Counts the bytes of builds in both directions."""
 
-    def __init__(self, script: Script, *, older: bool = False) -> None:
-        self._builds, self._older, self.carried = script.answers["Solve"], older, 0
+    def __init__(self, script: Script) -> None:
+        self._builds, self.carried = script.answers["Solve"], 0
         script.answers["Solve"] = self
 
     async def solve(self, requests: AsyncIterator[BuildInput]) -> AsyncGenerator[BuildOutput, None]:
         async for output in self._builds.solve(self._counted(requests)):
-            if self._older and output.HasField("list_files"):
-                output.ClearField("accepts_frames")
-                output.list_files.ClearField("known_directories")
             self.carried += output.ByteSize()
             yield output
 
     async def _counted(self, requests: AsyncIterator[BuildInput]) -> AsyncIterator[BuildInput]:
         async for request in requests:
-            if self._older:
-                assert not request.frame and not any(entry.known_directory for entry in request.files.entries)
             self.carried += request.ByteSize()
             yield request
 
@@ -234,20 +229,10 @@ def test_files_travel_compressed_and_unchanged_directories_are_not_listed(
     assert builder.found == tree(project)
 
 
-def test_an_older_peer_shares_the_copy_without_compression(
-    build: Run, builder: Builder, project: Path, script: Script
-) -> None:
-    write_dependencies(project)
-    assert build(".").code == 0
-    Wire(script, older=True)
-    (project / "src/main.py").write_text("two" * 100)
-    assert "Sent 1 file (300B)" in build(".").err and builder.found == tree(project)
-
-
 @pytest.fixture
 def cluster(script: Script) -> Cluster:
-    """A swarm with the newest defaults, whose images go to a registry."""
-    spec = {"defaults_level": 8, "default_registry": "r:5000"}
+    """A swarm whose images go to a registry."""
+    spec = {"default_registry": "r:5000"}
     response = script.answers["GetCluster"] = GetClusterResponse(cluster={"spec": spec})
     return response.cluster
 
@@ -280,11 +265,9 @@ def test_a_fresh_checkout_on_another_host_sends_and_writes_only_what_differs(
     assert "Sent" not in build("-t", "web:2", str(fresh)).err and wire.carried < 2000
 
 
-@pytest.mark.parametrize(("defaults", "flags", "is_sent"), [(8, [], False), (8, ["--no-cache"], True), (7, [], True)])
-def test_a_new_time_counts_without_the_cache_and_in_an_upgraded_swarm(
-    build: Run, project: Path, cluster: Cluster, *, defaults: int, flags: list[str], is_sent: bool
-) -> None:
-    cluster.spec.defaults_level = defaults
+@pytest.mark.usefixtures("cluster")
+@pytest.mark.parametrize(("flags", "is_sent"), [([], False), (["--no-cache"], True)])
+def test_a_new_time_counts_only_without_the_cache(build: Run, project: Path, flags: list[str], is_sent: bool) -> None:
     assert build("-t", "web", *flags, ".").code == 0
     os.utime(project / "notes", (9, 9))
     assert ("Sent 1 file" in build("-t", "web", *flags, ".").err) == is_sent

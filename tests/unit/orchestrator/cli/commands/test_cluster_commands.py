@@ -461,9 +461,12 @@ def test_info_and_version(script: Script, swarmctl: Run) -> None:
     assert "  m1 (n1)  10.0.0.1:2378  reachable  leader" in lines
     found = json.loads(swarmctl("info", "--format", "json").out)
     assert (found["swarm"]["raft"]["term"], found["nodes"][0]["role"]) == (4, "manager")
-    script.answers["GetCluster"] = control.GetClusterResponse(cluster=types.Cluster(feature_level=5))
-    levels = f"Feature level: 5 in the swarm, up to {features.SUPPORTED} in this client"
+    script.answers["GetCluster"] = control.GetClusterResponse(cluster=types.Cluster(feature_level=10))
+    levels = f"Feature level: 10 in the swarm, up to {features.SUPPORTED} in this client"
     assert swarmctl("version").lines[1:] == ["Manager: 0.1.0", levels]
+    versions = json.loads(swarmctl("version", "--format", "json").out)
+    assert versions.pop("server") == {"version": "0.1.0", "feature_level": 10}
+    assert versions.pop("client").keys() == {"version", "python", "feature_level"} and not versions
 
 
 def test_info_of_a_worker_is_no_failure(script: Script, swarmctl: Run) -> None:

@@ -18,7 +18,7 @@ def nodes(count: int) -> list[types.Node]:
     return [
         types.Node(
             id=f"id{number}",
-            description={"hostname": f"n{number:02}", "address": "10.0.0.1", "feature_level": 8},
+            description={"hostname": f"n{number:02}", "address": "10.0.0.1"},
             status={"state": types.NODE_STATE_READY},
         )
         for number in range(count)
@@ -63,7 +63,6 @@ def test_one_node_can_pass_and_the_rest_is_named() -> None:
         (types.Node(status={"state": types.NODE_STATE_DOWN}), "down"),
         (types.Node(status={"state": types.NODE_STATE_DOWN, "cause": types.NODE_CAUSE_UNFIT}), "unfit"),
         (types.Node(spec={"availability": types.AVAILABILITY_PAUSE}), "paused"),
-        (types.Node(description={"feature_level": 7}), "too old"),
     ],
 )
 def test_nodes_that_cannot_take_part(change: types.Node, reason: str) -> None:

@@ -24,9 +24,9 @@ def virtual_time(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(encryption, "time", VirtualTime())
 
 
-def state(step: int = 0, *, rotations: int = 0, level: int = 5, **progress: list[str]) -> control.GetClusterResponse:
+def state(step: int = 0, *, rotations: int = 0, **progress: list[str]) -> control.GetClusterResponse:
     """A swarm that is encrypted, or with step 0 a plain one."""
-    cluster = types.Cluster(feature_level=level, mesh=types.Mesh(step=step, rotations=rotations) if step else None)
+    cluster = types.Cluster(mesh=types.Mesh(step=step, rotations=rotations) if step else None)
     if step:
         cluster.spec.encryption.enabled = True
     return control.GetClusterResponse(cluster=cluster, mesh_progress=control.MeshProgress(**progress))
@@ -95,10 +95,8 @@ def test_a_plain_swarm_has_no_keys_to_rotate(script: Script, swarmctl: Run) -> N
 
 
 @pytest.mark.parametrize("option", ["encrypted", "encrypted=", "encrypted=true"])
-def test_managers_that_would_ignore_the_option_do_not_get_it(script: Script, swarmctl: Run, option: str) -> None:
+def test_an_option_asks_for_an_encrypted_network(script: Script, swarmctl: Run, option: str) -> None:
     script.answers["CreateNetwork"] = control.CreateNetworkResponse()
-    play(script, state(level=4))
-    assert "options.encrypted cannot be used yet" in swarmctl("network", "create", "-o", option, "back").err
     play(script, state())
     assert swarmctl("network", "create", "-o", option, "back").code == 0
     assert asks_for_encryption(script.only("CreateNetwork").spec)

@@ -9,7 +9,7 @@ import pytest
 import yaml
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound
 
-from orchestrator.core.store import Update, copy_of, features, kinds
+from orchestrator.core.store import kinds
 from tests.unit.orchestrator.api.support import ServedApi
 from tests.unit.orchestrator.cli.commands.stack.test_releases import SilentAgent, Swarm
 
@@ -57,13 +57,6 @@ def test_a_refused_command_leaves_nothing_behind(swarm: Swarm, tmp_path: Path) -
     ):
         assert text in swarm.run(f"monitoring {line}", error.exit_code)
         assert not swarm.api.snapshot.cluster.HasField("monitoring") and not swarm.api.snapshot.table(kinds.SECRET)
-
-
-def test_older_managers_get_no_token(swarm: Swarm) -> None:
-    cluster = copy_of(swarm.api.snapshot.cluster)
-    cluster.feature_level = features.MONITORING - 1
-    swarm.served.commit([Update(cluster)])
-    assert "--finish" in swarm.run("monitoring enable", FailedPrecondition.exit_code)
 
 
 def test_enable_ends_with_the_way_to_each_program(swarm: Swarm) -> None:

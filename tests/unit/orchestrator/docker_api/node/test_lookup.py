@@ -22,17 +22,16 @@ OWN = "ab" * 32
 
 
 class Engine:
-    """`NodeContainers` with a standalone container and a task. An old one ignores the field `tasks`."""
+    """`NodeContainers` with a standalone container and a task."""
 
-    def __init__(self, *, old: bool = False) -> None:
-        self._old = old
+    def __init__(self) -> None:
         self.references: list[str] = []
 
     def _known(self, request: Any) -> list[containers.LocalContainer]:
         running = containers.LOCAL_CONTAINER_STATE_RUNNING
         task = containers.LocalContainer(id=TASK, task_id=TASK, name=NAME, state=running)
         own = containers.LocalContainer(id=OWN, name="mine", state=running)
-        return [own, task] if request.tasks and not self._old else [own]
+        return [own, task] if request.tasks else [own]
 
     async def List(self, request: Any) -> containers.ListContainersResponse:
         return containers.ListContainersResponse(containers=self._known(request))
@@ -72,10 +71,3 @@ async def test_changes_name_a_task_by_its_id(action: str) -> None:
     for name in (NAME, "mine", "none"):
         status, _ = await ask(api_of(engine), method, f"/containers/{name}{suffix}")
     assert (engine.references, status) == ([TASK, "mine"], 404)
-
-
-async def test_an_older_swarmd_still_serves_its_standalone_containers() -> None:
-    api = api_of(Engine(old=True))
-    assert [each["Id"] for each in (await ask(api, "GET", "/containers/json")).json] == [OWN]
-    assert (await ask(api, "POST", "/containers/mine/pause")).status == 204
-    assert (await ask(api, "GET", f"/containers/{NAME}/json")).status == 404

@@ -5,9 +5,7 @@ from __future__ import annotations
 import json
 
 import pytest
-from orchestrator.stacks.older_managers import adapt
 from swarm.basics.errors import InvalidArgument, PermissionDenied
-from swarm.rules.feature_levels import needed_level
 from swarm.specs.containers.cdi import show_shared
 from swarm.specs.scheduling.avoidance import show_avoidance
 from swarm.specs.services import check_service_spec
@@ -19,7 +17,6 @@ from orchestrator.core.teams.admission import check_spec
 from orchestrator.core.teams.settings import check_settings
 from orchestrator.stacks.compose.docker_swarm import DockerSwarm, stacks_of
 from orchestrator.stacks.compose.nodes import Problems
-from orchestrator.stacks.model import CurrentObjects
 from tests.unit.orchestrator.stacks.compose.test_converting import service, stack
 from tests.unit.orchestrator.stacks.compose.test_kubernetes import pod
 
@@ -30,7 +27,7 @@ def reserving(requests: str, key: str = "devices") -> str:
 
 def test_keys_that_ask_for_nothing_leave_the_spec_as_it_was() -> None:
     plain = service("privileged: false\nipc: shareable\ndevices: []\ngpus: []")
-    assert plain == service("ipc: private") == service("") and needed_level(plain).level < 7
+    assert plain == service("ipc: private") == service("")
 
 
 @pytest.mark.parametrize("word", PROPAGATIONS)
@@ -187,8 +184,6 @@ def test_anti_affinity_keeps_workloads_apart() -> None:
     specs = {spec.name: spec.task.placement for spec in made.services}
     assert list(map(show_avoidance, specs["s_web"].avoid)) == ["s_db", "s_cache=preferred"]
     assert specs["s_web"].max_replicas_per_node == 1 and not specs["s_web_side"].avoid and not problems.warnings
-    (warning,) = adapt(made, CurrentObjects(feature_level=6))
-    assert "anti-affinity" in warning and not any(spec.task.placement.avoid for spec in made.services)
 
 
 @pytest.mark.parametrize(

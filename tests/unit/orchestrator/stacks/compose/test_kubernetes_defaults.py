@@ -5,10 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from orchestrator.stacks.older_managers import adapt
 from swarm.basics.errors import InvalidArgument
 from swarm.basics.names import HOOK_LABEL, HOOK_WEIGHT_LABEL
-from swarm.rules.feature_levels import needed_level
+from swarm.specs.manifests import is_hook
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.stacks.compose.converting import converted
@@ -16,8 +15,8 @@ from orchestrator.stacks.compose.kubernetes.verdicts import sections
 from orchestrator.stacks.compose.loading import Workspace, load
 from orchestrator.stacks.compose.nodes import Problems
 from orchestrator.stacks.compose.project_files import Deployed, Files
+from orchestrator.stacks.hooks import drop_phases
 from orchestrator.stacks.model import CurrentObjects
-from orchestrator.stacks.plan import plan
 from tests.unit.orchestrator.stacks.compose.test_converting import stack
 from tests.unit.orchestrator.stacks.compose.test_kubernetes import CLAIM, MOUNT, other, pod
 
@@ -124,16 +123,13 @@ def test_a_hook_gets_its_phases_and_a_warning_for_those_that_it_misses() -> None
     assert [text.rpartition(": ")[2] for text in problems.warnings] == ["the job does not run for pre-delete"]
 
 
-def test_older_managers_get_what_they_know_and_the_user_a_warning() -> None:
-    settings = "lifecycle: {preStop: {sleep: {seconds: 1}}}, securityContext: {runAsNonRoot: true}"
-    text = pod(f"{settings}, readinessProbe: {{tcpSocket: {{port: 1}}, initialDelaySeconds: 1}}") + cache()
-    made, new = stack(text + hook("pre-install")), stack(text)
-    current = CurrentObjects(services=[types.Service(spec={"name": "s_p"})], feature_level=6)
-    assert len(adapt(made, current)) == 2
-    assert max(needed_level(spec).level for spec in made.services) == 6
+def test_hooks_lose_their_phases_if_the_stack_is_too_large_for_a_release(monkeypatch: pytest.MonkeyPatch) -> None:
+    made = stack(pod() + hook("pre-install"))
+    assert drop_phases(made, CurrentObjects()) == [] and any(map(is_hook, made.services))
+    monkeypatch.setattr("orchestrator.stacks.messages.MAX_SPEC_BYTES", 0)
+    (warning,) = drop_phases(made, CurrentObjects())
+    assert "the hooks s_h run whenever they change" in warning and not any(map(is_hook, made.services))
     assert [each.service for spec in made.services for each in spec.depends_on] == ["s_h"]
-    adapt(new, CurrentObjects(feature_level=6))
-    assert needed_level(new.services[0]).field == "task.container.non_root"
 
 
 def stateful_set(policy: str = "") -> str:
@@ -151,14 +147,6 @@ def test_a_stateful_set_is_ordered_and_its_sidecar_has_the_volume_of_its_replica
     main, sidecar = stack(stateful_set(policy)).services
     assert (main.ordered, main.shares_task_id, sidecar.shares_task_id) == (is_ordered, False, True)
     assert [mount.source for mount in sidecar.task.container.mounts] == ["s_d-o-{{.Task.Slot}}"]
-
-
-def test_older_managers_have_neither_an_order_nor_pods() -> None:
-    made, current = stack(stateful_set()), CurrentObjects(feature_level=6)
-    assert any("the replicas of s_o start together" in warning for warning in adapt(made, current))
-    assert max(needed_level(spec).level for spec in made.services) == 6
-    (refusal,) = plan(made, current).refusals
-    assert "sidecar s_o_b could get the volume of another replica" in str(refusal)
 
 
 def test_harmless_fields_and_kinds_share_one_line() -> None:
@@ -200,8 +188,6 @@ def test_a_service_may_select_one_pod_of_a_stateful_set(name: str) -> None:
     aliases = made.services[0].task.networks[0].host_aliases
     assert (aliases[name], aliases[f"{name}.default.svc"], "s_db" in aliases) == ("db-0", "db-0", name == "db")
     assert problems.shown_warnings() == []
-    assert "select one pod of s_db are ignored" in "".join(adapt(made, CurrentObjects(feature_level=6)))
-    assert needed_level(made.services[0]).level <= 6
 
 
 def test_a_service_of_one_pod_neither_maps_nor_publishes_ports() -> None:

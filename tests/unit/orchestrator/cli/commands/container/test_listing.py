@@ -8,8 +8,6 @@ import pytest
 from swarm.basics.clock import timestamp
 from swarm.basics.errors import NoSuchContainer
 from swarm.v1 import containers_pb2 as containers
-from swarm.v1.control_pb2 import GetClusterResponse
-from swarm.v1.node_pb2 import LocalState
 
 from orchestrator.cli import main
 from orchestrator.cli.commands.container import listing
@@ -30,12 +28,6 @@ class Client:
         monkeypatch.setattr(listing, "session", lambda _: self.session)
         monkeypatch.setattr(listing.ContainerHost, "containers", self.session.managers())
 
-    def set_defaults(self, level: int) -> None:
-        if self.session.has_daemon:
-            self.session.daemon().call.return_value = LocalState(defaults_level=level)
-        else:
-            self.session.control().call.return_value = GetClusterResponse(cluster={"spec": {"defaults_level": level}})
-
     def ps(self, wanted: str, code: int = 0) -> list[str]:
         assert main.run(["ps", "--format", "{{.Names}}", "--filter", wanted]) == code
         return self._capsys.readouterr().out.split()
@@ -48,18 +40,11 @@ def client(
     return Client(monkeypatch, capsys, request.param)
 
 
-@pytest.mark.parametrize("level", [0, 8], ids=["no swarm", "an upgraded swarm"])
-def test_without_the_defaults_they_include_stopped_containers_and_take_any_name(client: Client, level: int) -> None:
-    client.set_defaults(level)
-    assert client.ps("since=first") == client.ps("since=fir") == ["third", "second"]
-    assert client.ps("before=third") == ["second", "first"]
-    assert client.ps("before=gone") == client.ps("since=gone") == []
-
-
-def test_with_the_defaults_they_have_dockers_meaning(client: Client) -> None:
-    client.set_defaults(9)
+def test_they_have_dockers_meaning(client: Client) -> None:
     assert (client.ps("since=first"), client.ps("before=third")) == (["third"], ["first"])
-    assert client.ps("before=gone", NoSuchContainer.exit_code) == []
+    assert (
+        client.ps("before=gone", NoSuchContainer.exit_code) == client.ps("since=fir", NoSuchContainer.exit_code) == []
+    )
 
 
 def test_other_filters_cost_no_further_call(client: Client) -> None:

@@ -14,6 +14,7 @@ from swarm.basics.errors import InvalidArgument, NotFound
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import image_catalog_pb2 as catalog
 from swarm.v1 import node_pb2 as node
+from swarm.v1.builds_pb2 import BuildOutput
 
 from orchestrator.cli.commands.image.images import split_name
 from tests.unit.orchestrator.cli.conftest import Result, Script
@@ -136,7 +137,7 @@ def logged_in(swarmctl: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
 def test_a_login_is_sent_to_its_registry_only(
     reference: str, default: str | None, login: str, script: Script, logged_in: Run
 ) -> None:
-    """A name without a host sent the password for Docker Hub to the swarm's own registry. `None`: an older daemon, which
+    """A name without a host sent the password for Docker Hub to the swarm's own registry. `None`: a host in no swarm, which
     does not say what such names mean."""
     script.answers["GetState"] = node.LocalState(default_registry=default)
     script.answers["Pull"] = script.answers["Push"] = [DONE]
@@ -146,18 +147,11 @@ def test_a_login_is_sent_to_its_registry_only(
         assert base64.b64decode(script.only(method).registry_auth).decode() == login
 
 
-def test_a_build_and_an_import_push_with_the_login_of_their_registry(
-    script: Script, logged_in: Run, tmp_path: Path
-) -> None:
-    (tmp_path / "Containerfile").write_text("FROM scratch")
-    script.answers["Build"] = script.answers["Import"] = [DONE]
-    assert logged_in("image", "build", "--push", "-t", "r:5000/a", "-t", "s/a", str(tmp_path)).code == 0
-    sent = script.asked("Build")[0][0].options.registry_auth
-    assert {tag: base64.b64decode(auth) for tag, auth in sent.items() if auth} == {"r:5000/a": b"one:1"}
-    assert logged_in("image", "import", "--push", str(tmp_path / "Containerfile"), "r:5000/a").code == 0
+def test_an_import_pushes_with_the_login_of_its_registry(script: Script, logged_in: Run, tmp_path: Path) -> None:
+    (archive := tmp_path / "root.tar").write_text("files")
+    script.answers["Import"] = [DONE]
+    assert logged_in("image", "import", "--push", str(archive), "r:5000/a").code == 0
     assert base64.b64decode(script.asked("Import")[0][0].options.registry_auth) == b"one:1"
-    assert logged_in("image", "build", "--no-push", "-t", "r:5000/a", str(tmp_path)).code == 0
-    assert not script.asked("Build")[-1][0].options.registry_auth
 
 
 def test_a_pull_proceeds_without_credentials_that_cannot_be_read(
@@ -271,5 +265,5 @@ def test_the_prompt_of_pruning_names_the_images_that_the_swarm_loses(
 
 def test_a_build_accepts_dockers_load(script: Script, swarmctl: Run, tmp_path: Path) -> None:
     (tmp_path / "Dockerfile").write_text("FROM scratch")
-    script.answers["Build"] = [DONE]
+    script.answers["Solve"] = [BuildOutput(result={"image_id": "sha256:abc"})]
     assert swarmctl("image", "build", "--load", str(tmp_path)).out == "sha256:abc\n"

@@ -36,7 +36,7 @@ def hosts(**nodes: str) -> uploads.ListImageHostsResponse:
 def _swarm(script: Script, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """A swarm without a registry, and a machine without Docker."""
     script.answers |= {
-        "GetCluster": control.GetClusterResponse(cluster={"feature_level": 5}),
+        "GetCluster": control.GetClusterResponse(),
         "GetState": node.LocalState(node_id="m1", default_registry=""),
         "ListImageHosts": hosts(amd64="m1"),
         "ListObjects": control.ListObjectsResponse(),
@@ -110,10 +110,9 @@ def test_names_that_went_to_a_registry_still_do(script: Script, swarmctl: Run, t
     (tmp_path / "config.json").write_text(json.dumps({"auths": {"https://index.docker.io/v1/": {"auth": "YTpi"}}}))
     assert goes_to_registry("ann/web")
     assert not goes_to_registry("web") and not goes_to_registry("--from", "node", "ann/web")
-    for cluster in ({"feature_level": 4}, {"feature_level": 5, "spec": {"default_registry": "r:5000"}}):
-        script.answers["GetCluster"] = control.GetClusterResponse(cluster=cluster)
-        assert goes_to_registry("web")
-        assert "keeps no images of its own" in swarmctl("image", "push", "--from", "docker", "web").err
+    script.answers["GetCluster"] = control.GetClusterResponse(cluster={"spec": {"default_registry": "r:5000"}})
+    assert goes_to_registry("web")
+    assert "keeps no images of its own" in swarmctl("image", "push", "--from", "docker", "web").err
 
 
 @pytest.mark.parametrize(

@@ -17,7 +17,7 @@ from agent.services.logs import NodeAgentService
 from orchestrator.cli import main
 from orchestrator.cli.progress import last_lines
 from orchestrator.console.pages.logs import log_lines
-from orchestrator.core.store import Create, Remove, SetTaskStatus, Update, copy_of, features, kinds
+from orchestrator.core.store import Create, Remove, SetTaskStatus, features, kinds
 from tests.support.waiting import until
 from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of
 from tests.unit.orchestrator.api.support import ServedApi, web
@@ -26,8 +26,8 @@ OLD, NEW = "o" * 25, "n" * 25
 SINCE = "2001-01-01T00:00:00Z"
 
 
-def add_node(api: ServedApi, number: int, state: types.NodeState.ValueType, level: int = features.SUPPORTED) -> None:
-    description = types.NodeDescription(hostname=f"w{number}", feature_level=level)
+def add_node(api: ServedApi, number: int, state: types.NodeState.ValueType) -> None:
+    description = types.NodeDescription(hostname=f"w{number}", feature_level=features.SUPPORTED)
     status = types.NodeStatus(state=state)
     api.commit([Create(types.Node(id=f"w{number}", number=number + 1, description=description, status=status))])
 
@@ -81,15 +81,8 @@ def test_all_and_a_time_range_include_removed_tasks(api: ServedApi, capsys: pyte
     assert logs(api, capsys, "--all", "--follow", OLD[:12])[:2] == (0, ["old"])
 
 
-def test_a_search_reaches_the_node_unless_a_manager_would_ignore_it(
-    api: ServedApi, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_a_search_reaches_the_node(api: ServedApi, capsys: pytest.CaptureFixture[str]) -> None:
     assert logs(api, capsys, "--all", "--grep", "^o", "--tail", "1", "web") == (0, ["old"], "")
-    cluster = copy_of(api.api.snapshot.cluster)
-    cluster.feature_level = features.LOG_SEARCH - 1
-    api.commit([Update(cluster)])
-    code, lines, error = logs(api, capsys, "--grep", "^o", "web")
-    assert code and not lines and "grep cannot be used yet" in error
 
 
 def test_the_dashboard_reads_the_archive_on_request(api: ServedApi) -> None:
@@ -112,12 +105,11 @@ def test_a_removed_service_is_found_until_its_name_is_reused(
 
 def test_a_lost_node_that_may_have_logs_is_only_noted(api: ServedApi, capsys: pytest.CaptureFixture[str]) -> None:
     add_node(api, 2, types.NODE_STATE_DOWN)
-    add_node(api, 3, types.NODE_STATE_DOWN, level=5)
     earlier = make_task("earlier")
     earlier.node_id, earlier.status.state, earlier.status.at.seconds = "w2", types.TASK_STATE_FAILED, 1
     api.commit([Create(earlier)])
     code, lines, err = logs(api, capsys, "--since", SINCE, "web")
-    assert (code, lines) == (0, ["old", "new"]) and "may be missing" in err and "w2" in err and "w3" not in err
+    assert (code, lines) == (0, ["old", "new"]) and "may be missing" in err and "w2" in err
 
 
 def test_the_last_lines_are_those_of_a_task_that_failed_since(

@@ -12,7 +12,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.cli import main
 from orchestrator.cli.commands.service import move
 from orchestrator.core.scheduler.volumes.placement import set_primary
-from orchestrator.core.store import Create, Update, copy_of, features, kinds
+from orchestrator.core.store import Create, Update, copy_of, kinds
 from tests.unit.orchestrator.api.support import ServedApi
 from tests.unit.orchestrator.api.volumes.test_moves import node, service, volume
 
@@ -37,7 +37,6 @@ def test_an_interrupted_move_says_what_the_service_does_now(
 
     monkeypatch.setattr(move, "time", SimpleNamespace(sleep=interrupt, monotonic=lambda: 0.0))
     monkeypatch.setattr(move, "summary_of", lambda *_: SimpleNamespace(nodes=()))
-    monkeypatch.setattr(features, "level_of", lambda _: features.SUPPORTED)
     nodes = [node(1), node(2)]
     for number, each in enumerate(nodes, 2):
         each.number, each.description.hostname = number, each.spec.name
@@ -55,7 +54,6 @@ def test_a_redirected_move_says_where_the_volume_goes(
 
     monkeypatch.setattr(move, "time", SimpleNamespace(sleep=redirect, monotonic=lambda: 0.0))
     monkeypatch.setattr(move, "summary_of", lambda *_: SimpleNamespace(nodes=()))
-    monkeypatch.setattr(features, "level_of", lambda _: features.SUPPORTED)
     nodes = [node(1), node(2), node(3)]
     for number, each in enumerate(nodes, 2):
         each.number, each.description.hostname = number, each.spec.name
@@ -78,7 +76,6 @@ def test_a_move_shows_its_comparison_and_what_that_found(
     monkeypatch.setattr(move, "time", SimpleNamespace(sleep=advance, monotonic=lambda: 0.0))
     monkeypatch.setattr(move, "summary_of", lambda *_: SimpleNamespace(nodes=()))
     monkeypatch.setattr(move.wait, "wait", lambda *_, **__: None)
-    monkeypatch.setattr(features, "level_of", lambda _: features.SUPPORTED)
     source, target = node(1), node(2, copy_at=1000)
     source.number, target.number = 2, 3
     source.description.volumes.add(name="data", generation=1, size_bytes=4000, compared_bytes=1000)

@@ -621,12 +621,3 @@ def test_scaling_ends_with_the_first_failure_and_at_once_with_ctrl_c(
     script.answers["UpdateService"] = lambda _: control.UpdateServiceResponse(service=service())
     assert swarmctl("service", "scale", "web=3", "other=1").code == code
     assert waited == ([] if code == 130 else ["web"] * 2)
-
-
-def test_older_managers_get_nothing_that_they_would_drop(script: Script, swarmctl: Run) -> None:
-    """A manager of the first release would open the port to everybody."""
-    script.answers["GetCluster"] = control.GetClusterResponse(cluster=types.Cluster(feature_level=1))
-    result = swarmctl("service", "create", "--detach", "--publish", "127.0.0.1:8300:80", "web")
-    assert result.code != 0
-    assert "spec.ports.host_ip cannot be used yet: it needs feature level 3, and the swarm is at 1" in result.err
-    assert not script.asked("CreateService")

@@ -110,7 +110,6 @@ def test_a_rollback_a_removal_and_new_content_are_named(swarm: Swarm) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("count", [0, 3])
 def test_a_count_that_the_files_do_not_state_stays(swarm: Swarm, count: int) -> None:
-    swarm.set_defaults(9)
     swarm.deploy(files())
     swarm.run(f"service scale -d s_web={count}")
     assert "No difference" in swarm.run(f"stack diff -c {swarm.file} s")
@@ -123,17 +122,7 @@ def test_a_count_that_the_files_do_not_state_stays(swarm: Swarm, count: int) -> 
 
 
 @pytest.mark.slow
-def test_with_earlier_defaults_the_count_returns_to_one(swarm: Swarm) -> None:
-    swarm.set_defaults(8)
-    swarm.deploy(files())
-    swarm.run("service scale -d s_web=3")
-    assert undone(swarm.deploy(files())) == ["web: replicas 3 → 1"]
-    assert replicas(swarm) == (1, 1)
-
-
-@pytest.mark.slow
 def test_autoscaling_comes_and_goes_without_a_change_of_the_count(swarm: Swarm) -> None:
-    swarm.set_defaults(9)
     for keys, expected in (
         ("replicas: 3,", (3, 3)),
         (AUTOSCALE, (1, 3)),
@@ -146,7 +135,6 @@ def test_autoscaling_comes_and_goes_without_a_change_of_the_count(swarm: Swarm) 
 
 
 def test_a_stopped_service_keeps_its_count_and_a_new_sidecar_joins_each_replica(swarm: Swarm) -> None:
-    swarm.set_defaults(9)
     swarm.deploy(files("replicas: 3,"))
     swarm.run("service stop s_web")
     swarm.deploy(files() + "  side: {image: x, network_mode: 'service:web'}", "-q --detach")
@@ -155,7 +143,6 @@ def test_a_stopped_service_keeps_its_count_and_a_new_sidecar_joins_each_replica(
 
 
 def test_a_manifest_without_replicas_keeps_them(swarm: Swarm) -> None:
-    swarm.set_defaults(9)
     for keys, count in (("", 1), ("replicas: 2,", 2), ("", 2), ("replicas: 1,", 1)):
         swarm.deploy(MANIFEST % keys, "-q --detach")
         assert replicas(swarm) == (count, count)
@@ -176,7 +163,6 @@ def test_a_count_that_changes_during_the_builds_stays(swarm: Swarm, monkeypatch:
         swarm.run("service scale -d s_web=3")
         return {}
 
-    swarm.set_defaults(9)
     swarm.deploy(files())
     monkeypatch.setattr(deploy, "build_images", build)
     swarm.deploy(files(keys="build: {dockerfile_inline: FROM x},"))

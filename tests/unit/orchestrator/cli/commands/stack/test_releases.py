@@ -29,9 +29,9 @@ from orchestrator.cli.progress.flags import WaitFlags
 from orchestrator.cli.progress.tracker import Tracker
 from orchestrator.client.caller import Caller
 from orchestrator.core.controllers import ControlCore
-from orchestrator.core.store import Create, SetTaskStatus, Update, copy_of, features, kinds
+from orchestrator.core.store import Create, SetTaskStatus, Update, copy_of, kinds
 from orchestrator.core.store.states import is_ended, is_serving, is_wanted
-from tests.unit.orchestrator.api.support import DIGEST, ServedApi, upgraded, web
+from tests.unit.orchestrator.api.support import DIGEST, ServedApi, web
 
 COMPOSE = """\
 services:
@@ -76,17 +76,6 @@ class Swarm:
         snapshot = self.api.snapshot
         specs = (snapshot.revisions[task.revision_id].spec for task in snapshot.tasks if is_serving(task))
         return {spec.task.container.image for spec in specs}
-
-    def set_level(self, level: int, *, safe_updates: bool = True) -> None:
-        """Makes it an upgraded swarm, which has opted in only to safe updates."""
-        cluster = upgraded(self.api.snapshot.cluster, level)
-        cluster.spec.safe_updates = safe_updates
-        self.served.commit([Update(cluster)])
-
-    def set_defaults(self, level: int) -> None:
-        cluster = copy_of(self.api.snapshot.cluster)
-        cluster.spec.defaults_level = level
-        self.served.commit([Update(cluster)])
 
     async def start(self) -> asyncio.Task[None]:
         node = copy_of(self.api.snapshot.nodes["m1"])
@@ -153,8 +142,6 @@ def test_a_dry_run_of_a_rollback_shows_its_steps_and_changes_nothing(swarm: Swar
         "  Removing service s_extra",
     ]
     assert swarm.api.snapshot.index == index
-    swarm.set_level(6)
-    assert "dry_run cannot be used yet" in swarm.run("stack rollback --dry-run s", 10)
     assert len(swarm.history()) == 2
 
 
@@ -189,12 +176,10 @@ def test_a_terminal_is_asked_before_a_path_gets_an_empty_volume(swarm: Swarm, mo
     assert "s_postgres no longer gets the volume s_data at /data" in swarm.deploy(renamed, "-q --prune")
 
 
-@pytest.mark.parametrize("level", [6, 7])
-def test_init_containers_are_retried_only_if_the_managers_know_that(swarm: Swarm, level: int) -> None:
-    swarm.set_level(level)
+def test_init_containers_are_retried(swarm: Swarm) -> None:
     pod = "{initContainers: [{name: init, image: 'app:1'}], containers: [{name: web, image: 'web:1'}]}"
     swarm.deploy(f"{{apiVersion: v1, kind: Pod, metadata: {{name: web}}, spec: {pod}}}", "-d")
-    assert swarm.api.snapshot.services.by_name("s_web").spec.retries_steps == (level == 7)
+    assert swarm.api.snapshot.services.by_name("s_web").spec.retries_steps
 
 
 @pytest.mark.parametrize(
@@ -296,7 +281,7 @@ def acting(action: str) -> str:
 def test_a_script_that_rolls_back_keeps_its_exit_codes(
     swarm: Swarm, action: str, code: int, safe_updates: bool
 ) -> None:
-    swarm.set_level(features.SUPPORTED, safe_updates=safe_updates)
+    swarm.run("swarm update --safe-updates" if safe_updates else "swarm update --no-safe-updates")
     good = acting(action)
     swarm.deploy(good.replace(":1'", ":0'"))
     swarm.deploy(good)
@@ -318,9 +303,9 @@ def test_a_deployment_that_scales_a_paused_service_succeeds_but_never_counts_as_
     swarm.deploy(good)
     bad = good.replace("web:1", "bad")
     assert swarm.deploy(bad, code=7).count("s_web is paused") == 1
-    swarm.set_defaults(8)  # so the deployment returns to one replica
     swarm.run("service scale -d s_web=2")
-    printed = swarm.deploy(bad.replace("site", "other"), "-q --prune")
+    scaled = bad.replace("'bad'", "'bad', scale: 1")
+    printed = swarm.deploy(scaled.replace("site", "other"), "-q --prune")
     assert "s_web is still paused" in printed and "Removing config s_site" in printed
     assert "to release 1" in swarm.run("stack rollback s")
     assert [line.split("|")[1] for line in swarm.history()] == ["current", "paused", "failed", "served"]
@@ -370,12 +355,11 @@ def test_a_rollback_restores_what_was_pruned(swarm: Swarm, flags: str) -> None:
         assert "nothing found in stack: s" in swarm.run(f"stack {command} s", 3)
 
 
-def test_a_stack_from_before_the_upgrade_is_adopted_and_shows_drift(swarm: Swarm) -> None:
-    swarm.set_level(features.RELEASES - 1)
-    swarm.deploy(COMPOSE)
-    assert "upgrade --finish" in swarm.run("stack rollback s", 10)
+def test_a_stack_without_releases_is_adopted_and_shows_drift(swarm: Swarm, monkeypatch: pytest.MonkeyPatch) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr("orchestrator.stacks.messages.MAX_SPEC_BYTES", 0)
+        assert "gets no history" in swarm.deploy(COMPOSE)
     tasks = set(swarm.api.snapshot.tasks.ids())
-    swarm.set_level(features.RELEASES)
     assert "no releases yet" in swarm.run("stack history s")
     swarm.deploy(COMPOSE)
     assert swarm.history()[0].startswith("1|current|adopted") and set(swarm.api.snapshot.tasks.ids()) == tasks

@@ -97,7 +97,6 @@ def test_a_rollback_undoes_nothing_after_the_same_files_failed_for_lack_of_a_nod
 
 
 def test_a_rollback_that_changed_nothing_stays_so_if_its_client_repeats_the_call(swarm: Swarm) -> None:
-    swarm.set_defaults(9)
     swarm.deploy(COMPOSE)
     swarm.deploy(SECOND)
     request = control.RollBackStackRequest(name="s", request_id="lost-response")
@@ -160,7 +159,6 @@ def test_the_check_of_a_flag_runs_with_a_warning_if_a_shell_would_read_it_differ
     assert spec.check_command == ["wget", "http://web/?a=1&b=2"]
 
 
-@pytest.mark.parametrize("level", [9, 10])
 @pytest.mark.parametrize(
     ("text", "words"),
     [
@@ -170,40 +168,17 @@ def test_the_check_of_a_flag_runs_with_a_warning_if_a_shell_would_read_it_differ
     ],
     ids=["check", "restore", "flag"],
 )
-def test_a_command_on_several_lines_is_refused_only_with_the_defaults_of_level_9(
-    swarm: Swarm, level: int, text: str, words: list[str]
-) -> None:
-    swarm.set_level(level)
+def test_a_command_on_several_lines_is_refused(swarm: Swarm, text: str, words: list[str]) -> None:
     swarm.file.write_text(text)
-    swarm.set_defaults(9)
     assert "has several lines" in swarm.run(f"stack deploy -q -c {swarm.file} s", 2, more=words)
     assert not list(swarm.api.snapshot.services)
     assert ("Refused: " in swarm.run(f"stack diff -c {swarm.file} s")) == (not words)
-    swarm.set_defaults(8)
-    assert "its lines become one command" in swarm.run(f"stack deploy -q -c {swarm.file} s", more=words)
 
 
 def test_the_managers_refuse_a_command_on_several_lines_themselves(swarm: Swarm) -> None:
-    swarm.set_defaults(9)
     request = DeployStackRequest(name="s", joined_commands=["x-release.checks.web"])
     with pytest.raises(InvalidArgument, match=r"x-release.checks.web: the command has several lines"):
         swarm.served.session.control().call(lambda stub: stub.DeployStack, request)
-
-
-def test_older_managers_get_no_policy(swarm: Swarm) -> None:
-    swarm.set_level(7)
-    assert "do not know x-release" in swarm.deploy(COMPOSE + POLICY, code=10)
-    swarm.deploy(COMPOSE, "-q --yes")
-    assert not stack_named(swarm.api.snapshot, "s").requests
-    assert "keeps no requests yet" in swarm.run("stack history --requests s", 10)
-
-
-def test_before_level_8_the_advice_for_left_data_works(swarm: Swarm) -> None:
-    swarm.set_level(7)
-    swarm.deploy(WITH_DATA)
-    moved = WITH_DATA.replace("rows:", "other:")
-    assert "deploy without a rehearsal" in swarm.deploy(moved, "--rehearse --yes", 7)
-    swarm.deploy(moved)
 
 
 def test_a_diff_hides_the_values_of_variables_for_clones() -> None:
@@ -214,7 +189,6 @@ def test_a_diff_hides_the_values_of_variables_for_clones() -> None:
 @pytest.mark.slow
 def test_a_deployment_that_stops_waiting_for_its_rehearsal_counts_as_failed(swarm: Swarm) -> None:
     """No keeper of clones runs here, so no rehearsal ends."""
-    swarm.run("swarm update --defaults-level 9")
     for text in (COMPOSE, SECOND):
         swarm.deploy(text)
     swarm.deploy(COMPOSE, "--rehearse --wait-timeout 1s", 7)

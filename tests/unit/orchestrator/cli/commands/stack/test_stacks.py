@@ -1,4 +1,4 @@
-"""What `stack deploy` asks of managers that have no releases yet."""
+"""What `stack deploy` asks of the managers for a stack that is too large for a release."""
 
 from __future__ import annotations
 
@@ -13,12 +13,10 @@ from swarm.basics.names import STACK_LABEL
 from swarm.basics.packing import packed
 from swarm.network.mesh import asks_for_encryption
 from swarm.v1 import control_pb2 as control
-from swarm.v1 import node_pb2 as node
 from swarm.v1 import types_pb2 as types
+from swarm.v1.builds_pb2 import BuildOutput
 
 from orchestrator.cli.commands.stack.mounted import find_files
-from orchestrator.core.store import features
-from orchestrator.stacks.plan import BUILT
 from tests.unit.orchestrator.cli.conftest import Result, Script
 
 Run = Callable[..., Result]
@@ -31,6 +29,11 @@ services:
     volumes: ['data:/d']
 volumes: {data: {driver_opts: {type: tmpfs, device: tmpfs}}}
 """
+
+
+@pytest.fixture(autouse=True)
+def _too_large(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("orchestrator.stacks.messages.MAX_SPEC_BYTES", 0)
 
 
 @pytest.fixture
@@ -114,7 +117,7 @@ def test_prune_removes_what_the_files_no_longer_name(swarmctl: Run, script: Scri
     networks[0].spec.driver = "overlay"
     secret = packed(types.Secret(id="k", spec=types.FileSpec(name="s_old_key", labels=OWN)))
     script.answers = {
-        "GetCluster": control.GetClusterResponse(cluster=types.Cluster(feature_level=features.RELEASES - 1)),
+        "GetCluster": control.GetClusterResponse(),
         "ListServices": control.ListServicesResponse(services=[web, old]),
         "ListNetworks": control.ListNetworksResponse(networks=networks),
         "ListObjects": lambda request: control.ListObjectsResponse(
@@ -145,7 +148,7 @@ def swarm(*services: control.ServiceSummary, **answers: Any) -> dict[str, Any]:
         return control.UpdateServiceResponse(service=changed)
 
     return {
-        "GetCluster": control.GetClusterResponse(cluster=types.Cluster(feature_level=features.RELEASES - 1)),
+        "GetCluster": control.GetClusterResponse(),
         "ListServices": control.ListServicesResponse(services=services),
         "GetService": lambda request: control.GetServiceResponse(summary=by_id[request.reference]),
         "ListNetworks": control.ListNetworksResponse(),
@@ -266,7 +269,9 @@ def test_deploy_says_which_new_services_are_bound_to_the_node_with_their_volumes
         ListObjects=lambda request: objects if request.kind == "volume" else control.ListObjectsResponse(),
     )
     done = swarmctl("stack", "deploy", "--detach", "-c", str(compose), "s")
-    assert done.err == "s_db stays on the node where it first runs, with its data: s_rows\n"
+    size_warning, *notes = done.err.splitlines()
+    assert "gets no history" in size_warning
+    assert notes == ["s_db stays on the node where it first runs, with its data: s_rows"]
 
 
 def test_another_user_may_deploy_at_the_same_time(swarmctl: Run, script: Script, compose: Path) -> None:
@@ -338,6 +343,7 @@ def test_an_interrupted_removal_resumes(swarmctl: Run, script: Script) -> None:
         RemoveNetwork=InUse("the network is in use"),
         ListObjects=lambda request: control.ListObjectsResponse(objects=[secret] if request.kind == "secret" else []),
         RemoveObject=control.RemoveResponse(),
+        ForgetStack=control.RemoveResponse(),
     )
     done = swarmctl("stack", "rm", "s")
     assert done.code != 0 and "the network is in use" in done.err and done.lines == ["Removing secret s_key"]
@@ -356,52 +362,32 @@ def test_images_are_built_and_pushed_before_anything_is_created(swarmctl: Run, s
         "CheckImages": control.CheckImagesResponse(),
         "GetCluster": control.GetClusterResponse(cluster=cluster),
         "CreateService": control.CreateServiceResponse(service=stored("s_web").service),
-        "Build": [InvalidArgument("step 2 failed")],
+        "Solve": [InvalidArgument("step 2 failed")],
     }
     failed = swarmctl("stack", "deploy", "--detach", "-c", str(compose), "s")
     assert failed.code == 2 and "step 2 failed" in failed.err and not script.asked("CreateService")
 
-    script.answers["Build"] = [node.ImageProgress(image_id="sha256:1")]
+    script.answers["Solve"] = [BuildOutput(result={"image_id": "sha256:1", "digests": ["sha256:2"]})]
     assert swarmctl("stack", "deploy", "--detach", "-c", str(compose), "s").code == 0
-    options = script.asked("Build")[-1][0].options
+    options = script.asked("Solve")[-1]
     assert (list(options.tags), dict(options.build_args), options.push) == (["s-web"], {"A": "1"}, True)
     assert script.only("CreateService").spec.task.container.image == "s-web"
 
 
 @pytest.mark.parametrize("dockerfile", ["Dockerfile", "../Dockerfile"])
-def test_a_dockerfile_is_named_from_its_context(
+def test_a_dockerfile_is_found_from_its_context(
     swarmctl: Run, script: Script, compose: Path, monkeypatch: pytest.MonkeyPatch, dockerfile: str
 ) -> None:
     (compose.parent / "web").mkdir()
     for path in ("web/Dockerfile", "Dockerfile"):
-        (compose.parent / path).write_text("FROM scratch")
+        (compose.parent / path).write_text(f"FROM scratch # {path}")
     monkeypatch.chdir(compose.parent)
     compose.write_text(f"services: {{web: {{build: {{context: web, dockerfile: {dockerfile}}}}}}}")
-    cluster = control.GetClusterResponse(cluster=types.Cluster())
-    script.answers = swarm(GetCluster=cluster, Build=[node.ImageProgress(image_id="sha256:2")])
+    cluster = control.GetClusterResponse(cluster={"spec": {"default_registry": "r:5000"}})
+    script.answers = swarm(GetCluster=cluster, Solve=[BuildOutput(result={"digests": ["sha256:2"]})])
     done = swarmctl("stack", "deploy", "--detach", "s")
     assert done.code == 0, done.err
-    assert script.only("Build")[0].options.file == {"../Dockerfile": ""}.get(dockerfile, dockerfile)
-
-
-def test_an_image_that_stays_on_this_host_replaces_the_tasks_when_it_is_new(
-    swarmctl: Run, script: Script, compose: Path
-) -> None:
-    compose.write_text("services: {web: {build: {dockerfile_inline: FROM scratch}, network_mode: host}}")
-    before = stored("s_web")
-    before.service.spec.task.container.image = "s-web"
-    before.service.spec.task.container.labels[BUILT] = "sha256:1"
-    script.answers = swarm(
-        before,
-        GetCluster=control.GetClusterResponse(cluster=types.Cluster()),
-        Build=lambda _: [node.ImageProgress(image_id="sha256:2")],
-    )
-    deploy = ("stack", "deploy", "--detach", "-c", str(compose), "s")
-    assert "s-web stays on this host" in swarmctl(*deploy).err
-    assert swarmctl(*deploy, "--no-build", "--resolve-image", "never").code == 0
-    new, old = script.asked("UpdateService")
-    assert [one.spec.task.container.labels[BUILT] for one in (new, old)] == ["sha256:2", "sha256:1"]
-    assert new.no_resolve_image and not script.asked("CheckImages")
+    assert script.only("Solve").dockerfile == f"FROM scratch # {os.path.normpath(f'web/{dockerfile}')}".encode()
 
 
 def test_missing_images_are_reported_together_before_anything_is_created(
@@ -413,7 +399,8 @@ def test_missing_images_are_reported_together_before_anything_is_created(
         "ListNetworks": control.ListNetworksResponse(),
         "ListObjects": control.ListObjectsResponse(),
         "CreateNetwork": control.CreateNetworkResponse(),
-        "GetCluster": control.GetClusterResponse(),  # older managers cannot check a stack
+        "GetCluster": control.GetClusterResponse(),
+        "CheckStack": control.CheckStackResponse(),
         "CheckImages": lambda request: control.CheckImagesResponse(
             missing=[f"{image} is missing" for image in request.images]
         ),
@@ -426,7 +413,7 @@ def test_missing_images_are_reported_together_before_anything_is_created(
 def test_a_deployment_that_was_rolled_back_has_failed(swarmctl: Run, script: Script, compose: Path) -> None:
     compose.write_text("services: {web: {image: x, network_mode: host}}")
     script.answers |= {
-        "GetCluster": control.GetClusterResponse(cluster=types.Cluster(feature_level=features.RELEASES - 1)),
+        "GetCluster": control.GetClusterResponse(),
         "ListServices": control.ListServicesResponse(services=[stored("s_web")]),
         "ListNetworks": control.ListNetworksResponse(),
         "ListObjects": control.ListObjectsResponse(),
@@ -450,7 +437,7 @@ def test_names_that_others_cannot_distinguish_are_reported(swarmctl: Run, script
     other.service.spec.task.networks.add(network="n1", aliases=["db"])
     hub = types.Network(id="n1", spec=types.NetworkSpec(name="hub"))
     script.answers |= {
-        "GetCluster": control.GetClusterResponse(cluster=types.Cluster(feature_level=features.RELEASES - 1)),
+        "GetCluster": control.GetClusterResponse(),
         "ListServices": lambda request: control.ListServicesResponse(services=[] if request.filters else [other]),
         "ListNetworks": control.ListNetworksResponse(networks=[hub]),
         "GetNetwork": control.GetNetworkResponse(network=hub),
@@ -506,6 +493,7 @@ def test_diff_shows_what_a_deployment_would_change(swarmctl: Run, script: Script
             objects=[packed(site)] if request.kind == "config" else []
         ),
         "GetObject": control.ObjectResponse(object=packed(site)),
+        "CheckStack": control.CheckStackResponse(),
     }
     done = swarmctl("stack", "diff", "-c", str(compose), "s")
     assert done.code == 0
@@ -517,7 +505,7 @@ def test_diff_shows_what_a_deployment_would_change(swarmctl: Run, script: Script
         assert line in done.lines
     pruning = swarmctl("stack", "diff", "--prune", "-c", str(compose), "s").lines
     assert [line for line in pruning if "s_old" in line] == ["Removed service s_old"]
-    assert not [method for method, _ in script.requests if not method.startswith(("List", "Get"))]
+    assert not [method for method, _ in script.requests if not method.startswith(("List", "Get", "Check"))]
 
 
 def test_the_logs_of_a_stack_are_those_of_its_services(swarmctl: Run, script: Script) -> None:

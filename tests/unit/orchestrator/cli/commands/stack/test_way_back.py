@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.store import SetTaskStatus
+from orchestrator.core.store import Remove, SetTaskStatus, kinds
 from orchestrator.stacks.states import is_finished
 from tests.support.waiting import eventually
 from tests.unit.orchestrator.cli.commands.stack import test_releases
@@ -21,6 +21,12 @@ def create(swarm: Swarm, kind: str) -> None:
     swarm.run("network create -d overlay old" if kind == "network" else f"{kind} create old {swarm.file}")
 
 
+def lose(swarm: Swarm, kind: str) -> None:
+    """The API refuses this removal, but the data of an upgraded swarm may lack the object."""
+    stored = kinds.SECRET if kind == "secret" else kinds.CONFIG
+    swarm.served.commit([Remove(stored, each.id) for each in swarm.api.snapshot.table(stored).named("old")])
+
+
 def files(image: str, kind: str = "", declaration: str = "{external: true}") -> str:
     """`web` gets the object `old`. `worker` decides whether the release finishes."""
     text = f"services:\n  worker: {{image: {image}, {QUICK}}}\n  web: {{image: web, {QUICK}"
@@ -30,7 +36,6 @@ def files(image: str, kind: str = "", declaration: str = "{external: true}") -> 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("image", ["slow", "bad"])
 def test_an_unfinished_update_keeps_what_it_may_roll_back_to(swarm: Swarm, kind: str, image: str) -> None:
-    swarm.set_defaults(9)
     create(swarm, kind)
     swarm.run(f"service create -q --name web --{kind} old --update-monitor 1ms --update-failure-action pause web")
     flags, code = ("--detach", 0) if image == "slow" else ("-q", 7)
@@ -47,7 +52,6 @@ def test_an_unfinished_update_keeps_what_it_may_roll_back_to(swarm: Swarm, kind:
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_an_unfinished_release_keeps_the_external_objects_of_the_one_before(swarm: Swarm, kind: str) -> None:
-    swarm.set_defaults(9)
     create(swarm, kind)
     swarm.deploy(files("app", kind))
     swarm.deploy(files("slow"), "--detach")
@@ -67,14 +71,11 @@ def fail_slow_tasks(swarm: Swarm) -> None:
 
 
 @pytest.mark.parametrize("kind", ["secret", "config"])
-def test_without_the_defaults_an_update_pauses_if_what_it_would_roll_back_to_was_removed(
-    swarm: Swarm, kind: str
-) -> None:
-    swarm.set_defaults(8)
+def test_an_update_pauses_if_what_it_would_roll_back_to_was_removed(swarm: Swarm, kind: str) -> None:
     create(swarm, kind)
     swarm.run(f"service create -q --name web --{kind} old --update-monitor 1ms --update-failure-action rollback web")
     swarm.run(f"service update --detach --update-order start-first --{kind}-rm old --image slow web")
-    assert "no rollback can return web to the previous version" in swarm.run(f"{kind} rm old")
+    lose(swarm, kind)
     fail_slow_tasks(swarm)
     eventually(lambda: f'{kind} "old" of the previous version was removed' in swarm.run("service inspect --pretty web"))
     assert swarm.api.snapshot.services.by_name("web").update_status.state == types.UPDATE_STATE_PAUSED
@@ -82,13 +83,12 @@ def test_without_the_defaults_an_update_pauses_if_what_it_would_roll_back_to_was
 
 
 @pytest.mark.slow
-def test_without_the_defaults_a_release_ends_if_what_it_would_roll_back_to_was_removed(swarm: Swarm) -> None:
-    swarm.set_defaults(8)
+def test_a_release_ends_if_what_it_would_roll_back_to_was_removed(swarm: Swarm) -> None:
     create(swarm, "secret")
     swarm.deploy(files("app", "secret"))
     swarm.deploy(files("slow"), "--detach")
     swarm.run("service update -q s_web")
-    swarm.run("secret rm old")
+    lose(swarm, "secret")
     fail_slow_tasks(swarm)
     eventually(lambda: all(map(is_finished, swarm.api.snapshot.releases.of_stack("s"))))
     assert swarm.images() == {"app", "web"}

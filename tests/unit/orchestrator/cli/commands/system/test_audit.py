@@ -11,7 +11,7 @@ from swarm.audit.accounts import Account, account_in, own_account
 from swarm.audit.calls import AuditedCall
 from swarm.audit.methods import describe
 from swarm.audit.queue import LONG_PAUSE, MAX_REFUSALS, AuditQueue
-from swarm.basics.errors import FailedPrecondition, InvalidArgument, Unavailable
+from swarm.basics.errors import InvalidArgument, Unavailable
 from swarm.basics.packing import packed
 from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.identity.authorization import ALLOWED
@@ -23,7 +23,7 @@ from swarm.v1.monitoring_pb2 import SetMonitoringRequest
 from swarm.v1.overview_pb2 import ListAuditRequest
 from swarm.v1.stacks_pb2 import ReleaseFile
 
-from orchestrator.core.store import Create, Store, Update, copy_of, features
+from orchestrator.core.store import Create, Store
 from orchestrator.core.store.audit import OTHER_BYTES, AuditLog
 from tests.support.clock import ManualClock
 from tests.unit.orchestrator.api.support import CONTEXT, Api
@@ -78,13 +78,11 @@ def test_what_the_leader_does_for_a_release_counts_for_its_user(swarm: Swarm, mo
     assert len(audit(swarm, "-f user=bob -f name=s_worker")) == 2
 
 
-@pytest.mark.parametrize(("level", "record"), [(8, "stack deploy|s|"), (9, "stack update|s|x-release")])
-def test_a_deployment_that_changes_only_the_policy_is_recorded(swarm: Swarm, level: int, record: str) -> None:
-    swarm.set_level(level)
+def test_a_deployment_that_changes_only_the_policy_is_recorded(swarm: Swarm) -> None:
     swarm.deploy(COMPOSE)
     before = audit(swarm)
     swarm.deploy(COMPOSE + "x-release: {allow-egress: [all]}\n")
-    assert record in audit(swarm)[len(before) :]
+    assert "stack update|s|x-release" in audit(swarm)[len(before) :]
 
 
 async def test_a_call_that_has_written_is_a_change_whatever_its_name_and_its_end() -> None:
@@ -102,19 +100,8 @@ def test_a_long_log_comes_in_pages(swarm: Swarm) -> None:
     assert "older records" in swarm.run("audit")
 
 
-def test_nothing_is_written_that_older_managers_would_drop(swarm: Swarm) -> None:
-    swarm.set_level(features.AUDIT - 1)
-    swarm.run("service create -d --name web app")
-    swarm.run("swarm join-token worker")
-    assert "feature level 6" in swarm.run("audit", FailedPrecondition.exit_code)
-    assert not swarm.api.store.audit.all()
-
-
 async def test_dockers_port_names_the_certificate_in_changes_and_refusals(tmp_path: Path) -> None:
     async with running_world(tmp_path) as world:
-        cluster = copy_of(world.api.snapshot.cluster)
-        cluster.feature_level = features.AUDIT
-        await world.api.transactions.commit([Update(cluster)])
         await world.ask(world.certificate(Role.ADMIN, "ann"), "DELETE /configs/c1")
         await world.ask(world.certificate(Role.VIEWER, "vic"), "DELETE /secrets/s1")
         records = (await world.api.overview.ListAudit(ListAuditRequest(), CONTEXT)).records
