@@ -79,7 +79,8 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="./dev bench", description=__doc__)
     parser.add_argument("--vs-docker", action="store_true", help="a real Docker Swarm beside ours, round by round")
     parser.add_argument("--vs-nomad", action="store_true", help="a real Nomad too, in the scenarios of services")
-    parser.add_argument("--vs-release", choices=RELEASES.values(), help="an earlier release too, round by round")
+    releases = [commit for level, commit in RELEASES.items() if level > 5]  # earlier ones need other libraries
+    parser.add_argument("--vs-release", choices=releases, help="an earlier release too, round by round")
     parser.add_argument("--overlay", action="store_true", help="only create 10 tasks on an overlay, and update them")
     parser.add_argument("--streams", action="store_true", help="only `docker cp` and `docker run -i`, on one host")
     parser.add_argument("--loop", action="store_true", help="only from a changed line until it is served, over ssh")

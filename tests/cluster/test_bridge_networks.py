@@ -272,7 +272,7 @@ async def test_containers_survive_the_agent_and_the_membership() -> None:
         assert (await start(host, "client", "shop", before=before)).endpoints[0].address == "172.18.0.3"
 
 
-OLDER_RELEASE = """
+LAST_RELEASE = """
 import asyncio, sys
 from pathlib import Path
 from agent.network.plane import LinuxDataPlane
@@ -280,20 +280,16 @@ from agent.network.plane import LinuxDataPlane
 async def main(state, run):
     plane = LinuxDataPlane(state, run)
     await plane.start()
-    if hasattr(plane, "clear"):
-        await plane.clear()
-        await plane.stop()
-    else:
-        await plane.stop(remove=True)
+    await plane.clear()
+    await plane.stop()
 
 asyncio.run(main(*map(Path, sys.argv[1:])))
 """
 
 
-@pytest.mark.parametrize("level", RELEASES)
-async def test_an_older_release_leaves_them_alone(level: int, tmp_path: Path) -> None:
+async def test_the_last_release_leaves_them_alone(tmp_path: Path) -> None:
     """The host goes back to it, joins a swarm, leaves it, and is updated again."""
-    older = Program.of(level, tmp_path).root
+    older = Program.of(max(RELEASES), tmp_path).root
     async with laboratory(1, swarm=False) as lab:
         (host,) = lab.hosts
         await host.call("local.start")
@@ -301,7 +297,7 @@ async def test_an_older_release_leaves_them_alone(level: int, tmp_path: Path) ->
         await start(host, "web", "shop", ports=(published(8080),))
         await lab.serve_tcp(host.namespace_of(container_id("web")), "web")
         await host.kill()
-        words = (sys.executable, "-c", OLDER_RELEASE, host.directory / "state", host.run_dir)
+        words = (sys.executable, "-c", LAST_RELEASE, host.directory / "state", host.run_dir)
         path = f"PYTHONPATH={older / 'proto'}:{older}"
         await asyncio.to_thread(run, "env", f"--chdir={older}", path, *words, namespace=host.namespace)
         assert (await lab.ask(lab.outside, host.address, 8080))[0] == "web"

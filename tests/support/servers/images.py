@@ -36,7 +36,6 @@ DEPENDENCIES = (
     " haproxy keepalived wireguard-go busybox-static"
 )
 OPTIONAL = "firewalld docker.io"
-FOR_RELEASES = ("backports-tarfile", "immutables", "pynacl")  # dependencies that only earlier releases have
 
 # The package index of a server is a directory, because servers have no route to a mirror.
 BARE = r"""
@@ -78,13 +77,35 @@ for directory in "$@"; do cp "$directory"/*.whl srv/wheels; done
 """
 
 RELEASE_PYTHONS = ("3.11", "3.13")  # of the servers that install a release from its source
-UNPACK_RELEASE = "import pathlib, tests.support.releases as releases; releases.source(4, pathlib.Path('srv/release'))"
+UNPACK_RELEASE = """
+from pathlib import Path
+from tests.support.releases import RELEASES, source
+source(max(RELEASES), Path("srv/release"))
+"""
 INSTALL_RELEASE = r"""
 cd /srv/release
 python3 -m venv /opt/swarmctl
 /opt/swarmctl/bin/pip install -q .
 ln -s /opt/swarmctl/bin/swarmctl /usr/local/bin/
-sed -n '/^# .etc.systemd.system.swarmd.service/,/^WantedBy=/p' docs/operating.md >/etc/systemd/system/swarmd.service
+cat >/etc/systemd/system/swarmd.service <<END
+[Unit]
+After=network-online.target
+Wants=network-online.target
+StartLimitIntervalSec=0
+
+[Service]
+ExecStart=/opt/swarmctl/bin/swarmd
+Restart=always
+RestartSec=1
+KillMode=process
+OOMPolicy=continue
+Delegate=yes
+TasksMax=infinity
+LimitNOFILE=1048576
+
+[Install]
+WantedBy=multi-user.target
+END
 systemctl enable swarmd
 """
 
@@ -126,7 +147,7 @@ def target_for(python: str) -> package.PackageTarget:
 
 
 def released(suite: str) -> list[Path]:
-    """A server with the last release that had no package, installed with pip as its manual says."""
+    """A server with the last release, installed with pip and started by a hand-written unit."""
     source = layer("release", 'PYTHONPATH="$PROJECT" "$PYTHON" -c "$1"', UNPACK_RELEASE)
     return on_top(f"{suite}-released", [source, *wheels(), *prepared(suite)], INSTALL_RELEASE)
 
@@ -155,8 +176,7 @@ def _wheels() -> Path:
         sources |= {pin for pin in runtime if pin.name in SOURCE_ONLY}
         directories.append(fetch(runtime, target))
         if target.python in RELEASE_PYTHONS:
-            more = pins(locks.BUILD, target) + [pin for pin in pins(locks.TOOLS, target) if pin.name in FOR_RELEASES]
-            directories.append(fetch([pin for pin in more if pin not in runtime], target))
+            directories.append(fetch([pin for pin in pins(locks.BUILD, target) if pin not in runtime], target))
     return layer("wheels", WHEELS, "\n".join(sorted(map(str, sources))), *map(str, directories))
 
 

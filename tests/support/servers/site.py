@@ -115,7 +115,7 @@ def servers(
     """Boots a server for each of `suites` ("bookworm", "trixie"), and a laptop with the client.
 
     The servers have the programs that our package depends on, unless they are `bare`. With `installed`, they have the
-    package too; with `released`, the last release that had no package, in /opt/swarmctl.
+    package too; with `released`, the last release, installed with pip in /opt/swarmctl.
     A suite may also name one of `stand_ins.IMAGES`, which comes as it is. `image` replaces all these images.
     `firewall` is "ufw", "firewalld", "nftables" or None; it lets only ssh in.
     """

@@ -24,7 +24,7 @@ from agent.network.kernel import namespaces
 from agent.node.succession.replacement import API, GUARD, MANAGER, MARK, RESOLVER, replace_outdated
 from agent.volumes import guard
 from tests.support.libraries import preloadable
-from tests.support.releases import RELEASES, unpack
+from tests.support.releases import RELEASES, Program
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.slow
@@ -54,7 +54,7 @@ async def start(run: Path, *words: str) -> int:
 
 
 def interpreter_of_release(directory: Path) -> str:
-    root = unpack(RELEASES[4], directory, "proto", "agent")
+    root = Program.of(max(RELEASES), directory).root
     python = root / "python"
     python.write_text(f'#!/bin/sh\nPYTHONPATH={root}/proto:{root} exec {sys.executable} "$@"\n')
     python.chmod(0o755)
