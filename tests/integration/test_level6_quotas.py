@@ -17,7 +17,7 @@ from tests.support.releases import Program
 REPLAY = """
 import sys
 from swarm.v1.store_pb2 import CommandResult
-from orchestrator.core.store import Store
+from orchestrator.store import Store
 store = Store()
 for index, line in enumerate(open(sys.argv[1]), 1):
     print(CommandResult.FromString(store.apply(index, bytes.fromhex(line))).error_kind or "ok")
