@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from swarm.version import VERSION
 
 from orchestrator.servers import package
 from tests.support.servers import Host, Site, servers
@@ -59,18 +60,14 @@ def daemon(host: Host) -> list[str]:
 
 
 def start_containers(host: Host) -> None:
-    host.swarmctl("swarm", "init", "--advertise-addr", host.address, *(["--firewall"] if is_new(host) else []))
+    host.swarmctl("swarm", "init", "--advertise-addr", host.address, "--firewall")
     host.run(IMPORT_WEB)
     flags = ("--stop-signal", "SIGINT")
     host.swarmctl("run", "-d", "--name", "alone", "-p", "81:80", "-v", "data:/data", *flags, "web", *POLITE, "alone")
     mount = "type=volume,source=data,target=/data"
-    flags += ("-p", "8080:80", "--mount", mount, *(["--domain", "web.test,port=80"] if is_new(host) else []))
+    flags += ("-p", "8080:80", "--mount", mount, "--domain", "web.test,port=80")
     host.swarmctl("service", "create", "--name", "web", *flags, "web", *POLITE, "task")
     eventually(lambda: host.run("cd /var/lib/swarm/volumes/data; ls alone.up task.up"), timeout=120)
-
-
-def is_new(host: Host) -> bool:
-    return "uninstall" in host.swarmctl("system", "--help").stdout
 
 
 def assert_stopped_politely(host: Host) -> None:
@@ -99,7 +96,7 @@ def test_the_package_adopts_a_pip_installation_and_keeps_its_containers(site: Si
     assert daemon(host)[0] == f"{first}/bin/python"
     assert daemon(host)[-2:] == ["--labels", "zone=a"]
     assert "KEPT=1" in host.run("systemctl show -p Environment swarmd").stdout
-    assert is_new(host)
+    assert VERSION in host.swarmctl("--version").stdout
     host.run("systemctl is-enabled swarmd")
     host.run("usermod -aG swarm,docker ann")
     eventually(lambda: host.swarmctl("service", "ls", user="ann"), timeout=300)
@@ -130,7 +127,7 @@ def test_the_package_adopts_a_pip_installation_and_keeps_its_containers(site: Si
 
     assert "/var/lib/swarm/volumes" in host.swarmctl("system", "uninstall", "--force", timeout=600).stdout
     assert_stopped_politely(host)
-    assert traces(host) == ["/proc/sys/net/ipv4/ip_forward:1"]  # the release did not record that it turned this on
+    assert traces(host) == []
 
 
 def test_a_pip_installation_is_removed_although_swarmd_is_dead_and_volumes_stay(site: Site) -> None:
