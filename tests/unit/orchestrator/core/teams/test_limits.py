@@ -85,7 +85,9 @@ def test_an_upgraded_swarm_has_no_limits_and_is_offered_them() -> None:
     for settings, is_offered in (({}, True), ({"team_limits": False}, False)):
         assert not task_limits(cluster(**settings), shop.spec).ByteSize()
         state = Snapshot().with_changes(map(Create, (cluster(**settings), shop)))
-        assert any("--team-limits" in each.advice and each.note for each in team_limit_findings(state)) == is_offered
+        assert (
+            any("--team-limits" in each.advice and not each.note for each in team_limit_findings(state)) == is_offered
+        )
 
 
 @pytest.mark.parametrize(("limits", "is_default"), [({}, True), ({"pids": 4096}, False)])
