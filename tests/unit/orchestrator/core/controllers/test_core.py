@@ -130,11 +130,12 @@ def costs(hosts):
     note("a task fails long after all have failed", failure("web"))
     found["service ls long after that"] = lines_of(lambda: lists.list_services(leader.snapshot, web))
 
-    leader.commit(obeyed(leader))
+    crash(leader, [])  # restarts the failed tasks, because an update stops no task while others are down
     leader.now += 60
     service = leader.snapshot.services.by_name("web")
     spec = copy_of(service).spec
     spec.task.container.image = "newer"
+    spec.update.monitor.seconds = 5  # without it, the watch of a worker reads all its tasks in each round
     leader.commit(update_service(leader.snapshot, service, spec, service.meta.version, ids=leader.ids).changes)
     for step in ("prepared", "stopped", "started"):
         note(f"a task of an update is {step}", obeyed(leader))
