@@ -28,7 +28,7 @@ def obstacle(swarmctl: str, run_dir: str, oldest: int) -> str:
         return ""
     info = _ask([*command, "info"])
     daemon = (info.get("nodes") or [{}])[0]
-    if (info.get("swarm") or {}).get("version") or "manager" in daemon.get("role", "").lower():
+    if (info.get("swarm") or {}).get("version") or daemon.get("role") == "manager":
         return f"this host is a running manager below feature level {oldest}"
     # Early releases do not report `has_session`, but say why they have none.
     if daemon.get("state") == "active" and (daemon.get("has_session") or not daemon.get("message")):

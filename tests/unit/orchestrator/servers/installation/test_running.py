@@ -55,7 +55,7 @@ def test_obstacles(tmp_path: Path, level: int, daemon: dict[str, Any] | None, sw
     ("level", "daemon", "swarm"),
     [
         (9, None, None),  # the daemons are stopped
-        (9, {"state": "inactive"}, None),
+        (9, {"state": "inactive", "role": None}, None),
         (9, {**WORKER, "message": "node w1 runs a version below feature level 10"}, None),
         (10, MANAGER, 10),
         (10, MANAGER, 0),  # without a leader
