@@ -29,7 +29,7 @@ DOWN = types.NODE_STATE_DOWN
 def worker(state: types.NodeState.ValueType = types.NODE_STATE_READY, **reported: Any) -> types.Node:
     made = node("w1")
     made.spec.name, made.status.state = "", state
-    made.description.MergeFrom(types.NodeDescription(**{"hostname": "host", "feature_level": 9} | reported))
+    made.description.MergeFrom(types.NodeDescription(**{"hostname": "host"} | reported))
     return made
 
 
@@ -149,7 +149,7 @@ def test_only_the_node_of_a_task_reports_one_refused_port(on: str, refused: str,
 )
 def test_the_advice_opens_only_the_ports_of_the_swarm(protocol: str, port: int, counts: bool) -> None:
     target = node("w2")
-    target.description.MergeFrom(types.NodeDescription(address="192.0.2.2", agent_port=7946, feature_level=9))
+    target.description.MergeFrom(types.NodeDescription(address="192.0.2.2", agent_port=7946))
     closed = {"node_id": "w2", "port": port, "protocol": f"PORT_PROTOCOL_{protocol}", "error": "timed out"}
     found = findings(state_with(target, worker(address="192.0.2.1", closed_paths=[closed])))
     assert any(f"port {port} " in each.advice for each in found) == counts

@@ -366,7 +366,8 @@ def test_the_ca_is_rotated_and_the_progress_shown(
         )
         for done, names in ((1, ["w1", "w2"]), (2, ["w2"]))
     ]
-    script.answers["GetCluster"] = [*under_way, *[control.GetClusterResponse(cluster=cluster)] * 2]
+    idle = control.GetClusterResponse(cluster=cluster)  # each command first checks the feature level
+    script.answers["GetCluster"] = [idle, *under_way, *[idle] * 3]
     ann = types.IssuedCertificate(name="ann", role="admin")
     script.answers["RotateAuthority"] = control.RotateAuthorityResponse(ending=[ann])
     result = swarmctl("swarm", "ca", "--rotate")

@@ -21,6 +21,7 @@ from tests.unit.orchestrator.cli.conftest import Result, Script
 
 Run = Callable[..., Result]
 DONE = node.ImageProgress(image_id="sha256:abc", digest="sha256:def", reference="r:5000/web:latest")
+WITH_REGISTRY = control.GetClusterResponse(cluster={"spec": {"default_registry": "r:5000"}})  # so nothing is published
 
 
 def test_images_are_listed_by_name(script: Script, swarmctl: Run) -> None:
@@ -66,7 +67,7 @@ def test_a_pull_by_digest_names_it_once(script: Script, swarmctl: Run) -> None:
 def test_import_load_save(script: Script, swarmctl: Run, tmp_path: Path) -> None:
     archive = tmp_path / "root.tar"
     archive.write_bytes(b"x" * (3 << 20))
-    script.answers["GetCluster"] = control.GetClusterResponse()
+    script.answers["GetCluster"] = WITH_REGISTRY
     script.answers["Import"] = script.answers["Load"] = [DONE]
     script.answers["Save"] = [node.ImageChunk(data=b"one"), node.ImageChunk(data=b"two")]
     assert swarmctl("image", "import", "-c", 'CMD ["sh"]', str(archive), "base").out == "sha256:abc\n"
@@ -141,7 +142,7 @@ def test_a_login_is_sent_to_its_registry_only(
     does not say what such names mean."""
     script.answers["GetState"] = node.LocalState(default_registry=default)
     script.answers["Pull"] = script.answers["Push"] = [DONE]
-    script.answers["GetCluster"] = control.GetClusterResponse()
+    script.answers["GetCluster"] = WITH_REGISTRY
     assert logged_in("image", "pull", reference).code == logged_in("image", "push", reference).code == 0
     for method in ("Pull", "Push"):
         assert base64.b64decode(script.only(method).registry_auth).decode() == login
@@ -225,7 +226,7 @@ def test_images_have_dockers_short_commands(script: Script, swarmctl: Run) -> No
 
 
 def test_tagging_prints_the_whole_name(script: Script, swarmctl: Run) -> None:
-    script.answers["GetCluster"] = control.GetClusterResponse()
+    script.answers["GetCluster"] = WITH_REGISTRY
     script.answers["Tag"] = node.TagImageResponse(image_id="sha256:abc", reference="r/web:2")
     assert swarmctl("image", "tag", "web", "web:2").out == "r/web:2\n"
     assert (script.only("Tag").source, script.only("Tag").target) == ("web", "web:2")

@@ -57,7 +57,9 @@ def stored(name: str, device: str = "tmpfs") -> control.ServiceSummary:
 def test_all_mistakes_are_reported_before_anything_is_planned(swarmctl: Run, script: Script, compose: Path) -> None:
     compose.write_text(COMPOSE.replace("image: x", "image: x\n    uts: host\n    imagee: y"))
     done = swarmctl("stack", "deploy", "-c", str(compose), "s")
-    assert done.code == 2 and [method for method, _ in script.requests] == ["GetCluster"], "to record the failure"
+    assert done.code == 2 and [method for method, _ in script.requests] == ["AbandonDeployment"], (
+        "to record the failure"
+    )
     for line, key in ((4, "uts"), (5, "imagee"), (6, "pull_policy")):
         assert f"{compose}:{line}: services.web.{key}: " in done.err
 
@@ -73,7 +75,7 @@ def test_a_stack_without_active_services_is_reported(swarmctl: Run, script: Scri
     compose.write_text("services: {web: {image: x, profiles: [debug]}}")
     done = swarmctl("stack", "deploy", "--prune", "-c", str(compose), "s")
     assert done.code == 2 and "choose one with --profile" in done.err
-    assert [method for method, _ in script.requests] == ["GetCluster"]
+    assert [method for method, _ in script.requests] == ["AbandonDeployment"]
 
 
 def test_a_volume_keeps_the_options_that_it_was_made_with(swarmctl: Run, script: Script, compose: Path) -> None:
