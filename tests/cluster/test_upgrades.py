@@ -26,7 +26,7 @@ from orchestrator.core.images.garbage import KEPT_EXPENDABLE
 from orchestrator.lab import hosts
 from orchestrator.lab.quickstart import BUSYBOX
 from tests.cluster.encryption.wire import capture
-from tests.support.lab import TestLab, isolate
+from tests.support.lab import HEARTBEAT, TestLab, isolate
 from tests.support.older_labs import lab_of, restart
 from tests.support.releases import KNOWN_ERRORS, Program
 from tests.support.waiting import eventually
@@ -360,10 +360,11 @@ def test_an_older_release_does_not_mix_with_this_version(too_old: Program, old_l
     assert (contents(lab), lab.containers()) == (kept, containers)
 
     worker = lab.nodes()["w1"]["id"]
+    run(f"swarm update --dispatcher-heartbeat {HEARTBEAT}")  # `status` names the worker when it counts as down
     restart(lab, NEW, *(host.name for host in lab.layout.managers))
     eventually(lambda: cluster(lab).feature_level == SUPPORTED, timeout=120)
     restart(lab, too_old, "w1")
-    eventually(lambda: "w1 runs" in " ".join(lab.run("status").stdout.split()), timeout=120)
+    eventually(lambda: ("w1", "too-old") in findings(lab), timeout=120)
     lab.swarmctl("service", "create", "--detach", "--name", "later", "--constraint", "node.hostname==w1", "tiny")
     eventually(lambda: lab.tasks("later")[0].message.startswith("no suitable node"))
     assert lab.containers() == containers
@@ -382,7 +383,7 @@ def check_new_manager_exits(too_old: Program, lab: TestLab) -> None:
     host = next(host for host in lab.layout.managers if host.name != leader)
     log = host.state_directory / "logs/manager.log"
     restart(lab, NEW, host.name)
-    eventually(lambda: "level 9" in log.read_text() and "system install --use" in log.read_text())
+    eventually(lambda: "runs a version of feature level 9" in log.read_text())
     assert cluster(lab).feature_level == 9
     assert CLEANUP_LABEL not in cluster(lab).spec.labels
     switch(lab, too_old, host.name)
@@ -412,6 +413,13 @@ def versions(lab: TestLab) -> set[str]:
 
 def cluster(lab: TestLab) -> types_pb2.Cluster:
     return lab.ask(lambda stub: stub.GetCluster(control_pb2.GetClusterRequest(), timeout=10)).cluster
+
+
+def findings(lab: TestLab) -> set[tuple[str, str]]:
+    """The name and kind of all that `status` reports."""
+    return {
+        (each["name"], each["kind"]) for each in json.loads(lab.run("status", "--format", "json").stdout)["findings"]
+    }
 
 
 def contents(lab: TestLab, node: str = "") -> dict[str, Any]:

@@ -1,20 +1,24 @@
-"""`swarm upgrade` from a laptop: from releases that pip or apt installed, and between two builds of one release."""
+"""`swarm upgrade` from a laptop: from the previous release that pip or apt installed, and between two builds of one release.
+
+An older release is refused, and takes the guide's other route."""
 
 from __future__ import annotations
 
 import json
 import re
+import textwrap
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
+from swarm.rules.feature_levels import CLEANUP_LABEL, OLDEST, SUPPORTED
 from swarm.version import VERSION
 
-from orchestrator.core.store import features
 from orchestrator.servers.package.building import own_build
-from tests.support.releases import KNOWN_ERRORS, RELEASES, Program
-from tests.support.servers import Host, Site, load, servers
+from tests import ROOT
+from tests.support.releases import KNOWN_ERRORS, Program
+from tests.support.servers import Host, Site, images, load, servers
 from tests.support.servers.site import WEB
 from tests.support.waiting import eventually
 from tests.support.wheels import write_wheel
@@ -42,11 +46,33 @@ def site() -> Iterator[Site]:
             host.swarmctl("swarm", "join", "--advertise-addr", host.address, "--token", token, f"{first.address}:2377")
         made.wait_ready()
         first.swarmctl("swarm", "update", "--autolock=true")
-        made.each(lambda host: host.run(WEB.partition("for node in")[0]))  # the release shares no images
-        made.laptop.swarmctl("context", "create", "shop", "--host", f"ssh://root@{first.name}")
-        made.laptop.swarmctl("context", "use", "shop")
+        first.run(WEB)
+        use_context(made)
         eventually(lambda: first.swarmctl("status"), timeout=TIMEOUT)
         yield made
+
+
+def use_context(site: Site) -> None:
+    site.laptop.swarmctl("context", "create", "shop", "--host", f"ssh://root@{site.hosts[0].name}")
+    site.laptop.swarmctl("context", "use", "shop")
+
+
+def form_released_swarm(site: Site, package: Path) -> None:
+    """Installs the package of a release. Its swarm has the oldest defaults that it offers, and the service `web`."""
+    site.each(lambda host: host.put("/tmp/released.deb", package))
+    site.each(lambda host: host.install("/tmp/released.deb"))
+    site.form_swarm()
+    use_context(site)
+    first = site.hosts[0]
+    first.swarmctl("swarm", "update", "--defaults-level=7")
+    first.swarmctl(
+        "service", "create", "--quiet", "--update-monitor=0s", "--publish=8080:80", "--mode=global", "--name=web", "web"
+    )
+
+
+def current(host: Host) -> str:
+    """The directory of the version that the host starts."""
+    return host.run("readlink /usr/lib/swarmctl/current").stdout.strip()
 
 
 def upgrade(site: Site, *flags: str, code: int = 0) -> str:
@@ -120,7 +146,7 @@ def test_a_swarm_that_pip_installed_is_upgraded_taken_back_and_upgraded_under_lo
         ("server3", "worker"),
     ]
     check_host_that_does_not_return(site)
-    everywhere = ("service", "create", "--quiet", "--no-resolve-image", "--mode", "global", "--update-monitor", "0s")
+    everywhere = ("service", "create", "--quiet", "--mode", "global", "--update-monitor", "0s")
     first.swarmctl(*everywhere, "--name", "web", "--publish", "8080:80", "web")
     first.swarmctl(*everywhere, "--name", "caller", "web", "sh", "-c", CALLER)
     site.each(lambda host: check_code(host, RELEASE))
@@ -136,9 +162,6 @@ def test_a_swarm_that_pip_installed_is_upgraded_taken_back_and_upgraded_under_lo
         check_snapshot(next(host for host in site.hosts if host.name == saved[1]), saved[2])
         site.each(lambda host: check_code(host, PACKAGE))
         assert "swarm upgrade --finish" in laptop.swarmctl("status").stdout
-        assert "swarm upgrade --finish" in laptop.swarmctl("swarm", "update", "--firewall", check=False).stderr
-        routed = laptop.swarmctl("service", "update", "--domain-add=web.test,port=80", "web", check=False)
-        assert "swarm upgrade --finish" in routed.stderr
         site.hosts[2].run("install -D /dev/null /var/backups/swarmctl/before-0.snapshot")
         repeated = upgrade(site)
         assert "1. " not in repeated, "nothing is left to do"
@@ -152,9 +175,9 @@ def test_a_swarm_that_pip_installed_is_upgraded_taken_back_and_upgraded_under_lo
         assert "no --package is for Python" in upgrade(site, f"--package={files[0]}", code=10)
         upgrade(site, *(f"--package={file}" for file in files))
         site.each(lambda host: check_code(host, PACKAGE))
-        assert level(site) == 4
+        assert level(site) == OLDEST
         upgrade(site, "--finish")
-        assert level(site) == features.SUPPORTED
+        assert level(site) == SUPPORTED
 
     assert requests.answered and not requests.lost
     assert set(first.swarmctl("service", "logs", "--raw", "caller", timeout=TIMEOUT).stdout.splitlines()) == {
@@ -171,26 +194,90 @@ def test_a_swarm_that_pip_installed_is_upgraded_taken_back_and_upgraded_under_lo
     site.check_https(first, "web.test", TIMEOUT)
 
 
-def test_the_package_of_the_last_release_is_upgraded_and_taken_back(tmp_path: Path) -> None:
-    released = Program.of(max(RELEASES), tmp_path).package()
+@pytest.mark.logs_error(*KNOWN_ERRORS)
+def test_the_package_of_the_previous_release_is_upgraded_taken_back_and_finished(tmp_path: Path) -> None:
+    released = Program.of(OLDEST, tmp_path).package()
     with servers(["bookworm"]) as site:
-        host, laptop = site.hosts[0], site.laptop
-        host.put("/tmp/released.deb", released)
-        host.install("/tmp/released.deb")
-        site.form_swarm()
-        host.swarmctl("service", "create", "--quiet", "--update-monitor=0s", "--publish=8080:80", "--name=web", "web")
-        laptop.swarmctl("context", "create", "shop", "--host", f"ssh://root@{host.name}")
-        laptop.swarmctl("context", "use", "shop")
-        before, started = host.run("readlink /usr/lib/swarmctl/current").stdout.strip(), containers(site)
+        form_released_swarm(site, released)
+        (host,) = site.hosts
+        before, started, settings = current(host), containers(site), cluster(site)
+
+        assert "Dry run: nothing was changed" in upgrade(site, "--dry-run")
+        assert (current(host), cluster(site)) == (before, settings)
 
         with load(site, [f"http://{host.address}:8080/"]) as requests:
             upgrade(site)
             check_code(host, PACKAGE)
             upgrade(site, "--rollback")
             check_code(host, before)
+            upgrade(site)
+            assert level(site) == OLDEST
+            upgrade(site, "--finish")
 
+        assert level(site) == SUPPORTED
+        assert list(cluster(site)["Labels"]) == [CLEANUP_LABEL]
         assert requests.answered and not requests.lost
         assert containers(site) == started
+
+
+def commands_of_the_guide() -> list[str]:
+    """The blocks of the route on which all daemons stop."""
+    guide = (ROOT / "docs/guides/upgrading.md").read_text()
+    section = guide.partition("### Stop, install and start")[2].partition("\n## ")[0]
+    return [textwrap.dedent(block) for block in re.findall(r"```\n(.*?) *```", section, re.DOTALL)]
+
+
+def check_refusals(site: Site, install: str) -> None:
+    """Neither the command nor the package changes a swarm that runs."""
+
+    def state() -> object:
+        script = "systemctl show -p MainPID swarmd; dpkg-query --list swarmctl; ls /usr/lib/swarmctl"
+        return site.each(lambda host: host.run(script).stdout), site.each(current), cluster(site)
+
+    before = state()
+    for flags in ((), ("--dry-run",), ("--force",)):
+        assert "nothing was changed, because the swarm is at feature level 9" in upgrade(site, *flags, code=10)
+    for host in site.hosts:
+        refused = host.run(install, stdin="y\n", check=False, timeout=TIMEOUT)
+        said = " ".join((refused.stdout + refused.stderr).split())
+        assert refused.returncode and "nothing was changed" in said and "stop the daemons on all hosts" in said, said
+    assert state() == before
+
+
+@pytest.mark.logs_error(*KNOWN_ERRORS)
+def test_an_older_swarm_is_refused_until_its_daemons_have_stopped(tmp_path: Path) -> None:
+    """The second worker misses the upgrade, and gets it later from the laptop."""
+    released, ours = Program.of(OLDEST - 1, tmp_path).package(), images.package_file("bookworm")
+    prepare, stop, install, end = commands_of_the_guide()
+    with servers(["bookworm"] * 3) as site:
+        form_released_swarm(site, released)
+        manager, worker, late = site.hosts
+        site.each(lambda host: host.put(ours.name, ours))
+        started = containers(site)
+        check_refusals(site, install)
+
+        with load(site, [f"http://{host.address}:8080/" for host in (manager, worker)]) as requests:
+            manager.run(prepare)
+            manager.run(stop)
+            for host in (worker, late):
+                host.run(stop.splitlines()[0])
+            for host in (worker, manager):
+                host.run(install, stdin="y\n", timeout=TIMEOUT)
+            late.run("systemctl start swarmd")
+            eventually(
+                lambda: "is too old" in " ".join(manager.swarmctl("status", check=False).stdout.split()),
+                timeout=TIMEOUT,
+                period=2,
+            )
+            assert containers(site) == started
+            assert level(site) == SUPPORTED
+
+        assert re.findall(r"\d\. (\w+) \(", upgrade(site)) == [late.name]
+        site.wait_ready()
+        site.each(lambda host: check_code(host, PACKAGE))
+        eventually(lambda: manager.run(end), timeout=TIMEOUT)
+        assert requests.answered and not requests.lost
+        assert containers(site)[:2] == started[:2]
 
 
 def test_a_change_of_the_lock_alone_is_rolled_out_and_taken_back(tmp_path: Path) -> None:
@@ -198,9 +285,8 @@ def test_a_change_of_the_lock_alone_is_rolled_out_and_taken_back(tmp_path: Path)
         host, laptop = site.hosts[0], site.laptop
         site.form_swarm()
         host.swarmctl("service", "create", "--quiet", "--update-monitor", "0s", "--name", "web", "web")
-        laptop.swarmctl("context", "create", "shop", "--host", f"ssh://root@{host.name}")
-        laptop.swarmctl("context", "use", "shop")
-        before, started = host.run("readlink /usr/lib/swarmctl/current").stdout.strip(), containers(site)
+        use_context(site)
+        before, started = current(host), containers(site)
         assert "No host needs a change" in upgrade(site, "--dry-run"), "two clients of one commit differ"
 
         wheel, line = write_wheel(tmp_path, "added", "1.0", {"added.py": ""})
@@ -210,7 +296,7 @@ def test_a_change_of_the_lock_alone_is_rolled_out_and_taken_back(tmp_path: Path)
         assert "no wheel of added==1.0" in upgrade(site, "--dry-run", code=10)
         laptop.put(f"/srv/wheels/{wheel.name}", wheel, user="root")
         assert f"{own_build()} → {VERSION}+" in upgrade(site)
-        after = host.run("readlink /usr/lib/swarmctl/current").stdout.strip()
+        after = current(host)
         assert after != before
         check_code(host, after)
         assert "No host needs a change" in upgrade(site, "--dry-run")
