@@ -1,6 +1,6 @@
 """The shards: named parts of the tests outside the gate. Each should take at most 15 minutes on two cores.
 
-`ageing` takes longer, because it needs one lab for all its 2,500 deployments. So does `compatibility`, which runs four labs.
+`ageing` takes longer, because it needs one lab for all its 2,500 deployments.
 
 A test file belongs to the first shard that has a pattern for it. The last shard of each directory takes the remaining
 files, so a new file needs no entry. In a pattern, `*` also matches `/`.

@@ -96,8 +96,6 @@ def _loaded_by_tests(program: Program) -> Iterator[Project]:
         for path in program.root.glob("tests/unit/**/test_*.py")
         if re.search("compose|stack", str(path.relative_to(program.root)))
     ]
-    if not tests:
-        return
     record = program.root / "loads.jsonl"
     path = f"{program.environment['PYTHONPATH']}:{SCRIPTS}"
     with tempfile.TemporaryDirectory() as short:  # the path of a socket has at most 107 bytes

@@ -147,13 +147,10 @@ def survey(root: Path) -> Script:
 
 def flags_by_command(root: Path) -> dict[str, set[str]]:
     """All commands in the release's reference, with their short and long flags."""
-    found = {}
-    for page in (path for path in root.glob("docs/**/*.md") if path.name in ("commands.md", "reference.md")):
-        for name, text in re.findall(
-            r"^#+ swarmctl ([\w -]+)\n(.*?)(?=^#|\Z)", page.read_text(), re.MULTILINE | re.DOTALL
-        ):
-            cells = " ".join(re.findall(r"^\| `(-[^`]*)`", text, re.MULTILINE))
-            found[name] = set(re.findall(r"(?<!\S)--?\w[\w-]*", cells))
+    found, page = {}, (root / "docs/reference/commands.md").read_text()
+    for name, text in re.findall(r"^#+ swarmctl ([\w -]+)\n(.*?)(?=^#|\Z)", page, re.MULTILINE | re.DOTALL):
+        cells = " ".join(re.findall(r"^\| `(-[^`]*)`", text, re.MULTILINE))
+        found[name] = set(re.findall(r"(?<!\S)--?\w[\w-]*", cells))
     return found
 
 

@@ -1,4 +1,4 @@
-"""Two swarms that a release has created. One still runs it, and the other was upgraded to this version."""
+"""Two swarms that the previous release has created. One still runs it, and the other was upgraded to this version."""
 
 from __future__ import annotations
 
@@ -16,7 +16,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeVar
 
-from orchestrator.core.store import features
+from swarm.rules.feature_levels import SUPPORTED
+
 from tests.cluster.compatibility.outcomes import Outcome, breaks
 from tests.support.lab import TestLab, isolate
 from tests.support.older_labs import feature_level, lab_of, restart
@@ -89,7 +90,6 @@ class _Line:
 
 @dataclass(frozen=True)
 class Pair:
-    level: int
     released: Swarm
     upgraded: Swarm
 
@@ -117,16 +117,15 @@ class Pair:
 
 
 @contextlib.contextmanager
-def pair_of(level: int, directory: Path) -> Iterator[Pair]:
-    program = Program.of(level, directory / "release")
+def pair_of(program: Program, directory: Path) -> Iterator[Pair]:
     with lab_of(program, 1, 2) as kept, lab_of(program, 1, 2) as upgraded:
         names = [host.name for host in kept.layout.hosts]
         for lab in (kept, upgraded):
             program.swarmctl(lab.name, "swarm", "update", "--dispatcher-heartbeat", "30s")
         restart(upgraded, Program(), *names)
         upgraded.wait_ready(timeout=120)
-        eventually(lambda: feature_level(upgraded, directory) == features.SUPPORTED, timeout=60)
-        pair = Pair(level, Swarm(program, kept, directory / "before"), Swarm(Program(), upgraded, directory / "now"))
+        eventually(lambda: feature_level(upgraded, directory) == SUPPORTED, timeout=60)
+        pair = Pair(Swarm(program, kept, directory / "before"), Swarm(Program(), upgraded, directory / "now"))
         for swarm in (pair.released, pair.upgraded):
             swarm.install_client()
             # The manuals name servers that do not exist.

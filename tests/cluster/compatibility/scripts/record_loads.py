@@ -6,14 +6,13 @@ It appends one project a line to the file `RECORDED_LOADS`: the arguments, the v
 from __future__ import annotations
 
 import dataclasses
-import importlib
 import json
 import os
 from pathlib import Path
 
-_PACKAGE = "orchestrator.compose" if Path("orchestrator/compose").exists() else "orchestrator.stacks.compose"
-_loading = importlib.import_module(f"{_PACKAGE}.loading")
-_load = _loading.load
+from orchestrator.stacks.compose import loading
+
+_load = loading.load
 
 
 def _recording_load(files, workspace, *arguments, **options):
@@ -43,4 +42,4 @@ def _recording_load(files, workspace, *arguments, **options):
             file.write(json.dumps(project) + "\n")
 
 
-_loading.load = _recording_load
+loading.load = _recording_load
