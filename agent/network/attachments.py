@@ -119,7 +119,7 @@ class SwarmAttachments:
             async with asyncio.timeout(self._timeout):
                 response = await self._waiting[key]
             if response.error:
-                raise _error_of(response)
+                raise kind_named(response.error_kind)(response.error)
             await wait_for_networks(frozenset({response.attachment.network_id}), NETWORK_TIMEOUT)
         except BaseException as error:
             self.release(container_id, network)
@@ -140,16 +140,6 @@ class SwarmAttachments:
             del self._requests[key]
         if gone and self._notify is not None:
             self._notify()
-
-
-def _error_of(response: types.ContainerAttachment) -> SwarmError:
-    """The error that a response describes.
-
-    Before feature level 9 the managers write no kind, and this one sentence is the stored format of NotFound."""
-    if response.error_kind:
-        return kind_named(response.error_kind)(response.error)
-    is_missing = response.error == f"network {response.request.network} not found"
-    return (NotFound if is_missing else FailedPrecondition)(response.error)
 
 
 def _check(request: types.AttachmentRequest, requests: Iterable[types.AttachmentRequest]) -> None:

@@ -18,7 +18,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequenc
 from pathlib import Path
 
 from swarm.basics.errors import FailedPrecondition, InternalError, SwarmError, Unavailable
-from swarm.basics.names import NO_PROXY
 from swarm.concurrency.cancellation import run_shielded
 from swarm.concurrency.pulse import Pulse
 from swarm.concurrency.timers import sleep_about
@@ -137,7 +136,7 @@ class Proxy:
 
     def problems(self) -> list[HostProblem]:
         if self._error is not None:
-            text = f"{'cannot update its proxy' if self._process else NO_PROXY}: {self._error}"
+            text = f"cannot {'update' if self._process else 'run'} its proxy: {self._error}"
             advice = _ADVICE.get(type(self._error), "the log of swarmd on that host says more; swarmd keeps trying")
         elif self._left_out:
             more = f" (and {len(self._left_out) - 1} more)" if self._left_out[1:] else ""

@@ -102,7 +102,7 @@ def exit_code(error: SwarmError) -> int:
     """The exit code of the process if it fails with `error`."""
     from orchestrator.core.raft.replay import JournalDamaged
     from orchestrator.core.raft.snapshots import SnapshotDamaged
-    from orchestrator.core.store.features import NewerVersion
+    from orchestrator.core.store.levels import NewerVersion
 
     if isinstance(error, NewerVersion):
         return EXIT_TOO_OLD

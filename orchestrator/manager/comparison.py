@@ -57,13 +57,11 @@ class ManagerStateService(ManagerStateServicer):
 
 
 async def ask_hashes(channel: grpc.aio.Channel, request: HashStateRequest) -> StateHashes:
-    """An older manager gives an empty response. Raises SwarmError."""
+    """Raises SwarmError."""
     try:
         return await ManagerStateStub(channel).Hash(request, timeout=TIMEOUT)
     except grpc.aio.AioRpcError as error:
         raise_if_cancelled()
-        if error.code() is grpc.StatusCode.UNIMPLEMENTED:
-            return StateHashes()
         raise from_rpc(error, "the manager") from error
 
 
@@ -112,7 +110,7 @@ class StateComparer:
         with self.store.recording() as states:
             theirs = await self.ask(member, HashStateRequest(min_index=states[0].index))
             if theirs.method != METHOD:
-                raise _OtherVersion(f"it runs {theirs.method or 'an older version'}, and the leader {METHOD}")
+                raise _OtherVersion(f"it runs {theirs.method}, and the leader {METHOD}")
             await self.consensus.read_barrier(timeout=TIMEOUT)  # now this manager has applied that index too
             own = [each for each in states if each.index <= theirs.index][-1]
             if len(states) == MAX_RECORDED and states[-1].index < theirs.index:

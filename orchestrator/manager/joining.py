@@ -25,11 +25,11 @@ from swarm.concurrency.retry import Backoff
 from swarm.concurrency.task_groups import first_failure
 from swarm.identity.peers import TlsMaterial
 from swarm.network.addresses import join_address, split_address
+from swarm.rules.feature_levels import SUPPORTED
 from swarm.v1.node_pb2 import LocalState
 
 from orchestrator.core.raft import RaftNode
 from orchestrator.core.raft.admission import join_cluster
-from orchestrator.core.store import features
 
 log = logging.getLogger(__name__)
 
@@ -129,4 +129,4 @@ class Joining:
         if self.consensus.leadership().ready:
             await self.consensus.add_member(member, timeout=JOIN_TIMEOUT)
         elif others := self._addresses():
-            await join_cluster(others, self.tls(), member, JOIN_TIMEOUT, feature_level=features.SUPPORTED)
+            await join_cluster(others, self.tls(), member, JOIN_TIMEOUT, feature_level=SUPPORTED)

@@ -3,7 +3,7 @@
 As their leader it would migrate the state, and they would all stop. As their follower it would refuse their agents.
 
 A manager that does not answer is no obstacle, because the operator may have stopped it for the upgrade. If it starts after the
-migration, its log is too short to win an election. It stops at the first entry of a newer level (`features.NewerVersion`).
+migration, its log is too short to win an election. It stops at the first entry of a newer level (`levels.NewerVersion`).
 """
 
 from __future__ import annotations

@@ -37,6 +37,7 @@ from swarm.network.addresses import join_address, split_address
 from swarm.rpc.probe import Probe
 from swarm.rpc.servers import RpcServer
 from swarm.rpc.silence import examine
+from swarm.rules.feature_levels import SUPPORTED
 from swarm.v1.audit_pb2 import AuditRecord
 from swarm.v1.control_pb2_grpc import add_ManagerLockServicer_to_server
 from swarm.v1.dispatcher_pb2_grpc import add_SessionReadsServicer_to_server
@@ -83,7 +84,7 @@ from orchestrator.core.queries.standby import may_serve_original
 from orchestrator.core.raft import RaftConfig, RaftNode
 from orchestrator.core.raft.admission import supported_level
 from orchestrator.core.raft.config import CompactionPolicy
-from orchestrator.core.store import Store, Transactions, collector, features
+from orchestrator.core.store import Store, Transactions, collector, levels
 from orchestrator.core.store.events import leader_event
 from orchestrator.core.store.faults import Faults
 from orchestrator.core.teams.sight import hides
@@ -292,8 +293,8 @@ class Manager:
                 chosen_entries=lambda: self._raft_settings().snapshot_interval,
                 chosen_keep_entries=lambda: self._raft_settings().kept_entries,
             ),
-            feature_level=features.SUPPORTED,
-            required_level=lambda: features.level_of(self.store.snapshot().cluster),
+            feature_level=SUPPORTED,
+            required_level=lambda: levels.level_of(self.store.snapshot().cluster),
         )
         node = RaftNode(config, self.store)
         node.on_failure(self._fail)
@@ -306,7 +307,7 @@ class Manager:
     def _level(self) -> int:
         """The swarm's feature level. A manager that has not received the state yet leaves the check to the leader."""
         cluster = self.store.snapshot().cluster
-        return features.SUPPORTED if cluster is None else features.level_of(cluster)
+        return SUPPORTED if cluster is None else levels.level_of(cluster)
 
     def _make_control(self) -> ControlService:
         channels = self._channels

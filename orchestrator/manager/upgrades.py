@@ -15,11 +15,11 @@ from dataclasses import KW_ONLY, dataclass
 
 from swarm.basics.errors import SwarmError
 from swarm.concurrency.cancellation import raise_if_cancelled
-from swarm.rules.feature_levels import UPGRADE_LABEL
+from swarm.rules.feature_levels import SUPPORTED, UPGRADE_LABEL
 
 from orchestrator.core.consensus import Member
 from orchestrator.core.identity.membership import require_cluster
-from orchestrator.core.store import Store, Transactions, Update, copy_of, features
+from orchestrator.core.store import Store, Transactions, Update, copy_of, levels
 
 log = logging.getLogger(__name__)
 
@@ -42,7 +42,7 @@ class FeatureKeeper:
 
     async def run(self) -> None:
         """Returns when the level is the highest that this leader supports."""
-        while features.level_of(self.store.snapshot().cluster) < features.SUPPORTED:
+        while levels.level_of(self.store.snapshot().cluster) < SUPPORTED:
             try:
                 if await self._raise():
                     continue
@@ -54,7 +54,7 @@ class FeatureKeeper:
     async def _raise(self) -> bool:
         """Whether the level was raised."""
         members = tuple(self.members())
-        levels = [features.SUPPORTED if each.node_id == self.own_id else await self.ask(each) for each in members]
+        levels = [SUPPORTED if each.node_id == self.own_id else await self.ask(each) for each in members]
         cluster = copy_of(require_cluster(self.store.snapshot()))
         common = min(levels, default=0)
         if UPGRADE_LABEL in cluster.spec.labels or common <= cluster.feature_level or members != tuple(self.members()):

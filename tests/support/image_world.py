@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
+from swarm.rules.feature_levels import SUPPORTED
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.images.publishing import image_of
-from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of, features
+from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of
 from orchestrator.manager.bootstrap import with_defaults
 
 
 class World:
-    def __init__(self, level: int = features.SUPPORTED) -> None:
+    def __init__(self, level: int = SUPPORTED) -> None:
         self.snapshot = Snapshot()
         self.apply(Create(types.Cluster(id="cluster1", feature_level=level, spec=with_defaults(types.ClusterSpec()))))
 
@@ -24,7 +25,7 @@ class World:
         port: int = 0,
         architecture: str = "amd64",
         role: types.NodeRole.ValueType = types.NODE_ROLE_WORKER,
-        level: int = features.SUPPORTED,
+        level: int = SUPPORTED,
     ) -> None:
         """The name is also its id."""
         description = types.NodeDescription(

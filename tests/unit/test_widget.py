@@ -23,6 +23,7 @@ from swarm.basics.errors import (
 from swarm.basics.packing import packed
 from swarm.identity.authorization import ActionTarget, authorize
 from swarm.identity.peers import Peer, Role
+from swarm.rules.feature_levels import SUPPORTED
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
@@ -32,7 +33,7 @@ from agent.session.mirror import Mirror
 from agent.session.mirror_file import MirrorFile
 from agent.session.objects import NamedObjects
 from orchestrator.cli import completion, main
-from orchestrator.core.store import Create, Remove, Store, Transactions, Update, copy_of, features, kinds
+from orchestrator.core.store import Create, Remove, Store, Transactions, Update, copy_of, kinds
 from tests.support import widget
 from tests.support.clock import ManualClock
 from tests.support.consensus import LocalConsensus
@@ -55,7 +56,7 @@ class Bench:
         log = LocalConsensus(self.store)
         self.commit = Transactions(log, self.store, proposer="m1", clock=ManualClock()).commit
 
-    async def start(self, level: int = features.SUPPORTED) -> Bench:
+    async def start(self, level: int = SUPPORTED) -> Bench:
         await self.commit([Create(Cluster(id="c1", feature_level=level))])
         return self
 
@@ -118,7 +119,7 @@ async def test_widgets_wait_until_every_manager_can_read_them() -> None:
 
 
 def test_every_kind_can_be_written_by_this_version() -> None:
-    assert {kind.name for kind in kinds.KINDS.values() if kind.since > features.SUPPORTED} == set()
+    assert {kind.name for kind in kinds.KINDS.values() if kind.since > SUPPORTED} == set()
 
 
 # --------------------------------------------------------------------------------------- API and command line, together

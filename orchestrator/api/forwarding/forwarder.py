@@ -42,12 +42,11 @@ from swarm.concurrency.pulse import Pulse
 from swarm.rpc.cancellable_stream import CancellableStream
 from swarm.rpc.large import off_loop_if_large
 from swarm.rpc.servers import RpcServer, current_peer, forwarded_peer_metadata, is_forwarded
-from swarm.rules.feature_levels import check_managers
+from swarm.rules.feature_levels import SUPPORTED, check_managers
 
 from orchestrator.api.forwarding.leader_search import LeaderLost, LeaderSearch, final_error, lost_or_refused
 from orchestrator.api.forwarding.request_ids import remembered_id
 from orchestrator.core.consensus import Consensus, Member
-from orchestrator.core.store import features
 
 ELECTION_TIMEOUT = 3.0  # seconds to find a leader; long enough for several elections
 CALL_TIMEOUT = 60.0  # seconds for a unary call if the caller set no deadline
@@ -100,7 +99,7 @@ class Forwarder:
     channel_to: Callable[[Member], grpc.aio.Channel]
     _: KW_ONLY
     rng: random.Random
-    level: Callable[[], int] = lambda: features.SUPPORTED
+    level: Callable[[], int] = lambda: SUPPORTED
     election_timeout: float = ELECTION_TIMEOUT
     connect_timeout: float = CONNECT_TIMEOUT
 

@@ -267,7 +267,7 @@ class _Allocation:
         yield Update(allocated)
 
     def _wait(self, task: Task, reason: Waiting) -> Iterable[Change]:
-        return waiting_because(self.snapshot, self.now, task, reason)
+        return waiting_because(self.now, task, reason)
 
     def _why_no_address(self, task: Task, full: Sequence[Network]) -> Waiting:
         held = {one.network_id for other in _predecessors(self.snapshot, task) for one in other.attachments}

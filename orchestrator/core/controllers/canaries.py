@@ -94,9 +94,7 @@ def _failed(view: ServiceView, what: str) -> Service:
     if failure_action(view.snapshot, service.spec) != FAILURE_ACTION_ROLLBACK:
         service.canary.failure = what
         return service
-    set_status(
-        view.snapshot, service, UPDATE_STATE_ROLLBACK_COMPLETED, view.now, cause=UPDATE_CAUSE_FAILURE, reason=what
-    )
+    set_status(service, UPDATE_STATE_ROLLBACK_COMPLETED, view.now, cause=UPDATE_CAUSE_FAILURE, reason=what)
     service.update_status.started_at.CopyFrom(service.canary.started_at)
     service.update_status.message = f"canary {service.update_status.message}"
     service.ClearField("canary")

@@ -19,7 +19,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceState
 from orchestrator.core.queries.quorums import Member, MemberId, keeps_majority, members_in, peers_of
-from orchestrator.core.queries.update_status import IN_PROGRESS, cause_of, is_paused, is_rollback, reason_of
+from orchestrator.core.queries.update_status import IN_PROGRESS, is_paused, is_rollback
 from orchestrator.core.scheduler.volumes.placement import volumes_with_primary
 from orchestrator.core.services.update_defaults import config_of, monitor_period
 from orchestrator.core.services.verdicts import failed_task, update_failure
@@ -140,8 +140,8 @@ def failure_of_peer(state: ServiceState, service: types.Service) -> str:
     ):
         return ""
     for peer in peers_of(state.snapshot, service):
-        has_failed = (is_paused(peer) or is_rollback(peer)) and cause_of(peer) == types.UPDATE_CAUSE_FAILURE
+        has_failed = (is_paused(peer) or is_rollback(peer)) and peer.update_status.cause == types.UPDATE_CAUSE_FAILURE
         at = peer.update_status.started_at if is_rollback(peer) else peer.update_status.completed_at
         if has_failed and peer.id != service.id and seconds_of(at) > seconds_of(status.started_at):
-            return reason_of(peer).partition("; ")[0]
+            return peer.update_status.reason.partition("; ")[0]
     return ""

@@ -6,7 +6,7 @@ from swarm.v1.control_pb2 import OUTCOME_OVERTAKEN, OUTCOME_ROLLED_BACK
 from swarm.v1.types_pb2 import UPDATE_STATE_ROLLBACK_STARTED, UpdateStatus
 
 from orchestrator.core.controllers.progress import RolloutProgress, measure
-from orchestrator.core.queries.update_status import is_automatic_rollback, reason_of, was_rolled_back
+from orchestrator.core.queries.update_status import is_automatic_rollback, was_rolled_back
 from orchestrator.core.services.edits import OwnChange
 from orchestrator.core.store import Snapshot
 
@@ -21,7 +21,9 @@ def measure_own(snapshot: Snapshot, own: OwnChange, before: UpdateStatus, now: f
     if own.is_undone(snapshot):
         if not is_automatic_rollback(service):  # an update with only the later changes has taken the rollback's place
             sentence = f"the update of service {service.spec.name} failed and was rolled back"
-            return RolloutProgress(OUTCOME_ROLLED_BACK, ": ".join(filter(None, (sentence, reason_of(service)))))
+            return RolloutProgress(
+                OUTCOME_ROLLED_BACK, ": ".join(filter(None, (sentence, service.update_status.reason)))
+            )
     elif (own.settings or own.later) and was_rolled_back(service) and before.state != UPDATE_STATE_ROLLBACK_STARTED:
         before = service.update_status  # the change of another user has failed
     return measure(snapshot, service, before, now)

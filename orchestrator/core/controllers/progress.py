@@ -58,7 +58,7 @@ from orchestrator.core.controllers.service_view import ServiceState, Slot
 from orchestrator.core.controllers.stall_reason import is_of_earlier_run, remark_on, stall_reason
 from orchestrator.core.controllers.updates import failures
 from orchestrator.core.queries.pods import main_of, pods_of
-from orchestrator.core.queries.update_status import IN_PROGRESS, is_paused, reason_of, was_rolled_back
+from orchestrator.core.queries.update_status import IN_PROGRESS, is_paused, was_rolled_back
 from orchestrator.core.services.restarts import exited_by_itself, restart_at
 from orchestrator.core.services.update_defaults import monitor_period
 from orchestrator.core.services.verdicts import start_failure
@@ -244,7 +244,7 @@ def measure_canary(snapshot: Snapshot, service: Service, now: float) -> RolloutP
     state = canary_state(ServiceState(snapshot, service, snapshot.revisions[service.revision_id], now))
     if state is None and was_rolled_back(service):
         return RolloutProgress(
-            OUTCOME_ROLLED_BACK, f"the canary of service {name} was rolled back: {reason_of(service)}"
+            OUTCOME_ROLLED_BACK, f"the canary of service {name} was rolled back: {service.update_status.reason}"
         )
     if state is None or service.removing:
         return RolloutProgress(OUTCOME_FAILED, f"the canary of service {name} was ended by another command")
@@ -319,7 +319,7 @@ def _outcome(state: ServiceState, progress: RolloutProgress, before: UpdateStatu
     is_new = (status.state, status.started_at) != (before.state, before.started_at)
     if is_new and not requested and status.state in _FAILED_UPDATES:
         outcome, sentence = _FAILED_UPDATES[status.state]
-        return outcome, ": ".join(filter(None, (sentence.format(name), reason_of(service) or status.message)))
+        return outcome, ": ".join(filter(None, (sentence.format(name), service.update_status.reason or status.message)))
     if status.state in IN_PROGRESS:
         return OUTCOME_UNSPECIFIED, ""
     failure = _failure(state, progress)

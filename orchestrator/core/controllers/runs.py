@@ -136,7 +136,7 @@ def bring_up_to_date(state: ServiceState, ended: Mapping[int, bool], keep: int) 
     elif is_scheduled(service):
         wake_at = _follow_schedule(state, service)
     if service.update_status.state == UPDATE_STATE_ROLLBACK_STARTED:  # no running task changes
-        end_rollback(state.snapshot, service, state.now)
+        end_rollback(service, state.now)
     over = [run for run in service.runs if run.HasField("ended_at") and run.number != service.runs[-1].number]
     for run in over[: max(0, len(over) + 1 - keep)]:
         service.runs.remove(run)

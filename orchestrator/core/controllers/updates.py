@@ -96,7 +96,7 @@ def reconcile_update(view: ServiceView, slots: Sequence[Slot]) -> UpdateDecision
         return UpdateDecision()
     if state in _IDLE:
         started = copy_of(view.service)
-        set_status(view.snapshot, started, UPDATE_STATE_UPDATING, view.now)
+        set_status(started, UPDATE_STATE_UPDATING, view.now)
         return _advance(view, started, slots, [Update(started)])
     if state in IN_PROGRESS:
         return _advance(view, view.service, slots, [])
@@ -154,7 +154,7 @@ def _advance(view: ServiceView, service: Service, slots: Sequence[Slot], changes
     if is_under_way or progress.watched or view.watched_until or kept_nodes(view.snapshot, service):
         return UpdateDecision(tuple(changes), earliest([wake_at, *progress.watched]))
     changed = copy_of(service)
-    complete(view.snapshot, changed, view.now)
+    complete(changed, view.now)
     return UpdateDecision((Update(changed),))
 
 

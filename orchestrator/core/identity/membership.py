@@ -22,6 +22,7 @@ from swarm.basics.names import (
 from swarm.identity.tokens import new_secret
 from swarm.network.addresses import join_address, split_address, with_default_port
 from swarm.network.mesh import HOSTS, address_in, is_mesh_address
+from swarm.rules.feature_levels import SUPPORTED
 from swarm.v1 import types_pb2
 
 from orchestrator.core.allocator import Rotation, step
@@ -29,7 +30,7 @@ from orchestrator.core.allocator.hosts import network_around
 from orchestrator.core.identity import unlock_key
 from orchestrator.core.identity.authority import NODE_VALIDITY, RootAuthority
 from orchestrator.core.identity.named_proxies import note_join, remember_names
-from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of, features
+from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of
 from orchestrator.validation.clusters import check_cluster_spec
 
 OVERLAY_DRIVER = "overlay"
@@ -205,7 +206,7 @@ def bootstrap_objects(
         ca=authority.state(),
         join_secrets=types_pb2.JoinSecrets(worker=new_secret(rng), manager=new_secret(rng)),
         epoch=1,
-        feature_level=features.SUPPORTED,
+        feature_level=SUPPORTED,
         next_node_number=2,
         lists_all_certificates=True,
     )

@@ -19,8 +19,6 @@ from __future__ import annotations
 from swarm.basics.clock import timestamp
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.store.snapshot import Snapshot
-
 IN_PROGRESS = (types.UPDATE_STATE_UPDATING, types.UPDATE_STATE_ROLLBACK_STARTED)
 _WORDS = {
     types.UPDATE_STATE_UPDATING: "update in progress",
@@ -33,7 +31,6 @@ _WORDS = {
 
 
 def set_status(
-    snapshot: Snapshot,
     service: types.Service,
     state: types.UpdateState.ValueType,
     now: float,
@@ -53,27 +50,18 @@ def set_status(
     status.cause, status.reason = cause, reason
 
 
-def end_rollback(snapshot: Snapshot, service: types.Service, now: float) -> None:
+def end_rollback(service: types.Service, now: float) -> None:
     """Like `set_status`. The status still says why the update failed."""
     state = types.UPDATE_STATE_ROLLBACK_COMPLETED
-    set_status(snapshot, service, state, now, cause=cause_of(service), reason=reason_of(service))
+    set_status(service, state, now, cause=service.update_status.cause, reason=service.update_status.reason)
 
 
-def complete(snapshot: Snapshot, service: types.Service, now: float) -> None:
+def complete(service: types.Service, now: float) -> None:
     """Like `set_status`, for the update or rollback that is in progress."""
     if service.update_status.state == types.UPDATE_STATE_ROLLBACK_STARTED:
-        end_rollback(snapshot, service, now)
+        end_rollback(service, now)
     else:
-        set_status(snapshot, service, types.UPDATE_STATE_COMPLETED, now)
-
-
-def cause_of(service: types.Service) -> types.UpdateCause.ValueType:
-    return service.update_status.cause
-
-
-def reason_of(service: types.Service) -> str:
-    """What failed. Empty if nothing did."""
-    return service.update_status.reason
+        set_status(service, types.UPDATE_STATE_COMPLETED, now)
 
 
 def is_paused(service: types.Service) -> bool:
@@ -88,7 +76,7 @@ def is_rollback(service: types.Service) -> bool:
 
 def is_automatic_rollback(service: types.Service) -> bool:
     """Whether a failed update is being rolled back automatically, or was."""
-    return is_rollback(service) and cause_of(service) != types.UPDATE_CAUSE_REQUEST
+    return is_rollback(service) and service.update_status.cause != types.UPDATE_CAUSE_REQUEST
 
 
 def was_rolled_back(service: types.Service) -> bool:

@@ -206,7 +206,7 @@ class _Group:
         yield from self._admitted(others, self._place_all(others))
 
     def _wait(self, task: Task, reason: Waiting) -> Iterable[Change]:
-        return waiting_because(self.snapshot, self.now, task, reason)
+        return waiting_because(self.now, task, reason)
 
     def _admitted(self, tasks: Sequence[Task], changes: Iterable[Change]) -> Iterable[Change]:
         """Passes on the changes, except assignments to nodes where the tasks must not use their volumes."""

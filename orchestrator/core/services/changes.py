@@ -235,7 +235,7 @@ def _return_to(
     changed.revision_id, changed.previous_revision_id = previous.id, "" if served == previous.id else served
     if served == previous.id:
         changed.waiting = False  # it has served, so a dependency that failed since must not hold it back
-    set_status(snapshot, changed, types_pb2.UPDATE_STATE_ROLLBACK_STARTED, now, cause=types_pb2.UPDATE_CAUSE_REQUEST)
+    set_status(changed, types_pb2.UPDATE_STATE_ROLLBACK_STARTED, now, cause=types_pb2.UPDATE_CAUSE_REQUEST)
     return admit(snapshot, Proposal(service, changed, is_rollback=True))
 
 

@@ -7,7 +7,7 @@ from swarm.basics.ids import IdSource
 from swarm.specs.comparison import with_settings
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.queries.update_status import cause_of, reason_of, set_status
+from orchestrator.core.queries.update_status import set_status
 from orchestrator.core.services.databases import endangers_data, is_database, is_other_version, opened_revision
 from orchestrator.core.services.edits import after_first_change
 from orchestrator.core.services.gate import Proposal, admit, check_transaction
@@ -55,7 +55,7 @@ def keeping_later_edits(
     revision = next_revision(snapshot, failed, changed.spec, ids)
     changed.revision_id, changed.previous_revision_id = revision.id, back.revision_id
     set_status(
-        snapshot, changed, types.UPDATE_STATE_UPDATING, now, cause=types.UPDATE_CAUSE_FAILURE, reason=reason_of(back)
+        changed, types.UPDATE_STATE_UPDATING, now, cause=types.UPDATE_CAUSE_FAILURE, reason=back.update_status.reason
     )
     try:
         changes = admit(snapshot, Proposal(failed, changed, [Create(revision)], is_rollback=True)).changes
@@ -69,9 +69,9 @@ def paused(snapshot: Snapshot, service: types.Service, reason: str, now: float) 
     """A copy whose update or rollback is paused."""
     changed = copy_of(service)
     if service.update_status.state == types.UPDATE_STATE_ROLLBACK_STARTED:
-        set_status(snapshot, changed, types.UPDATE_STATE_ROLLBACK_PAUSED, now, cause=cause_of(service), reason=reason)
+        set_status(changed, types.UPDATE_STATE_ROLLBACK_PAUSED, now, cause=service.update_status.cause, reason=reason)
     else:
-        set_status(snapshot, changed, types.UPDATE_STATE_PAUSED, now, cause=types.UPDATE_CAUSE_FAILURE, reason=reason)
+        set_status(changed, types.UPDATE_STATE_PAUSED, now, cause=types.UPDATE_CAUSE_FAILURE, reason=reason)
     return changed
 
 
@@ -106,8 +106,6 @@ def _rolled_back(
         reason += "; it had answered no client, so its data returned to the snapshot"
     if problem:
         reason += f"; it keeps its routes, because {problem}"
-    set_status(
-        snapshot, back, types.UPDATE_STATE_ROLLBACK_STARTED, now, cause=types.UPDATE_CAUSE_FAILURE, reason=reason
-    )
+    set_status(back, types.UPDATE_STATE_ROLLBACK_STARTED, now, cause=types.UPDATE_CAUSE_FAILURE, reason=reason)
     check_transaction(snapshot, admit(snapshot, Proposal(service, back, is_rollback=True)).changes, None)
     return back

@@ -16,8 +16,8 @@ from swarm.v1.types_pb2 import Task, TaskState, TaskStatus
 
 from orchestrator.core.store import kinds
 from orchestrator.core.store.encoding import unwrap_key, wrap, wrap_key, wrapped
-from orchestrator.core.store.features import NewerVersion
 from orchestrator.core.store.kinds import Key, Kind, key_of
+from orchestrator.core.store.levels import NewerVersion
 from orchestrator.core.store.objects import StoreObject, copy_of
 
 _FRAMING = 16  # bytes of tags and lengths around a change, at most

@@ -10,7 +10,6 @@ from swarm.v1.types_pb2 import TASK_CAUSE_UNSPECIFIED, Remedy, Task, TaskCause
 
 from orchestrator.core.store.changes import Change, SetTaskStatus
 from orchestrator.core.store.objects import copy_of
-from orchestrator.core.store.snapshot import Snapshot
 
 
 @dataclass(frozen=True)
@@ -35,7 +34,7 @@ class Waiting:
     remedy: Remedy | None = None
 
 
-def waiting_because(snapshot: Snapshot, now: float, task: Task, reason: Waiting) -> Iterable[Change]:
+def waiting_because(now: float, task: Task, reason: Waiting) -> Iterable[Change]:
     """Writes into a task's status why the task waits, unless the status says so already."""
     stored = task.status
     if reason != Waiting(stored.message, stored.cause, stored.remedy if stored.HasField("remedy") else None):

@@ -7,8 +7,8 @@ from typing import Any, cast
 from swarm.basics.packing import packed, unpacked
 from swarm.v1 import store_pb2
 
-from orchestrator.core.store.features import NewerVersion
 from orchestrator.core.store.kinds import KINDS, Key, kind_of
+from orchestrator.core.store.levels import NewerVersion
 from orchestrator.core.store.objects import StoreObject, copy_of
 
 # The kinds that have their own field in `StoredObject`. All others share the field `other`.

@@ -156,7 +156,7 @@ def _of_task(old: types.Task | None, new: types.Task | None, snapshot: Snapshot)
     if after.health == types.HEALTH_STATE_UNHEALTHY != before.health:
         yield "health_status: unhealthy", task_attributes(new, snapshot)
     has_ended = is_ended(new) and not (old is not None and is_ended(old))
-    is_uncounted = has_ended and after.container.out_of_memory and not after.memory_kills.count  # by an older agent
+    is_uncounted = has_ended and after.container.out_of_memory and not after.memory_kills.count
     if after.memory_kills.count > before.memory_kills.count or is_uncounted:
         yield "oom", task_attributes(new, snapshot)
     if not has_ended:

@@ -16,7 +16,7 @@ from google.protobuf.message import DecodeError
 from swarm.basics.errors import InternalError
 from swarm.v1.store_pb2 import RequestRecord, SnapshotFrame
 
-from orchestrator.core.store import features
+from orchestrator.core.store import levels
 from orchestrator.core.store.encoding import unwrap, unwrap_key, wrap, wrap_key
 from orchestrator.core.store.kinds import KINDS, Key, Kind, kind_of
 from orchestrator.core.store.objects import StoreObject
@@ -43,7 +43,7 @@ def dump(
     snapshot: Snapshot, requests: Sequence[Request], events: Iterable[bytes] = (), audit: Iterable[bytes] = ()
 ) -> Iterator[bytes]:
     """The stream of a snapshot. `events` is what `History.after` returns, and `audit` what `AuditLog.all` does."""
-    level = features.level_of(snapshot.cluster)  # managers of the previous version must be able to read it
+    level = levels.stored_level(snapshot.cluster)  # the release that the swarm came from must be able to read it
     frame, size, objects = SnapshotFrame(schema=level), 0, 0
     for obj in _ordered(snapshot):
         stored = wrap(obj)
@@ -81,7 +81,7 @@ def load(index: int, chunks: Iterable[bytes]) -> tuple[Snapshot, list[Request], 
     events: list[bytes] = []
     audit: list[bytes] = []
     for frame in _frames(chunks):
-        features.check_readable(frame.schema, "the snapshot")
+        levels.check_readable(frame.schema, "the snapshot")
         objects += [unwrap(stored) for stored in frame.objects]
         requests += [
             Request(record.request_id, record.index, tuple(unwrap_key(key) for key in record.written))
@@ -95,7 +95,7 @@ def load(index: int, chunks: Iterable[bytes]) -> tuple[Snapshot, list[Request], 
                     f"the snapshot at index {index} is damaged: {len(objects)} objects of {frame.end.objects}"
                 )
             snapshot = _build(index, objects)
-            features.check_cluster(snapshot.cluster)
+            levels.check_cluster(snapshot.cluster)
             return snapshot, requests, events, audit
     raise InternalError(f"the snapshot at index {index} is damaged: it ends early")
 

@@ -17,9 +17,10 @@ from contextlib import contextmanager
 from typing import Any
 
 from swarm.basics.errors import InternalError, SwarmError
+from swarm.rules.feature_levels import SUPPORTED
 from swarm.v1.store_pb2 import Command, CommandResult
 
-from orchestrator.core.store import features, persistence
+from orchestrator.core.store import levels, persistence
 from orchestrator.core.store.audit import AuditLog, records_of
 from orchestrator.core.store.changes import from_action
 from orchestrator.core.store.collector import WriteCounter, paused
@@ -105,7 +106,7 @@ class Store:
         Raises InternalError if a newer version wrote the entry. This member must then stop, or its state would differ from
         that of the others."""
         entry = Command.FromString(command)
-        features.check_readable(entry.schema, f"entry {index} of the log")
+        levels.check_readable(entry.schema, f"entry {index} of the log")
         self._expire_requests(index)
         known = self._requests.get(entry.request_id) if entry.request_id else None
         if known is not None:
@@ -113,11 +114,11 @@ class Store:
             return _result(known.index, written=known.written, replayed=True)
         try:
             changes = [from_action(action) for action in entry.actions]
-            stamp = Stamp(index, entry.at, corrects_times=entry.schema >= features.CORRECTED_TIMES)
+            stamp = Stamp(index, entry.at, corrects_times=entry.schema >= levels.CORRECTED_TIMES)
             snapshot, effects = apply_changes(self._snapshot, changes, stamp)
-            if entry.schema < features.LEADER_CHECKS_QUOTAS:
+            if entry.schema < levels.LEADER_CHECKS_QUOTAS:
                 check_level6_quotas(self._snapshot, snapshot, changes)
-            features.check_cluster(snapshot.cluster)
+            levels.check_cluster(snapshot.cluster)
         except SwarmError as error:
             if isinstance(error, InternalError):
                 raise
@@ -183,7 +184,7 @@ def _result(
     is_audited: bool = False,
     error: SwarmError | None = None,
 ) -> bytes:
-    result = CommandResult(schema=features.SUPPORTED, index=index, replayed=replayed, is_audited=is_audited)
+    result = CommandResult(schema=SUPPORTED, index=index, replayed=replayed, is_audited=is_audited)
     result.written.extend(wrap_key(key) for key in written)
     if error is not None:
         result.error_kind, result.error = error.kind, str(error)

@@ -19,7 +19,7 @@ from swarm.v1.store_pb2 import Command, CommandResult
 from swarm.v1.types_pb2 import Event
 
 from orchestrator.core.consensus import Consensus
-from orchestrator.core.store import features
+from orchestrator.core.store import levels
 from orchestrator.core.store.audit import is_recorded, with_name
 from orchestrator.core.store.changes import Change, Create, Update, key_of_change, split_changes, to_action
 from orchestrator.core.store.encoding import unwrap_key
@@ -106,7 +106,7 @@ class Transactions:
         level = self.level()
         call, changed_kinds = current_call(), {key_of_change(change)[0] for change in changes}
         for kind in changed_kinds:
-            features.check_writable(kind.since, level, f"a {kind.name}")
+            levels.check_writable(kind.since, level, f"a {kind.name}")
         actor = call.actor if any(map(is_recorded, changed_kinds)) else None
         command.MergeFrom(Command(schema=level, proposer=self._proposer, at=at, actor=actor))
         for change in changes:
@@ -153,7 +153,7 @@ class Transactions:
 
     def level(self) -> int:
         """The feature level at which entries are written."""
-        return features.level_of(self._store.snapshot().cluster)
+        return levels.level_of(self._store.snapshot().cluster)
 
     def may_write(self) -> bool:
         """Whether this manager leads and has applied all entries of earlier terms."""

@@ -72,7 +72,6 @@ UNFINISHED_DEPLOY = "node.labels.stack-deploy==unfinished"  # a constraint that 
 
 HOST_SHUT_DOWN = "its host was shut down"  # status message of a node that announced this before it went down
 NODE_LEFT = "the node left the swarm"  # status message of a node that is down because it left
-NO_PROXY = "cannot run its proxy"  # begins a node's problem
 DISK_FILLING = "disk-filling"  # kind of the `HostProblem` that precedes the next one
 ADDRESS_LOST = "address-lost"  # kind of the `HostProblem` of a node that others no longer reach at its address
 DISK_FULL = "disk-full"  # kind of the `HostProblem` that keeps new tasks away from a node

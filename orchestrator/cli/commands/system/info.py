@@ -7,7 +7,7 @@ from typing import Annotated, Any
 
 import typer
 from swarm.basics.errors import SwarmError
-from swarm.rules.feature_levels import FIRST, SUPPORTED
+from swarm.rules.feature_levels import SUPPORTED
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.version import VERSION
@@ -142,7 +142,7 @@ def _swarm_level(context: typer.Context) -> int | None:
         )
     except SwarmError:
         return None
-    return max(FIRST, response.cluster.feature_level)
+    return max(1, response.cluster.feature_level)  # the first release stored none
 
 
 def _manager_version(context: typer.Context) -> str:

@@ -14,7 +14,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.types_pb2 import Service, Task
 
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, Slot
-from orchestrator.core.queries.update_status import IN_PROGRESS, cause_of, complete, is_paused, reason_of, set_status
+from orchestrator.core.queries.update_status import IN_PROGRESS, complete, is_paused, set_status
 from orchestrator.core.services.failure_actions import after_failure, paused
 from orchestrator.core.services.verdicts import failed_task
 from orchestrator.core.store import Change, Update, copy_of
@@ -35,12 +35,12 @@ def update_statuses(state: ServiceState, slots: list[Slot]) -> Iterator[Change]:
         own, pod, changed = sidecar.update_status.state, main.update_status.state, copy_of(sidecar)
         if own in IN_PROGRESS:
             if sidecar.id not in old and pod not in IN_PROGRESS:
-                complete(state.snapshot, changed, state.now)
+                complete(changed, state.now)
         elif own == types.UPDATE_STATE_ROLLBACK_PAUSED and pod in IN_PROGRESS:
-            cause = cause_of(sidecar)
-            set_status(state.snapshot, changed, types.UPDATE_STATE_ROLLBACK_STARTED, state.now, cause=cause)
+            cause = sidecar.update_status.cause
+            set_status(changed, types.UPDATE_STATE_ROLLBACK_STARTED, state.now, cause=cause)
         elif sidecar.id in old or (own == types.UPDATE_STATE_PAUSED and pod == types.UPDATE_STATE_UPDATING):
-            set_status(state.snapshot, changed, types.UPDATE_STATE_UPDATING, state.now)
+            set_status(changed, types.UPDATE_STATE_UPDATING, state.now)
         if changed != sidecar:
             yield Update(changed)
 
@@ -80,8 +80,8 @@ def after_pod_failure(state: ServiceState, main: Service, reason: str, *, has_ol
         changed.append(after_failure(snapshot, main, reason, now, has_old_spec=has_old_spec))
     else:
         changed.append(copy_of(main))  # it keeps its spec, and a new update replaces the pods with the failed sidecars
-        set_status(snapshot, changed[-1], types.UPDATE_STATE_UPDATING, now)
+        set_status(changed[-1], types.UPDATE_STATE_UPDATING, now)
     if (stuck := next(filter(is_paused, changed), None)) is None:
         return changed
     pairs = zip((*sidecars, main), changed, strict=True)
-    return [new if is_paused(new) else paused(snapshot, old, reason_of(stuck), now) for old, new in pairs]
+    return [new if is_paused(new) else paused(snapshot, old, stuck.update_status.reason, now) for old, new in pairs]

@@ -19,7 +19,7 @@ from swarm.v1.control_pb2 import (
 
 from orchestrator.core.controllers.own_progress import measure_own
 from orchestrator.core.controllers.progress import RolloutProgress, closed_port, measure, vacancy
-from orchestrator.core.queries.update_status import is_automatic_rollback, is_paused, reason_of
+from orchestrator.core.queries.update_status import is_automatic_rollback, is_paused
 from orchestrator.core.services.crashes import last_crash
 from orchestrator.core.services.edits import change_by
 from orchestrator.core.services.update_defaults import failure_action
@@ -75,7 +75,7 @@ def _measure(snapshot: Snapshot, release: stacks.Release, entry: stacks.Released
     # Without own settings, nothing says what is beside the change: the service is new, or the release an automatic one.
     is_replaced = own.is_undone(snapshot) if own.settings else service.revision_id != entry.revision_id
     if is_replaced and is_automatic_rollback(service) and not own.overtaken():
-        message = f"the update of service {entry.name} failed and was rolled back: {reason_of(service)}"
+        message = f"the update of service {entry.name} failed and was rolled back: {service.update_status.reason}"
         return _Measured(entry, service, RolloutProgress(OUTCOME_ROLLED_BACK, message))
     if is_replaced and not own.settings:
         who = own.later[0].user if own.later else ""

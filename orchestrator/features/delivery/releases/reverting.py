@@ -57,7 +57,7 @@ def _mark_as_rollback(snapshot: Snapshot, old: types.Service, new: types.Service
     ends_pause = is_paused(old) and new.spec.name not in release.kept and not is_of_command
     if new.revision_id != old.revision_id or ends_pause:
         cause, reason = _cause(snapshot, new.spec.name, release)
-        set_status(snapshot, new, types.UPDATE_STATE_ROLLBACK_STARTED, now, cause=cause, reason=reason)
+        set_status(new, types.UPDATE_STATE_ROLLBACK_STARTED, now, cause=cause, reason=reason)
     elif old.HasField("update_status"):
         new.update_status.CopyFrom(old.update_status)
 

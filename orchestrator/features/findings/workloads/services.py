@@ -23,7 +23,7 @@ from orchestrator.core.controllers.runs import is_skipped
 from orchestrator.core.controllers.stall_reason import is_of_earlier_run, stall_reason
 from orchestrator.core.queries.advice import origin_of, reference
 from orchestrator.core.queries.quorums import is_member
-from orchestrator.core.queries.update_status import IN_PROGRESS, cause_of, is_paused, reason_of, was_rolled_back
+from orchestrator.core.queries.update_status import IN_PROGRESS, is_paused, was_rolled_back
 from orchestrator.core.scheduler.volumes import placement
 from orchestrator.core.scheduler.volumes.members import MAY_REPLICATE, group_of
 from orchestrator.core.scheduler.volumes.primaries import local_volumes
@@ -215,7 +215,11 @@ def _history(snapshot: Snapshot, service: types.Service, tasks: Sequence[types.T
             swarmctl("service logs --all {}", name),
         )
     since = seconds_of(update.completed_at)
-    if was_rolled_back(service) and now - since < ROLLED_BACK_FOR and cause_of(service) != types.UPDATE_CAUSE_STACK:
+    if (
+        was_rolled_back(service)
+        and now - since < ROLLED_BACK_FOR
+        and service.update_status.cause != types.UPDATE_CAUSE_STACK
+    ):
         origin = origin_of(snapshot, service.spec.labels)
         repeat = origin.deploy() if origin.stack else "repeat it"
         stay = swarmctl("service update {}", name)
@@ -225,7 +229,7 @@ def _history(snapshot: Snapshot, service: types.Service, tasks: Sequence[types.T
             "service",
             name,
             "rolled-back",
-            f"runs its previous version, because the update failed: {reason_of(service)}",
+            f"runs its previous version, because the update failed: {service.update_status.reason}",
             f"correct the update and {repeat}. To stay with this version: {stay}",
             since=since,
         )

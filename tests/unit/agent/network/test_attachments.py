@@ -54,8 +54,6 @@ async def test_a_container_gets_its_place_once_the_network_is_set_up() -> None:
     [
         ("there is no network x", "NotFound", NotFound),
         ("this node cannot encrypt: wireguard-go not found", "FailedPrecondition", FailedPrecondition),
-        ("network x not found", "", NotFound),  # before feature level 9
-        ("this node cannot encrypt: wireguard-go not found", "", FailedPrecondition),
     ],
 )
 async def test_a_refusal_takes_the_request_back(error: str, kind: str, raised: type[Exception]) -> None:

@@ -16,11 +16,11 @@ import pytest
 from swarm.basics.errors import AlreadyExists, FailedPrecondition, HistoryCut, ResourceExhausted
 from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import TlsFiles, TlsMaterial
+from swarm.rules.feature_levels import SUPPORTED
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.consensus import Leadership, Member
 from orchestrator.core.identity.authority import RootAuthority
-from orchestrator.core.store import features
 from orchestrator.manager import bootstrap, joining, process
 from orchestrator.manager.__main__ import main
 from orchestrator.manager.backups import Backups
@@ -119,7 +119,7 @@ async def test_a_manager_asks_to_be_a_member_again_and_says_what_it_supports(
     higher feature level than the first, which its program did support."""
     asked: asyncio.Queue[int] = asyncio.Queue()
 
-    async def ask(*_: object, feature_level: int = features.FIRST) -> None:
+    async def ask(*_: object, feature_level: int = 1) -> None:
         asked.put_nowait(feature_level)
 
     monkeypatch.setattr(joining, "join_cluster", ask)
@@ -135,7 +135,7 @@ async def test_a_manager_asks_to_be_a_member_again_and_says_what_it_supports(
         joining.Joining(consensus, (), lambda: None, random.Random(1), leaderless_timeout=0.01).run()
     )
     try:
-        assert await asyncio.wait_for(asked.get(), 10.0) == features.SUPPORTED > features.FIRST
+        assert await asyncio.wait_for(asked.get(), 10.0) == SUPPORTED
     finally:
         staying.cancel()
 

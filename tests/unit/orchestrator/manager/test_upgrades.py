@@ -11,8 +11,8 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.store_pb2 import Command, SnapshotFrame
 
 from orchestrator.core.consensus import Member
-from orchestrator.core.store import Create, Snapshot, Store, Update, copy_of, features, persistence
-from orchestrator.core.store.features import SUPPORTED, NewerVersion
+from orchestrator.core.store import Create, Snapshot, Store, Update, copy_of, persistence
+from orchestrator.core.store.levels import SUPPORTED, NewerVersion
 from orchestrator.manager.__main__ import EXIT_TOO_OLD, exit_code
 from orchestrator.manager.upgrades import FeatureKeeper
 from tests.unit.orchestrator.core.dispatcher.worlds import World
@@ -54,7 +54,7 @@ async def test_the_level_rises_when_the_last_manager_supports_it() -> None:
     world = await cluster_at(OLDEST)
     gone = Unavailable("it does not answer")
     await keeper(world, {"m2": OLDEST, "m3": SUPPORTED}, [{"m2": gone}, {"m2": SUPPORTED}]).run()
-    assert features.level_of(world.store.snapshot().cluster) == SUPPORTED
+    assert world.store.snapshot().cluster.feature_level == SUPPORTED
 
 
 @pytest.mark.parametrize("level", [OLDEST - 1, OLDEST])
@@ -77,7 +77,7 @@ async def test_an_unfinished_upgrade_holds_the_level_until_its_label_is_removed(
     cluster.spec.labels.clear()
     await world.commit(Update(cluster))
     await keeper(world, levels).run()
-    assert features.level_of(world.store.snapshot().cluster) == SUPPORTED
+    assert world.store.snapshot().cluster.feature_level == SUPPORTED
 
 
 async def test_a_snapshot_is_written_at_the_agreed_level() -> None:
@@ -98,6 +98,6 @@ def test_what_a_newer_version_wrote_stops_an_older_one() -> None:
 
 
 async def test_an_older_manager_stops_where_the_level_rises_above_it() -> None:
-    newer = features.SUPPORTED + 1
+    newer = SUPPORTED + 1
     with pytest.raises(NewerVersion, match=f"feature level {newer}"):
         await cluster_at(newer)

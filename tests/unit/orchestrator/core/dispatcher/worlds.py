@@ -7,11 +7,12 @@ from collections.abc import Iterable
 from typing import Any
 
 from swarm.basics.packing import unpacked
+from swarm.rules.feature_levels import SUPPORTED
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.dispatcher.assignments.wire import Key
-from orchestrator.core.store import Change, Create, Snapshot, Store, Transactions, features
+from orchestrator.core.store import Change, Create, Snapshot, Store, Transactions
 from orchestrator.manager.bootstrap import with_defaults
 from tests.support.clock import ManualClock
 from tests.support.consensus import LocalConsensus
@@ -34,9 +35,7 @@ class World:
 
     async def initialize(self, nodes: int = 3) -> Snapshot:
         """A cluster with nodes n1, n2 … and the networks ingress, back and front."""
-        cluster = types.Cluster(
-            id="c1", epoch=1, feature_level=features.SUPPORTED, spec=with_defaults(types.ClusterSpec())
-        )
+        cluster = types.Cluster(id="c1", epoch=1, feature_level=SUPPORTED, spec=with_defaults(types.ClusterSpec()))
         cluster.ca.certificate_pem = b"the CA"
         return await self.commit(
             Create(cluster),

@@ -1,0 +1,56 @@
+"""Feature levels of the log. They allow upgrading one manager at a time.
+
+A manager can read every level up to `SUPPORTED`. It writes at the cluster's level (`Cluster.feature_level`), which rises
+only when all managers support a higher one. So every manager can read the whole log. If an older binary is started on a
+newer log, it stops before its state can differ from that of the others.
+
+Raise `SUPPORTED` with every change that an older manager would misread: a new kind of action or object, or a field that
+changes how an entry is applied. One new level for each release is enough. Settings that users choose need no check here:
+the option `known_since` of their field holds them back (`swarm.rules.feature_levels`). See docs/internals/extending.md.
+"""
+
+from __future__ import annotations
+
+from swarm.basics.errors import FailedPrecondition, InternalError
+from swarm.rules.feature_levels import FINISH_UPGRADE, OLDEST, SUPPORTED
+from swarm.v1.types_pb2 import Cluster
+
+# An entry of an old log is applied as the release that wrote it did.
+LEADER_CHECKS_QUOTAS = 7  # before this level, applying an entry checked them
+CORRECTED_TIMES = 10  # from this level on, an update may move `Meta.created_at` back
+
+
+class NewerVersion(InternalError):
+    """A newer version of this program wrote the log or a snapshot."""
+
+
+def level_of(cluster: Cluster | None) -> int:
+    """The feature level at which the managers write."""
+    return max(OLDEST, cluster.feature_level if cluster is not None else 0)
+
+
+def stored_level(cluster: Cluster | None) -> int:
+    """The level of the stored objects. It is below that of `level_of` until the leader has migrated them."""
+    return max(1, cluster.feature_level if cluster is not None else 0)
+
+
+def check_readable(schema: int, what: str) -> None:
+    """Raises NewerVersion if `what` was written at a level that this program does not know."""
+    if schema > SUPPORTED:
+        raise NewerVersion(f"{what} has schema {schema}, this manager knows up to {SUPPORTED}; update it")
+
+
+def check_writable(since: int, level: int, what: str) -> None:
+    """Raises FailedPrecondition if `what` needs the level `since` and the managers write at a lower `level`."""
+    if since > level:
+        raise FailedPrecondition(
+            f"{what} cannot be written yet: it needs feature level {since}, and the swarm is at {level}; {FINISH_UPGRADE}"
+        )
+
+
+def check_cluster(cluster: Cluster | None) -> None:
+    """Raises NewerVersion if the cluster's feature level is higher than this program supports."""
+    if cluster is not None and cluster.feature_level > SUPPORTED:
+        raise NewerVersion(
+            f"the swarm is at feature level {cluster.feature_level}, this manager supports up to {SUPPORTED}; update it"
+        )
