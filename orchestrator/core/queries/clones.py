@@ -1,14 +1,16 @@
-"""Finds the clone of a stack that a name belongs to, and says where its tasks may connect."""
+"""Finds the clone of a stack that a name belongs to, says where its tasks may connect, and whether its disks run short."""
 
 from __future__ import annotations
 
-from swarm.basics.names import STACK_LABEL
+from swarm.basics.clock import seconds_of
+from swarm.basics.names import DISK_FILLING, DISK_FULL, STACK_LABEL
 from swarm.specs.teams.egress import is_open, parse_destination
 from swarm.v1.stacks_pb2 import Stack, StackCopy
-from swarm.v1.types_pb2 import Egress
+from swarm.v1.types_pb2 import NODE_STATE_READY, Egress, Node
 
 from orchestrator.core.store import kinds
 from orchestrator.core.store.snapshot import Snapshot
+from orchestrator.core.store.states import is_ended
 
 
 def stack_named(snapshot: Snapshot, name: str) -> Stack:
@@ -30,6 +32,30 @@ def original_domains(snapshot: Snapshot, clone: Stack) -> set[str]:
 
 def is_filled(clone: StackCopy) -> bool:
     return all(volume.is_filled for volume in clone.volumes)
+
+
+def short_node(snapshot: Snapshot, stack: Stack) -> Node | None:
+    """A node that has volumes or tasks of this clone, and is short of disk space. None if the stack is no clone."""
+    if not stack.copy.source:
+        return None
+    used = {volume.node_id for volume in stack.copy.volumes}
+    for node in snapshot.nodes:
+        if _lacks_disk(node, stack):
+            running = (task.service_name for task in snapshot.tasks.on_node(node.id) if not is_ended(task))
+            if node.id in used or any(each.startswith(f"{stack.spec.name}_") for each in running):
+                return node
+    return None
+
+
+def _lacks_disk(node: Node, stack: Stack) -> bool:
+    """Whether the node is short of disk space.
+
+    A disk that had little room before the clone was made counts only once it is full."""
+    made_at = seconds_of(stack.meta.created_at)
+    return node.status.state == NODE_STATE_READY and any(
+        each.kind == DISK_FULL or (each.kind == DISK_FILLING and seconds_of(each.since) > made_at)
+        for each in node.description.problems
+    )
 
 
 def clone_egress(clone: StackCopy, of_team: Egress) -> Egress:

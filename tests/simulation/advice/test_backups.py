@@ -18,7 +18,7 @@ from orchestrator.backups import read_back, scheduled
 from orchestrator.core.controllers.volumes.backups import RETRY
 from orchestrator.core.store import Update, copy_of
 from orchestrator.features.findings.storage.backups import LATE
-from tests.simulation.advice.cases import advised, change, follows, found, lose, opened
+from tests.simulation.advice.cases import advised, follows, found, lose, opened
 from tests.simulation.advice.command_line import CommandLine
 from tests.simulation.control_plane.copying import EVERY, CopyingWorld
 from tests.simulation.control_plane.leader import Leader
@@ -199,16 +199,11 @@ def test_reading_back_after_the_target_works_again(terminal: CommandLine, world:
     assert world.parts_read[:3] == [0, 1, 2]
 
 
-def test_an_older_node_and_a_period_of_zero_read_nothing_back(terminal: CommandLine, world: BackupWorld) -> None:
-    primary = world.volume.home.node_id
-    change(world, world.snapshot.nodes[primary], description={"feature_level": 9})
-    back_up_data(terminal)
-    assert world.volume.backup.stored_in and not world.volume.backup.read_backs
-
+def test_a_period_of_zero_reads_nothing_back(terminal: CommandLine, world: BackupWorld) -> None:
     terminal.enter("swarmctl swarm update --backup-read-back 0")
-    change(world, world.snapshot.nodes[primary], description={"feature_level": 10})
+    back_up_data(terminal)
     world.run(10)
-    assert not world.parts_read
+    assert world.volume.backup.stored_in and not world.parts_read
 
     terminal.enter("swarmctl swarm update --backup-read-back 30d")
     world.run(60)

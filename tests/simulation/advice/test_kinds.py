@@ -24,7 +24,7 @@ NOT_RUN = {
         service:runs-ahead volume:backups-ahead swarm:just-started swarm:not-checked""",
     "it acts on a host, its network or its version": """
         manager:certificate-expired manager:no-leader manager:not-compared manager:unreachable node:cannot-encrypt
-        node:firewall node:no-console node:unconnected node:unfit node:too-old swarm:address-doubled swarm:key-rotation
+        node:unconnected node:unfit node:too-old swarm:address-doubled swarm:key-rotation
         swarm:mixed-versions swarm:no-relay swarm:upgrade-running swarm:upgrade-unfinished swarm:wireguard-go
         volume:comparison-overdue volume:file-unreadable
         nodes:* paths:*""",

@@ -106,9 +106,9 @@ def test_a_node_gets_fewer_volumes(finding: str) -> None:
             advice.enter("volume rm", NODE="n2", VOLUME="v" * 60)
 
 
-def test_a_near_limit_is_only_a_note_until_the_swarm_opts_in(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_near_limit_is_a_problem(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "MAX_LOGINS", 5)
-    for level, count, notes in (9, 3, []), (9, 4, [False]), (8, 4, [True]):
-        world = swarm(defaults_level=level)
+    for count, notes in (3, []), (4, [False]):
+        world = swarm()
         world._api([Create(types.Login(id=f"{n}", spec={"name": f"{n}.test"})) for n in range(count)])
         assert [each.note for each in limits.limit_findings(world.snapshot, world.now)] == notes

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import pytest
+from swarm.rules.feature_levels import SUPPORTED
 from swarm.v1.types_pb2 import AVAILABILITY_PAUSE, MOUNT_TYPE_VOLUME
 
-from orchestrator.core.store import features
 from tests.simulation.advice.cases import Advice, found, lose, opened
 from tests.simulation.advice.command_line import CommandLine
 from tests.simulation.control_plane.world import service_spec
@@ -20,7 +20,7 @@ class NewHost(Host):
 
     def describe(self, description, node_id, declared, used) -> None:
         super().describe(description, node_id, declared, used)
-        description.feature_level = features.SUPPORTED
+        description.feature_level = SUPPORTED
         targets = {volume.spec.name: volume.home.next_node_id for volume in declared if volume.home.node_id == node_id}
         for held in description.volumes:
             held.compared_with = targets.get(held.name, "")

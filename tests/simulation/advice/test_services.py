@@ -45,16 +45,11 @@ def one_on_each_node(world: World, replicas: int = 3) -> str:
 
 
 @case("service:held", "--update-parallelism")
-def an_update_waits(defaults: int = 9) -> World:
-    world = swarm(defaults_level=defaults)
+def an_update_waits() -> World:
+    world = swarm()
     web = one_on_each_node(world)
     lose(world, "n3").update_service(web, image("better"))
     return world
-
-
-@case("service:held", "--update-parallelism")
-def an_update_waits_in_an_upgraded_swarm() -> World:
-    return an_update_waits(defaults=8)
 
 
 @case("service:held", "--update-parallelism")
@@ -93,7 +88,7 @@ def workers_without_a_limit_are_killed() -> World:
 @case("service:down", "service restart")
 @case("service:down", "service stop")
 def a_database_has_exited_with_0(replicas: int = 1) -> World:
-    world = swarm(defaults_level=10)
+    world = swarm()
     return exit_with_0(world, start(world, on_failure(replicas)), 5432)
 
 
@@ -293,17 +288,13 @@ def test_the_advice_fits_the_stack(source: dict[str, Any], to_correct: str, to_k
     assert f"shop_db ({to_keep}" in advice["waits-for-data"]
 
 
-def test_a_task_that_waits_for_its_data_has_the_same_finding_before_level_9() -> None:
-    shown = []
-    for level in (8, 9):
-        world = swarm()
-        change(world, world.snapshot.cluster, feature_level=level)
-        db = start(world, with_volume(service_spec(1), "data"))
-        lost = world.serving(db)[0].node_id
-        lose(world, lost)
-        assert world.tasks(db)[-1].status.HasField("remedy") == (level == 9)
-        shown += [(each.problem, each.advice) for each in findings_of(world) if each.kind == "waits-for-data"]
-        world.heal(lost)
-        world.run(10)
-        assert not any(task.status.HasField("remedy") for task in world.serving(db))
-    assert len(shown) == 2 and shown[0] == shown[1]
+def test_a_task_has_a_remedy_only_while_it_waits_for_its_data() -> None:
+    world = swarm()
+    db = start(world, with_volume(service_spec(1), "data"))
+    lost = world.serving(db)[0].node_id
+    lose(world, lost)
+    assert world.tasks(db)[-1].status.HasField("remedy")
+    world.heal(lost)
+    world.run(10)
+    (serving,) = world.serving(db)
+    assert not serving.status.HasField("remedy")

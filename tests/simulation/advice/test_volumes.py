@@ -189,15 +189,14 @@ def another_node_has_older_contents() -> World:
     return world
 
 
-@pytest.mark.parametrize(("level", "advised"), [(9, "volume rm"), (10, "volume backup --node n3 data")])
-def test_older_contents_are_advised_for_removal_only_after_a_comparison(level: int, advised: str) -> None:
+@pytest.mark.parametrize(("compared", "advised"), [(True, "volume rm"), (False, "volume backup --node n3 data")])
+def test_older_contents_are_advised_for_removal_only_after_a_comparison(compared: bool, advised: str) -> None:
     world = Disks(1, nodes=3)
-    change(world, world.snapshot.nodes["n3"], description={"feature_level": level})
     world.keep("n2", "data", position=2)
-    world.keep("n3", "data", compared=False)
+    world.keep("n3", "data", compared=compared)
     (found,) = other_contents(world.snapshot, "data", "n2")
     assert advised in found.advice and found.advice.count("swarmctl") == 1
-    assert ("not compared with the volume" in found.problem) == (level == 10)
+    assert ("not compared with the volume" in found.problem) != compared
 
 
 class Repaired(CopyingWorld, Disks):

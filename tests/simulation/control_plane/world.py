@@ -75,7 +75,6 @@ from orchestrator.core.store import (
     Store,
     Update,
     copy_of,
-    features,
     kinds,
 )
 from orchestrator.core.store.changes import to_action
@@ -137,7 +136,7 @@ class World:
         self.core.touch_all(self.snapshot)
         self.wake_scheduled = float("inf")
         spec = with_defaults(ClusterSpec(name="default", task_history_limit=3))
-        self.commit("api", [Create(Cluster(id="c", spec=spec, feature_level=features.SUPPORTED))])
+        self.commit("api", [Create(Cluster(id="c", spec=spec, feature_level=SUPPORTED))])
         self.commit(
             "api",
             [
@@ -169,7 +168,7 @@ class World:
     def commit(self, author: str, changes: Sequence[Change]) -> CommandResult:
         self.index += 1
         self.entries += 1
-        command = Command(schema=features.SUPPORTED, proposer="m", at=timestamp(self.now))
+        command = Command(schema=SUPPORTED, proposer="m", at=timestamp(self.now))
         command.actions.extend(to_action(change) for change in changes)
         if author == "api" and self.audited_user:
             command.actor.user = self.audited_user

@@ -7,7 +7,7 @@ import re
 from swarm.basics.clock import seconds_of
 from swarm.basics.errors import FailedPrecondition, ResourceExhausted, SwarmError
 from swarm.basics.ids import IdSource
-from swarm.basics.names import DISK_FILLING, DISK_FULL, STACK_LABEL, is_superseded_volume
+from swarm.basics.names import STACK_LABEL, is_superseded_volume
 from swarm.rules.feature_levels import delays_cleanup
 from swarm.specs.storage.volumes import volume_mounts
 from swarm.specs.storage.writers import source_of
@@ -15,11 +15,10 @@ from swarm.specs.templates import in_slot
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, NODE_STATE_READY, Node, VolumeSpec
 
-from orchestrator.core.queries.clones import is_filled
+from orchestrator.core.queries.clones import is_filled, short_node
 from orchestrator.core.queries.gaps import gap_ends
 from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, kinds
-from orchestrator.core.store.states import is_ended
 from orchestrator.core.store.tables import node_name, reported_volumes
 from orchestrator.features.delivery.clones.images import unpublished
 from orchestrator.features.delivery.releases.contents import current_objects
@@ -55,30 +54,6 @@ def why_abandoned(snapshot: Snapshot, stack: stacks.Stack, now: float) -> SwarmE
         return None
     return ResourceExhausted(
         f'the clone is removed, because node "{node_name(node)}" runs out of disk space; free some'
-    )
-
-
-def short_node(snapshot: Snapshot, stack: stacks.Stack) -> Node | None:
-    """A node that has volumes or tasks of this clone, and is short of disk space. None if the stack is no clone."""
-    if not stack.copy.source:
-        return None
-    used = {volume.node_id for volume in stack.copy.volumes}
-    for node in snapshot.nodes:
-        if _lacks_disk(node, stack):
-            running = (task.service_name for task in snapshot.tasks.on_node(node.id) if not is_ended(task))
-            if node.id in used or any(each.startswith(f"{stack.spec.name}_") for each in running):
-                return node
-    return None
-
-
-def _lacks_disk(node: Node, stack: stacks.Stack) -> bool:
-    """Whether the node is short of disk space.
-
-    A disk that had little room before the clone was made counts only once it is full."""
-    made_at = seconds_of(stack.meta.created_at)
-    return node.status.state == NODE_STATE_READY and any(
-        each.kind == DISK_FULL or (each.kind == DISK_FILLING and seconds_of(each.since) > made_at)
-        for each in node.description.problems
     )
 
 

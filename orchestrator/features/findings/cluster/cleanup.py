@@ -12,8 +12,8 @@ from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.core.images.garbage import beyond_limits
+from orchestrator.core.queries.clones import short_node
 from orchestrator.core.store import Snapshot, kinds
-from orchestrator.features.delivery.clones.removal import short_node
 from orchestrator.features.findings.finding import NOTE, finding
 
 NAMED = 5  # of each sort of thing that goes

@@ -279,7 +279,7 @@ def _left_data(
 def _may_have(snapshot: Snapshot, node_id: str, names: Sequence[str]) -> bool:
     """Whether the node may still have one of these volumes."""
     node = snapshot.nodes.get(node_id)
-    return node is not None and (any(used.name in names for used in node.description.used_volumes))
+    return node is not None and any(used.name in names for used in node.description.used_volumes)
 
 
 def _running(counts: Counts) -> str:

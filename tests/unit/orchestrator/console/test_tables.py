@@ -63,4 +63,3 @@ def test_the_audit_log_keeps_its_filters_and_shows_text_as_text() -> None:
     )
     page = audit_page(ListAuditResponse(records=[record], has_more=True), {"user": text}).html()
     assert "<i>" not in page and 'href="audit?user=%22%3E%3Ci%3E&amp;before=7"' in page
-    assert "until it is upgraded" in audit_page(None, {}).html()

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from swarm.basics.names import NODE_LEFT
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.store import Create
@@ -28,7 +27,7 @@ async def test_every_manager_and_agent_is_found() -> None:
     manager.spec.labels["rack.row"] = "a"
     silent = types.Node(id="n3", number=3)
     left = node(4)
-    left.status.state, left.status.message = types.NODE_STATE_DOWN, NODE_LEFT
+    left.status.state, left.status.cause = types.NODE_STATE_DOWN, types.NODE_CAUSE_LEFT
     await world.commit(Create(manager), Create(silent), Create(left))
     found = page(world, "/sd/nodes")
     assert {address: (labels["job"], labels["instance"]) for address, labels in found.items()} == {

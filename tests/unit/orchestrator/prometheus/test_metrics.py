@@ -5,7 +5,6 @@ from __future__ import annotations
 import time
 
 from swarm.basics.clock import timestamp
-from swarm.basics.names import NODE_LEFT
 from swarm.monitoring import table
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
@@ -77,7 +76,7 @@ async def test_what_ended_as_planned_lacks_nothing() -> None:
     once.spec.mode.replicated.replicas = 1
     once.spec.task.restart.condition = types.RESTART_CONDITION_ON_FAILURE
     left = node(2)
-    left.status.state, left.status.message = types.NODE_STATE_DOWN, NODE_LEFT
+    left.status.state, left.status.cause = types.NODE_STATE_DOWN, types.NODE_CAUSE_LEFT
     done = task("t1", "n1", BACK, state=types.TASK_STATE_COMPLETE)
     done.service_id, done.slot = "once", 1
     job = service("job", BACK)

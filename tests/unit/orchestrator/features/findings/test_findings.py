@@ -8,15 +8,15 @@ from dataclasses import replace
 import pytest
 from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.basics.clock import timestamp
-from swarm.rules.feature_levels import HEARTBEAT_LABEL, SUPPORTED, UPGRADE_LABEL
+from swarm.rules.feature_levels import HEARTBEAT_LABEL, OLDEST, SUPPORTED, UPGRADE_LABEL
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
-from agent.runtime.observation import MONITOR_LOST
 from orchestrator.core.consensus import ConsensusStatus, Member, MemberStatus
 from orchestrator.core.scheduler.volumes.primaries import waits_for, why_missing
 from orchestrator.core.scheduler.volumes.remedies import why_undecided
 from orchestrator.core.store import Create, Snapshot
+from orchestrator.core.store.decisions import Waiting
 from orchestrator.core.store.history import History
 from orchestrator.core.store.objects import StoreObject
 from orchestrator.features.findings import Observed, all_findings
@@ -137,14 +137,6 @@ def test_a_host_that_ran_out_of_memory_or_keeps_no_reserve_is_a_note(kind: str) 
     assert kinds(all_findings(swarm(*three(), small), managers("m1", "m2", "m3"), NOW)) == [f"note w1 {kind}"]
 
 
-@pytest.mark.parametrize(("firewall", "expected"), [(False, []), (True, ["warning w1 firewall"])])
-def test_a_node_that_ignores_the_firewall_setting_is_named(firewall: bool, expected: list[str]) -> None:
-    current, cluster = three(), types.Cluster(id="c1", spec=types.ClusterSpec(firewall=firewall))
-    for each in current:
-        each.description.feature_level = 5
-    assert kinds(all_findings(swarm(cluster, *current, node("w1")), managers("m1", "m2", "m3"), NOW)) == expected
-
-
 def test_a_node_that_comes_and_goes_is_unstable() -> None:
     history = History()
 
@@ -172,7 +164,7 @@ def test_versions_that_differ_are_a_note() -> None:
 
 def test_what_an_upgrade_has_left_is_a_note() -> None:
     spec = types.ClusterSpec(labels={UPGRADE_LABEL: "1.0", HEARTBEAT_LABEL: "0s"})
-    cluster = types.Cluster(id="c", feature_level=4, spec=spec)
+    cluster = types.Cluster(id="c", feature_level=OLDEST, spec=spec)
     running, unfinished = all_findings(swarm(*three(), cluster), managers("m1", "m2", "m3"), NOW)
     assert kinds([running, unfinished]) == ["note  upgrade-running", "note  upgrade-unfinished"]
     assert "upgrade to 1.0 is not finished" in unfinished.problem and "swarm upgrade --finish" in unfinished.advice
@@ -210,16 +202,17 @@ def of_service(made: types.Service, *tasks: types.Task) -> list[Finding]:
 
 
 @pytest.mark.parametrize(
-    ("image", "error", "advice"),
+    ("image", "cause", "advice"),
     [
-        ("registry:5000/db", "image x: the registry refused access; it needs", "swarmctl login registry:5000; if"),
-        ("db", "image x: the registry refused access; it needs", "swarmctl login docker.io; if"),
-        ("db:nwe", "image x was not found; push it", "push the image, or correct its name: swarmctl service update"),
-        ("db", "the volume cannot be mounted", "swarmctl service ps --no-trunc db"),
+        ("registry:5000/db", types.TASK_CAUSE_IMAGE_DENIED, "swarmctl login registry:5000; if"),
+        ("db", types.TASK_CAUSE_IMAGE_DENIED, "swarmctl login docker.io; if"),
+        ("db:nwe", types.TASK_CAUSE_IMAGE_NOT_FOUND, "push the image, or correct its name: swarmctl service update"),
+        ("db", types.TASK_CAUSE_UNSPECIFIED, "swarmctl service ps --no-trunc db"),
     ],
 )
-def test_the_advice_for_a_task_that_never_started_is_not_to_read_its_logs(image: str, error: str, advice: str) -> None:
-    failed = task("t1", types.TASK_STATE_REJECTED, error=error)
+def test_the_advice_for_a_task_that_never_started_is_not_to_read_its_logs(image: str, cause: int, advice: str) -> None:
+    failed = task("t1", types.TASK_STATE_REJECTED, error="it cannot start")
+    failed.status.cause = cause
     failed.desired_state = types.TASK_STATE_RUNNING
     (found,) = of_service(service(image=image), failed)
     assert found.severity == "critical" and found.advice.startswith(advice)
@@ -233,16 +226,11 @@ def test_a_task_that_waits_for_a_directory_of_its_host_says_how_to_start_empty()
     assert found.problem.endswith("/pg is missing on m1") and "mkdir -p" in found.advice
 
 
-@pytest.mark.parametrize(
-    ("count", "age", "defaults", "severities"),
-    [(3, 60, 9, ["warning"]), (2, 60, 9, ["note"]), (3, 60, 8, ["note"]), (3, 4000, 9, [])],
-)
-def test_only_repeated_kills_for_memory_are_a_problem(
-    count: int, age: int, defaults: int, severities: list[str]
-) -> None:
-    running, cluster = task("t1", types.TASK_STATE_RUNNING), types.Cluster(id="c", spec={"defaults_level": defaults})
+@pytest.mark.parametrize(("count", "age", "severities"), [(3, 60, ["warning"]), (2, 60, ["note"]), (3, 4000, [])])
+def test_only_repeated_kills_for_memory_are_a_problem(count: int, age: int, severities: list[str]) -> None:
+    running = task("t1", types.TASK_STATE_RUNNING)
     running.status.memory_kills.CopyFrom(types.MemoryKills(count=count, last_at=timestamp(NOW - age)))
-    found = memory_findings(swarm(cluster, *three(), service(), running), NOW)
+    found = memory_findings(swarm(*three(), service(), running), NOW)
     assert [each.severity for each in found] == severities
 
 
@@ -277,25 +265,27 @@ def test_tasks_that_run_for_a_while_and_fail_again_are_named_although_one_runs()
 
 def test_hosts_that_restart_are_no_fault_of_a_service() -> None:
     """After a restart of three hosts, each service was reported for an hour."""
-    lost = [
-        task(
-            f"t{n}", types.TASK_STATE_FAILED, ran=n * 600 + 500, ended=n * 600, error=f"exit code 137 ({MONITOR_LOST})"
-        )
-        for n in range(1, 4)
-    ]
+    lost = [task(f"t{n}", types.TASK_STATE_FAILED, ran=n * 600 + 500, ended=n * 600) for n in range(1, 4)]
+    for each in lost:
+        each.status.cause = types.TASK_CAUSE_HOST_RESTARTED
     assert not of_service(service(), *lost, task("t9", types.TASK_STATE_RUNNING, ran=500))
 
 
+def pending(reason: Waiting) -> types.Task:
+    made = task("t1", types.TASK_STATE_PENDING, on="")
+    made.status.MergeFrom(types.TaskStatus(message=reason.message, cause=reason.cause, remedy=reason.remedy))
+    return made
+
+
 def test_a_database_that_waits_for_its_data_is_critical_and_the_way_out_is_named() -> None:
-    waiting = task("t1", types.TASK_STATE_PENDING, on="")
     db = service(volume="rows")
-    waiting.status.message = waits_for(swarm(), three()[1], "is not ready", "rows", db.spec).message
+    waiting = pending(waits_for(swarm(), three()[1], "is not ready", "rows", db.spec))
     (found,) = of_service(db, waiting)
     assert (found.severity, found.kind) == ("critical", "waits-for-data")
     assert found.problem == "waits for its data (0 of 1 running): its volume rows is on m2, which is not ready"
     assert found.advice.endswith(": swarmctl service update --constraint-add node.hostname==NODE db")
     db.spec.task.placement.constraints[:] = ["node.role==worker", "node.hostname == m2"]
-    waiting.status.message = waits_for(swarm(), three()[1], "is not ready", "rows", db.spec).message
+    waiting = pending(waits_for(swarm(), three()[1], "is not ready", "rows", db.spec))
     (found,) = of_service(db, waiting)
     assert "update --constraint-rm 'node.hostname == m2' --constraint-add node.hostname==NODE db" in found.advice
 
@@ -305,8 +295,8 @@ def test_a_conflict_of_a_volume_is_described_once() -> None:
     rows.spec.copies.count = 1
     for each in nodes[:2]:
         each.description.used_volumes.add(name="rows", used_at=timestamp(NOW - 60))
-    waiting, db = task("t1", types.TASK_STATE_PENDING, on=""), service(volume="rows")
-    waiting.status.message = why_undecided(Snapshot().with_changes(list(map(Create, [*nodes, rows]))), [rows]).message
+    db = service(volume="rows")
+    waiting = pending(why_undecided(Snapshot().with_changes(list(map(Create, [*nodes, rows]))), [rows]))
     snapshot = Snapshot().with_changes(list(map(Create, [*nodes, rows, db, waiting])))
     of_db, of_rows = *service_findings(snapshot, NOW), *volume_findings(snapshot, NOW)
     assert of_rows.kind == "contents-conflict" and "swarmctl volume promote" in of_rows.advice
@@ -317,11 +307,9 @@ def test_a_conflict_of_a_volume_is_described_once() -> None:
 def test_the_node_is_not_asked_back_if_only_its_files_are_missing() -> None:
     waiting, db, primary = task("t1", types.TASK_STATE_PENDING, on=""), service(volume="rows"), node("m2")
     primary.description.missing_volumes.append("rows")
-    plain = why_missing(swarm(), waiting, db.spec.task, primary).message
-    for waiting.status.message in (plain, "its volume rows is missing on m2; to continue elsewhere: swarmctl volume"):
-        (found,) = of_service(db, waiting)
-        assert found.problem == "waits for its data (0 of 1 running): its volume rows is missing on m2"
-        assert found.advice.startswith("bring the files back. Or ")
+    (found,) = of_service(db, pending(why_missing(swarm(), waiting, db.spec.task, primary)))
+    assert found.problem == "waits for its data (0 of 1 running): its volume rows is missing on m2"
+    assert found.advice.startswith("bring the files back. Or ")
 
 
 def test_other_contents_of_a_volume_are_named_also_if_the_service_never_used_them() -> None:
@@ -339,8 +327,6 @@ def test_old_contents_that_were_given_up_are_no_problem() -> None:
     before = task("t1", types.TASK_STATE_SHUTDOWN, on="m2", ran=5000, ended=600)
     objects = service(volume="rows"), before, task("t2", types.TASK_STATE_RUNNING, on="m3", ran=500)
     nodes = list(three())
-    for each in nodes:
-        each.description.feature_level = 4
     assert not all_findings(swarm(*nodes, *objects), managers("m1", "m2", "m3"), NOW)
     nodes[1].description.used_volumes.add(name="rows")
     (found,) = all_findings(swarm(*nodes, *objects), managers("m1", "m2", "m3"), NOW)
@@ -350,19 +336,25 @@ def test_old_contents_that_were_given_up_are_no_problem() -> None:
 def test_a_database_that_left_its_data_on_another_node_is_named() -> None:
     before = task("t1", types.TASK_STATE_SHUTDOWN, on="m2", ran=5000, ended=600)
     now = task("t2", types.TASK_STATE_RUNNING, on="m3", ran=500)
-    (found,) = of_service(service(volume="rows"), before, now)
-    assert found.problem == "runs on m3, but what it wrote to its volume rows before is on m2"
-    assert not of_service(service(), before, now)  # it has no volume
+    nodes = three()
+    nodes[1].description.used_volumes.add(name="rows")
+
+    def problems(db: types.Service) -> list[str]:
+        return [each.problem for each in service_findings(swarm(*nodes, db, before, now), NOW)]
+
+    assert problems(service(volume="rows")) == ["runs on m3, but what it wrote to its volume rows before is on m2"]
+    assert not problems(service())  # it has no volume
     now.node_id = "m2"
-    assert not of_service(service(volume="rows"), before, now)
+    assert not problems(service(volume="rows"))
 
 
-@pytest.mark.parametrize(("previous", "kinds"), [("", ["rolled-back"]), ("the revision that the user left", [])])
-def test_only_an_automatic_rollback_is_a_finding(previous: str, kinds: list[str]) -> None:
+@pytest.mark.parametrize(
+    ("cause", "kinds"), [(types.UPDATE_CAUSE_FAILURE, ["rolled-back"]), (types.UPDATE_CAUSE_REQUEST, [])]
+)
+def test_only_an_automatic_rollback_is_a_finding(cause: int, kinds: list[str]) -> None:
     db = service()
-    db.previous_revision_id = previous
     db.update_status.state = types.UPDATE_STATE_ROLLBACK_COMPLETED
-    db.update_status.message = "rolled back: 1 failed, first db.1: exit code 3"
+    db.update_status.cause = cause
     db.update_status.completed_at.CopyFrom(timestamp(NOW - 60))
     assert [found.kind for found in of_service(db, task("t1", types.TASK_STATE_RUNNING, ran=60))] == kinds
 

@@ -14,7 +14,7 @@ from swarm.v1.routes_pb2 import AcmeSpec, Route, RouteSecret
 from swarm.v1.types_pb2 import Service, ServiceSpec
 
 from orchestrator.core.identity.authority import DAY
-from orchestrator.core.store import Create, Update, copy_of, kinds
+from orchestrator.core.store import Create, kinds
 from orchestrator.features.findings.routes.sites import site_findings
 from orchestrator.features.https import internal_ca, staging
 from orchestrator.features.https.issuers import INTERNAL, LETS_ENCRYPT, directory_of, issuer_of
@@ -97,16 +97,6 @@ async def test_the_expiry_of_an_own_certificate_is_a_finding_and_a_metric() -> N
     )
     page = manager_page(api.snapshot, api.log, 0, TaskCounters(since=0.0))
     assert b'swarm_route_certificate_expiry_timestamp_seconds{domain="own.test",issuer="secret own"}' in page
-
-
-async def test_no_keys_are_written_below_their_feature_level() -> None:
-    api = await Api().start()
-    cluster = copy_of(api.snapshot.cluster)
-    cluster.feature_level = 4
-    await api.transactions.commit([Update(cluster)])
-
-    with pytest.raises(FailedPrecondition, match="needs feature level 5"):
-        await authority(api)
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,7 @@ from swarm.v1.overview_pb2 import GetStatusRequest, NotifyRequest
 from swarm.v1.teams_pb2 import Team, TeamSpec
 
 from orchestrator.core.identity.membership import require_cluster
-from orchestrator.core.store import Create, Update, copy_of, features
+from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.core.store.hidden import without_hidden
 from orchestrator.features.notifications.notifier import LEADERLESS_DELAY, Notifier
 from orchestrator.features.notifications.settling import DEBOUNCE_DELAY
@@ -169,14 +169,8 @@ async def test_a_team_hears_only_of_its_own_problems_whatever_other_receivers_do
     assert not api.snapshot.teams["shop"].HasField("notifications") and api.snapshot.cluster.notifications.url == URL
 
 
-async def test_a_webhook_needs_its_team_and_managers_that_hide_it(api: Api) -> None:
+async def test_a_webhook_needs_its_team(api: Api) -> None:
     with pytest.raises(NotFound):
-        await api.overview.Notify(NotifyRequest(url=URL, team="shop"), CONTEXT)
-    await add_team(api, "shop", "")
-    cluster = copy_of(api.snapshot.cluster)
-    cluster.feature_level = features.TEAM_NOTIFICATIONS - 1
-    await api.transactions.commit([Update(cluster)])
-    with pytest.raises(FailedPrecondition, match="feature level"):
         await api.overview.Notify(NotifyRequest(url=URL, team="shop"), CONTEXT)
     assert not api.sent
 

@@ -4,20 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from copy import deepcopy
 
 import pytest
 from swarm.basics.clock import timestamp
 from swarm.basics.errors import InvalidArgument, NotFound, SwarmError
 from swarm.basics.ids import id_source
-from swarm.rules.feature_levels import needed_level
+from swarm.rules.feature_levels import OLDEST, needed_level
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.audit_pb2 import Actor
 from swarm.v1.sources_pb2 import Source, SourceSpec
 from swarm.v1.sources_pb2 import SourceDeployment as Deployment
 from swarm.v1.types_pb2 import Cluster
 
-from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.store import Change, Create, Store, Update, copy_of, kinds
 from orchestrator.core.store.audit import AuditLog
 from orchestrator.core.store.snapshot import Stamp, apply_changes
@@ -31,17 +29,16 @@ from orchestrator.features.delivery.requests.states import RULES, move
 from orchestrator.features.delivery.sources import deployments
 from orchestrator.features.delivery.sources.repository import Polled
 from orchestrator.features.findings.stacks.sources import source_findings
-from orchestrator.wording.requests import stage_of
 
 
 class Followed:
     """The test plays the processes, and writes their releases."""
 
-    def __init__(self, level: int) -> None:
+    def __init__(self) -> None:
         self.ids, self.running = id_source(), set[str]()
         source = Source(id="s", spec=SourceSpec(name="shop", url="https://git.test/shop"))
         self.snapshot = Store().snapshot()
-        self.commit([Create(Cluster(id="c", feature_level=level)), Create(source)])
+        self.commit([Create(Cluster(id="c", feature_level=OLDEST)), Create(source)])
 
     @property
     def source(self) -> Source:
@@ -107,9 +104,9 @@ class Followed:
         return [each.kind for each in source_findings(self.snapshot)]
 
 
-@pytest.fixture(params=[7, 8, 9])
-def shop(request: pytest.FixtureRequest) -> Followed:
-    followed = Followed(request.param)
+@pytest.fixture
+def shop() -> Followed:
+    followed = Followed()
     followed.deploy("c1", "good", stacks.RELEASE_STATE_SERVED)
     return followed
 
@@ -179,40 +176,6 @@ def test_the_next_leader_finds_the_release(shop: Followed) -> None:
     shop.commit([Update(release)])
     shop.settle()
     assert (shop.newest.state, shop.newest.release) == (Deployment.ROLLED_BACK, 2)
-
-
-@pytest.mark.parametrize("level", [7, 8])
-def test_an_earlier_leader_may_have_committed_a_release_after_its_process_was_gone(level: int) -> None:
-    shop = Followed(level)
-    assert shop.poll("c1", "good")
-    shop.settle()
-    late = stacks.Release(id="r", stack="shop", number=1, commit="c1", actor=Actor(user="git:shop"))
-    late.state = stacks.RELEASE_STATE_SERVED
-    shop.commit([Create(late)])
-    shop.settle()
-    assert (shop.newest.state, shop.newest.release) == (Deployment.SERVED, 1)
-
-
-@pytest.mark.parametrize("level", [7, 8])
-@pytest.mark.parametrize("step", ["building", "interrupted", "failed", "rehearsing", "releasing", "served"])
-def test_a_deployment_stays_as_it_is_when_the_level_rises(level: int, step: str) -> None:
-    shop = Followed(level)
-    assert shop.poll("c1", "good")
-    if step == "failed":
-        shop.exit(NotFound("no such image"))
-    elif step == "rehearsing":
-        shop.release(stacks.RELEASE_STATE_PENDING, rehearsal={"copy": "shop-rehearsal"})
-    elif step in ("releasing", "served"):
-        shop.release(stacks.RELEASE_STATE_SERVED if step == "served" else stacks.RELEASE_STATE_UPDATING)
-    if step != "building":
-        shop.settle()
-    before, cluster = deepcopy(shop.newest), copy_of(shop.snapshot.cluster)
-    cluster.feature_level, before.request = 9, 1
-    shop.commit([Update(cluster)])
-    with shop.ledger():
-        pass
-    (request,) = stack_named(shop.snapshot, "shop").requests
-    assert shop.newest == before and stage_of(request) == {"interrupted": "queued"}.get(step, step)
 
 
 def test_a_rollback_pauses_and_bans_only_what_it_undoes(shop: Followed) -> None:

@@ -52,13 +52,11 @@ def test_a_firewall_should_admit_at_most_a_private_subnet(lost: types.Node, allo
     assert "--allow-from" not in advice(lost)["w1 down"]
 
 
-@pytest.mark.parametrize(
-    ("level", "moved_at", "is_told"), [(10, NOW - DAY - 5, True), (10, NOW - 2 * DAY, False), (9, NOW, False)]
-)
+@pytest.mark.parametrize(("moved_at", "is_told"), [(NOW - DAY - 5, True), (NOW - 2 * DAY, False)])
 def test_a_node_that_was_not_heard_since_all_managers_moved_needs_their_addresses(
-    level: int, moved_at: float, is_told: bool
+    moved_at: float, is_told: bool
 ) -> None:
-    cluster, m1, intents = types.Cluster(id="c", feature_level=level), node("m1", manager=True), NodeIntents()
+    cluster, m1, intents = types.Cluster(id="c"), node("m1", manager=True), NodeIntents()
     m1.description.address, m1.manager.address = "192.168.1.1", "192.168.1.9:2378"
     intents.put("m1", Ready("boot", types.NodeDescription(address="192.168.1.9")))
     before = swarm(cluster, m1)

@@ -8,13 +8,12 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
-from swarm.basics.names import NO_PROXY
 from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.v1 import types_pb2 as types
 from swarm.v1.system_pb2 import Running
 
 from orchestrator.api.overview import status_of
-from orchestrator.core.store import Store, features
+from orchestrator.core.store import Store
 from orchestrator.features.findings import Observed, all_findings
 from orchestrator.features.findings.observer import Observer
 from tests.support.clock import ManualClock
@@ -29,8 +28,6 @@ def site(hosts, nodes=None):
     routed, nodes = service(), nodes or three()
     routed.spec.routes.add(domain="db.test")
     routed.spec.mode.replicated.replicas = len(hosts)
-    for each in nodes:
-        each.description.feature_level = features.SUPPORTED
     return swarm(types.Cluster(id="c"), *nodes, routed, *(task(on, types.TASK_STATE_RUNNING, on=on) for on in hosts))
 
 
@@ -65,7 +62,7 @@ def test_a_leader_also_names_the_service_if_no_proxy_runs() -> None:
     nodes = three()
     for each in nodes:
         assert "critical db unreachable" not in kinds(all_findings(site(["m1"], nodes), managers(*NAMES), NOW))
-        each.description.problems.add(kind="proxy", problem=f"{NO_PROXY}: nginx has port 80")
+        each.description.problems.add(kind="proxy", cause=types.HostProblem.CAUSE_NO_PROXY, problem="nginx has port 80")
     assert "critical db unreachable" in kinds(all_findings(site(["m1"], nodes), managers(*NAMES), NOW))
 
 

@@ -18,7 +18,7 @@ from tests.unit.orchestrator.features.findings.test_findings import NOW, manager
 pytestmark = pytest.mark.virtual_time
 
 
-async def watched(workers: int, *, defaults: int = 10, leads: bool = True) -> tuple[list[str], dict[str, str]]:
+async def watched(workers: int, *, leads: bool = True) -> tuple[list[str], dict[str, str]]:
     """The addresses that three rounds call, and the advice by node. m3 and all workers are silent; w0 has left."""
     nodes, called = [*three(), *(node(f"w{number}") for number in range(workers))], []
     for each in nodes:
@@ -26,7 +26,7 @@ async def watched(workers: int, *, defaults: int = 10, leads: bool = True) -> tu
         if each.id.startswith("w"):
             each.status.state = types.NODE_STATE_DOWN
     nodes[3].status.cause = types.NODE_CAUSE_LEFT
-    snapshot = swarm(types.Cluster(id="c", spec=types.ClusterSpec(defaults_level=defaults)), *nodes)
+    snapshot = swarm(types.Cluster(id="c"), *nodes)
     consensus = SimpleNamespace(
         status=lambda: managers("m1", "m2", "m3", lost=["m3"]).consensus,
         leadership=lambda: Leadership(1, "m1", is_leader=leads, ready=leads),
@@ -56,5 +56,5 @@ async def test_many_silent_nodes_take_turns() -> None:
     assert (len(called), len({*called})) == (3 * observer.MAX_EXAMINED, 25)
 
 
-async def test_followers_and_swarms_with_older_defaults_call_nobody() -> None:
-    assert not (await watched(3, defaults=9))[0] and not (await watched(3, leads=False))[0]
+async def test_followers_call_nobody() -> None:
+    assert not (await watched(3, leads=False))[0]

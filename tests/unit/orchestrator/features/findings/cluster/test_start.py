@@ -17,10 +17,8 @@ from tests.unit.orchestrator.features.findings.test_findings import NOW, kinds, 
 
 
 @pytest.mark.virtual_time
-@pytest.mark.parametrize(("defaults", "severity"), [(10, "warning"), (9, "note")])
-async def test_status_does_not_know_until_each_node_has_reported_or_is_down(defaults: int, severity: str) -> None:
-    cluster = types.Cluster(id="c", spec={"defaults_level": defaults})
-    snapshot = swarm(cluster, *three(), service(), task("t", types.TASK_STATE_RUNNING))
+async def test_status_does_not_know_until_each_node_has_reported_or_is_down() -> None:
+    snapshot = swarm(types.Cluster(id="c"), *three(), service(), task("t", types.TASK_STATE_RUNNING))
     consensus = Mock(status=lambda: managers("m1", "m2", "m3").consensus)
     observer = Observer(Mock(snapshot=lambda: snapshot, history=History()), consensus, ManualClock(NOW))
     liveness = Liveness(1.0, 0.0)
@@ -29,8 +27,8 @@ async def test_status_does_not_know_until_each_node_has_reported_or_is_down(defa
     liveness.heard("m1", 60.0)
     await asyncio.sleep(60)
     found = await observer.findings()
-    assert f"{severity}  just-started" in kinds(found)
-    assert kinds(seen_findings(snapshot, found, member_of("other"), NOW)) == [f"{severity}  just-started"]
+    assert "warning  just-started" in kinds(found)
+    assert kinds(seen_findings(snapshot, found, member_of("other"), NOW)) == ["warning  just-started"]
 
     assert liveness.expire(60.0) == ["m2"]
     await asyncio.sleep(FIRST_REPORTS - 1)

@@ -23,14 +23,14 @@ def nodes() -> list[types.Node]:
     made = [node("m1", manager=True), node("w1"), node("w2"), node("w3")]
     for number, one in enumerate(made, 1):
         one.number = number
-        one.description.MergeFrom(types.NodeDescription(os="linux", address=f"10.0.0.{number}", feature_level=5))
+        one.description.MergeFrom(types.NodeDescription(os="linux", address=f"10.0.0.{number}"))
         one.description.mesh.step = STEADY
         one.description.mesh.peer.keys.add(generation=1, public_key=b"key")
     return made
 
 
 def cluster(*, enabled: bool = True, mesh: bool = True) -> types.Cluster:
-    made = types.Cluster(id="c", feature_level=5, mesh=types.Mesh(step=STEADY, path_mtu=1400) if mesh else None)
+    made = types.Cluster(id="c", mesh=types.Mesh(step=STEADY, path_mtu=1400) if mesh else None)
     made.spec.encryption.enabled = enabled
     return made
 
@@ -45,15 +45,13 @@ def test_wireguard_go_is_one_note_for_all_nodes() -> None:
 
 
 def test_nodes_that_cannot_encrypt_count_only_while_there_is_a_mesh() -> None:
-    _, w1, w2, w3 = members = nodes()
+    _, w1, _, w3 = members = nodes()
     w1.description.mesh.CopyFrom(types.MeshStatus(step=STEADY, error="wireguard-go is missing; install it"))
-    w2.description.ClearField("mesh")
     w3.description.mesh.step = 0
-    broken, old = encryption_findings(swarm(cluster(), *members), NOW)
+    (broken,) = encryption_findings(swarm(cluster(), *members), NOW)
     assert (broken.name, broken.advice) == ("w1", "node w1 advises: “install it”")
-    assert (old.name, old.advice) == ("w2", "swarmctl swarm upgrade")
     progress = mesh_progress(swarm(cluster(), *members))
-    assert progress and (progress.waiting_for, progress.unable) == (["w3"], ["w1", "w2"])
+    assert progress and (progress.waiting_for, progress.unable) == (["w3"], ["w1"])
     assert not list(encryption_findings(swarm(cluster(enabled=False, mesh=False), *members), NOW))
 
 
@@ -183,8 +181,8 @@ def test_a_published_port_of_an_encrypted_network_is_plain_until_the_swarm_is_en
 async def test_doctor_checks_both_paths_if_only_some_networks_are_encrypted(monkeypatch: pytest.MonkeyPatch) -> None:
     agents, members = Agents(monkeypatch), nodes()
     members[1].description.data_path_address = "10.1.0.2"
-    members[2].description.ClearField("mesh")
+    members[2].description.mesh.CopyFrom(types.MeshStatus(step=STEADY, error="wireguard-go is missing"))
     members[3].description.address = "2001:db8::4"
-    (old,) = await agents.doctor(cluster(enabled=False), *members)
-    assert old.startswith("w2 cannot encrypt")
+    (unable,) = await agents.doctor(cluster(enabled=False), *members)
+    assert unable.startswith("w2 cannot encrypt")
     assert agents.probed == {"10.0.0.1", "10.1.0.2", "10.0.0.3", "241.0.0.1", "241.0.0.2", "241.0.0.4"}

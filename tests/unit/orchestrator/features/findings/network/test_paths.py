@@ -20,7 +20,7 @@ from tests.unit.orchestrator.features.findings.test_findings import NOW, manager
 def nodes() -> list[types.Node]:
     made = [node("m1", manager=True), node("w1"), node("w2"), node("w3")]
     for number, one in enumerate(made, 1):
-        one.description.address, one.description.feature_level = f"10.0.0.{number}", 5
+        one.description.address = f"10.0.0.{number}"
     made[0].manager.address = "10.0.0.1:2378"
     return made
 
@@ -76,19 +76,19 @@ async def test_the_ports_of_proxy_nodes_are_tried() -> None:
     assert await diagnosed(error) == ["m1 cannot be reached at 10.0.0.1:443, 10.0.0.1:80 from w1 (timed out)"]
 
 
-async def test_a_silent_agent_is_left_to_its_own_finding_and_an_older_one_is_still_a_target() -> None:
+async def test_a_silent_agent_is_left_to_its_own_finding_and_one_that_refuses_is_still_a_target() -> None:
     def error(_: str, address: str) -> str:
         return "timed out" * (address == "10.0.0.2:7946")
 
     assert await diagnosed(error, mute={"w1": Unavailable("no answer")}) == []
-    assert len(await diagnosed(error, mute={"w1": FailedPrecondition("unknown method")})) == 1
+    assert len(await diagnosed(error, mute={"w1": FailedPrecondition("it cannot probe")})) == 1
 
 
-def test_status_leaves_out_nodes_that_are_down_have_just_returned_or_cannot_answer() -> None:
+def test_status_leaves_out_nodes_that_are_down_or_have_just_returned() -> None:
     m1, w1, w2, _ = nodes()
 
-    def problems(level: int = 5) -> list[str]:
-        snapshot = swarm(m1, w1, w2, types.Cluster(id="c", feature_level=level))
+    def problems() -> list[str]:
+        snapshot = swarm(m1, w1, w2, types.Cluster(id="c"))
         return [one.problem for one in all_findings(snapshot, managers("m1"), NOW) if "reach" in one.problem]
 
     for sender in (m1, w1):
@@ -97,10 +97,7 @@ def test_status_leaves_out_nodes_that_are_down_have_just_returned_or_cannot_answ
         )
         sender.description.closed_paths.add(node_id="removed", port=7946, error="timed out")
     assert problems() == ["cannot be reached at 10.0.0.3:4789/udp from m1, w1 (no answer)"]
-    assert problems(level=4) == [], "w2 may have been upgraded a moment ago"
     w1.status.since.CopyFrom(timestamp(NOW - SETTLED / 2))
     assert problems() == ["cannot be reached at 10.0.0.3:4789/udp from m1 (no answer)"]
-    w2.description.feature_level = 4
-    assert problems() == []
-    w2.description.feature_level, w2.status.state = 5, types.NODE_STATE_DOWN
+    w2.status.state = types.NODE_STATE_DOWN
     assert problems() == []

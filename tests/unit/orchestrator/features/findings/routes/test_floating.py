@@ -12,7 +12,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.routes_pb2 import ProxySpec
 
 from orchestrator.core.queries.floating import election_of
-from orchestrator.core.store import Create, Snapshot, features
+from orchestrator.core.store import Create, Snapshot
 from orchestrator.features.findings.routes.floating import floating_findings
 
 ADDRESSES = ["192.0.2.100", "2001:db8::100"]
@@ -21,7 +21,6 @@ ADDRESSES = ["192.0.2.100", "2001:db8::100"]
 def proxy_node(number: int, traits: str = "") -> types.Node:
     node = types.Node(id=f"n{number}", role=types.NODE_ROLE_MANAGER, behind_nat="nat" in traits)
     node.description.hostname, node.description.address = f"m{number}", f"192.0.2.{number}"
-    node.description.feature_level = features.FLOATING_ADDRESSES - (traits == "old")
     node.description.proxy_addresses.extend(ADDRESSES if "holds" in traits else ())
     node.status.state = types.NODE_STATE_DOWN if "down" in traits else types.NODE_STATE_READY
     return node
@@ -41,7 +40,7 @@ def swarm_of(*nodes: str, labels: dict[str, str] | None = None) -> Snapshot:
         (["", ""], [("address-unheld", "critical")]),
         (["holds down", ""], [("address-unheld", "warning")]),
         (["holds", "holds", ""], [("address-doubled", "critical")]),
-        (["holds", "old", "nat"], [("address-excluded", "warning")] * 2),
+        (["holds", "nat"], [("address-excluded", "warning")]),
     ],
 )
 def test_none_or_several_holders_are_one_problem(nodes: list[str], expected: list[tuple[str, str]]) -> None:
@@ -49,7 +48,7 @@ def test_none_or_several_holders_are_one_problem(nodes: list[str], expected: lis
 
 
 def test_a_node_that_is_down_stays_a_candidate() -> None:
-    assert election_of(swarm_of("", "down", "old", "nat")).candidates == ["192.0.2.1", "192.0.2.2"]
+    assert election_of(swarm_of("", "down", "nat")).candidates == ["192.0.2.1", "192.0.2.2"]
 
 
 def test_a_swarm_on_standby_leaves_the_addresses_to_the_original() -> None:

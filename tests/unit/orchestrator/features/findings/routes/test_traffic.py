@@ -23,12 +23,12 @@ from tests.support.clock import ManualClock
 from tests.unit.orchestrator.features.findings.test_findings import NOW, service, swarm, task
 
 
-def running(revision: str = "r", since: float = 3600, defaults: int = 9) -> Snapshot:
+def running(revision: str = "r", since: float = 3600) -> Snapshot:
     routed, serving = service(), task("t", types.TASK_STATE_RUNNING)
     routed.spec.routes.add(domain="db.test")
     serving.revision_id = revision
     serving.status.at.CopyFrom(timestamp(NOW - since))
-    return swarm(routed, serving, types.Cluster(id="c", spec={"defaults_level": defaults}))
+    return swarm(routed, serving, types.Cluster(id="c"))
 
 
 def judged(snapshot: Snapshot, traffic: Traffic, before: dict[str, Failing], now: float) -> dict[str, Failing]:
@@ -91,9 +91,9 @@ async def test_a_follower_asks_rarely_while_all_is_well(leader_id: str, bad: int
     assert windows.count(WINDOW) == rounds
 
 
-async def reports(share: float, seconds: float, *, closes: bool = False, defaults: int = 10) -> dict[int, Finding]:
+async def reports(share: float, seconds: float, *, closes: bool = False) -> dict[int, Finding]:
     """The finding in each second. Of 10 requests a second, this share fails for that long, after a good minute."""
-    snapshot, now = running(defaults=defaults), asyncio.get_running_loop().time
+    snapshot, now = running(), asyncio.get_running_loop().time
     began, clock, found = now(), Mock(wall=lambda: NOW + now()), {}
     observer = Observer(Mock(snapshot=lambda: snapshot, history=Store().history), Mock(), clock)
 
@@ -115,19 +115,17 @@ async def reports(share: float, seconds: float, *, closes: bool = False, default
 
 @pytest.mark.virtual_time
 @pytest.mark.parametrize(
-    ("share", "closes", "defaults", "severity", "words"),
+    ("share", "closes", "severity", "words"),
     [
-        (0.25, False, 10, "warning", "50 of its last 200 requests got a server error (5xx)"),
-        (0.25, False, 9, "note", "server error"),
-        (0.25, True, 10, "warning", "50 of its last 200 requests got no response"),
-        (1.0, True, 10, "critical", "close connections"),
-        (1.0, True, 9, "note", "close connections"),
+        (0.25, False, "warning", "50 of its last 200 requests got a server error (5xx)"),
+        (0.25, True, "warning", "50 of its last 200 requests got no response"),
+        (1.0, True, "critical", "close connections"),
     ],
 )
 async def test_a_lasting_share_is_reported_within_30_s_and_clears(
-    share: float, closes: bool, defaults: int, severity: str, words: str
+    share: float, closes: bool, severity: str, words: str
 ) -> None:
-    found = await reports(share, 50, closes=closes, defaults=defaults)
+    found = await reports(share, 50, closes=closes)
     assert found[30].severity == severity and words in found[30].problem
     assert list(found) == list(range(min(found), max(found) + 1)) and max(found) < 80
 

@@ -23,13 +23,13 @@ def holder(*volumes: str, down: bool = False, **comparison) -> types.Node:
     return made
 
 
-def swarm(*objects, defaults: int = 0) -> Snapshot:
-    cluster = types.Cluster(id="c", feature_level=10, spec={"defaults_level": defaults})
+def swarm(*objects) -> Snapshot:
+    cluster = types.Cluster(id="c")
     return Snapshot().with_changes([Create(each) for each in (cluster, *objects)])
 
 
-def found(*objects, defaults: int = 0) -> list:
-    snapshot = swarm(*objects, defaults=defaults)
+def found(*objects) -> list:
+    snapshot = swarm(*objects)
     return [*volume_findings(snapshot, NOW), *comparison_findings(snapshot, NOW)]
 
 
@@ -87,7 +87,6 @@ def test_a_file_that_the_primary_cannot_read_is_a_problem() -> None:
     assert "swarmctl volume backup --at latest --node w2 rows > FILE" in unreadable.advice
 
 
-@pytest.mark.parametrize(("defaults", "severity"), [(9, "note"), (10, "warning")])
 @pytest.mark.parametrize(
     ("days", "is_overdue"),
     [
@@ -98,10 +97,10 @@ def test_a_file_that_the_primary_cannot_read_is_a_problem() -> None:
         ({"began_at": 1, "finished_at": 8}, True),
     ],
 )
-def test_a_comparison_is_overdue_after_a_week(days: dict, is_overdue: bool, defaults: int, severity: str) -> None:
+def test_a_comparison_is_overdue_after_a_week(days: dict, is_overdue: bool) -> None:
     copy = holder(**{field: timestamp(NOW - ago * DAY) for field, ago in days.items()})
-    shown = [(each.kind, each.severity) for each in found(node("w1"), copy, volume(), defaults=defaults)]
-    assert shown == [("comparison-overdue", severity)] * is_overdue
+    shown = [(each.kind, each.severity) for each in found(node("w1"), copy, volume())]
+    assert shown == [("comparison-overdue", "warning")] * is_overdue
 
 
 @pytest.mark.parametrize(("primary", "is_down"), [({"down": True}, False), ({"problem": "no room"}, False), ({}, True)])

@@ -12,6 +12,9 @@ from orchestrator.features.findings.storage.volumes import volume_findings
 
 NOW = 1_700_000_000.0
 
+AGE = "dates from 2023-11-14 22:11 UTC, and was never compared with the whole volume"
+LOST = f"is on w1, which is down; its copy on w2 {AGE}"
+
 
 def node(name: str, *, down: bool = False, copied: float = 0.0, problem: str = "") -> types.Node:
     made = types.Node(id=name, spec=types.NodeSpec(name=name))
@@ -45,7 +48,7 @@ def test_a_volume_with_a_recent_copy_is_healthy() -> None:
 
 def test_a_lost_primary_is_critical_and_the_remedy_is_named() -> None:
     (lost,) = found(node("w1", down=True), node("w2", copied=90), volume())
-    assert (lost.severity, lost.kind, lost.problem) == ("critical", "home-lost", "is on w1, which is down")
+    assert (lost.severity, lost.kind, lost.problem) == ("critical", "home-lost", LOST)
     assert lost.advice == (
         "bring the node back. Or continue elsewhere: its tasks lose the writes that the chosen contents lack. To accept that: "
         "swarmctl volume promote rows (continues from the copy of 2023-11-14 22:11 UTC on w2)"
@@ -59,11 +62,14 @@ def test_a_lost_primary_is_critical_and_the_remedy_is_named() -> None:
 def test_a_failover_is_announced_if_the_lost_node_had_a_lease() -> None:
     primary = node("w1", down=True)
     (lost,) = found(primary, node("w2", copied=90), volume(failover=True))
-    assert (lost.severity, lost.problem) == ("critical", "is on w1, which is down")
+    assert (lost.severity, lost.problem) == ("critical", LOST)
     primary.description.volumes.add(name="rows", leased=True)
     (lost,) = found(primary, node("w2", copied=90), volume(failover=True))
     assert lost.severity == "warning" and lost.advice.startswith("wait for that")
-    assert lost.problem == "is on w1, which is down; the copy on w2 will take over at 2023-11-14 22:13:20 UTC"
+    assert (
+        lost.problem
+        == f"is on w1, which is down; the copy on w2 will take over at 2023-11-14 22:13:20 UTC; that copy {AGE}"
+    )
 
 
 def test_late_copies_are_named_with_the_reason() -> None:
