@@ -24,6 +24,7 @@ from tests.simulation.advice.cases import (
     change,
     check,
     follows,
+    found,
     opened,
     start,
     swarm,
@@ -32,8 +33,8 @@ from tests.simulation.advice.cases import (
 from tests.simulation.control_plane.mesh_agents import MeshWorld
 from tests.simulation.control_plane.releases import routed_spec
 from tests.simulation.control_plane.stacks import StackWorld
+from tests.simulation.control_plane.test_new_defaults import drop_defaults, migrate
 from tests.simulation.control_plane.world import World, service_spec
-from tests.unit.orchestrator.api.support import upgraded
 
 OLD_RECEIVER, NEW_RECEIVER = "https://chat.test/old", "https://chat.test/new"
 
@@ -123,12 +124,36 @@ def a_swarm_was_restored() -> World:
     return swarm(labels={RESTORED_LABEL: "true"})
 
 
-@case("swarm:no-team-limits", "--team-limits")
-def teams_have_no_limits() -> World:
+@case("swarm:cleanup-waits", "--label-rm")
+def the_cleanup_waits_after_an_upgrade() -> World:
     world = swarm()
-    world._api([Update(upgraded(world.snapshot.cluster, world.snapshot.cluster.feature_level))])
-    world._api([Create(Team(id="t", spec={"name": "shop"}))])
+    drop_defaults(world)
+    migrate(world)
     return world
+
+
+@case("swarm:no-team-limits", "--no-team-limits")
+def teams_have_no_limits_after_an_upgrade() -> World:
+    world = swarm()
+    drop_defaults(world)
+    world._api([Create(Team(id="t", spec={"name": "shop"}))])
+    start(world, service_spec(1), "shop_web")
+    migrate(world)
+    return world
+
+
+@follows("swarm:no-team-limits")
+def test_running_tasks_keep_what_their_team_is_allowed_when_the_limits_come_on(finding: str) -> None:
+    world = teams_have_no_limits_after_an_upgrade()
+    with opened(world) as terminal:
+        (before,) = world.snapshot.tasks
+        assert not before.team_limits.egress.denied and not found(terminal, finding)[0].note
+        with advised(terminal, finding) as advice:
+            advice.enter("team update", CIDR="10.1.2.0/24", TEAM="shop")
+            advice.enter("update --team-limits")
+    (after,) = world.serving(before.service_id)
+    assert after.id == before.id
+    assert after.team_limits.egress.denied and after.team_limits.egress.allowed == ["10.1.2.0/24"]
 
 
 @case("network:pools-exhausted", "network prune")
