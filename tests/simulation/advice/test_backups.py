@@ -200,11 +200,11 @@ def test_reading_back_after_the_target_works_again(terminal: CommandLine, world:
 
 
 def test_a_period_of_zero_reads_nothing_back(terminal: CommandLine, world: BackupWorld) -> None:
-    terminal.enter("swarmctl swarm update --backup-read-back 0")
+    terminal.enter("swarmctl swarm update --backup-read-back 10m && swarmctl swarm update --backup-read-back 0")
     back_up_data(terminal)
-    world.run(10)
+    world.run(60)
     assert world.volume.backup.stored_in and not world.parts_read
 
-    terminal.enter("swarmctl swarm update --backup-read-back 30d")
-    world.run(60)
-    assert world.parts_read == [0]
+    terminal.enter("swarmctl swarm update --backup-read-back 10m")
+    world.run(50)
+    assert world.parts_read[:2] == [0, 1]
