@@ -11,8 +11,12 @@ from swarm.rules.feature_levels import OLDEST
 from swarm.v1.types_pb2 import NodeDescription
 
 PREVIOUS_RELEASE = "27.104.202229 (commit 454cc5a9)"  # its feature level is `OLDEST`
-# The manager outlives swarmd.
-STOP_DAEMONS = "`systemctl stop swarmd`, and on a manager also `kill $(cat /run/swarm/manager.pid)`"
+# The manager outlives swarmd, and holds a lock on its pid file until it has exited.
+_PID_FILE = "/run/swarm/manager.pid"
+STOP_DAEMONS = (
+    f'`systemctl stop swarmd`, on a manager also `flock --nonblock {_PID_FILE} true || kill "$(cat {_PID_FILE})"`, '
+    f"and then `flock {_PID_FILE} true` to wait for its exit"
+)
 ROUTES = (
     f"This version works only with feature level {OLDEST} or higher. Upgrade to {PREVIOUS_RELEASE} first, and run "
     f"`swarmctl swarm upgrade --finish`. Or stop the daemons on all hosts before you install this version: {STOP_DAEMONS}"
