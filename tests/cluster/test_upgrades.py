@@ -18,7 +18,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.rules.feature_levels import CLEANUP_LABEL, OLDEST, SUPPORTED
+from swarm.rules.feature_levels import CLEANUP_DELAY, CLEANUP_LABEL, OLDEST, SUPPORTED, cleanup_begins_at
+from swarm.specs.scheduling.schedules import show_time
 from swarm.v1 import control_pb2, types_pb2
 from swarm.version import VERSION
 
@@ -246,8 +247,7 @@ def test_an_older_swarm_arrives_with_all_its_data(
     assert versions(lab) == {VERSION}
     assert contents(lab) == kept
     check_defaults(lab)
-    status = eventually(lambda: lab.swarmctl("status"))
-    assert CLEANUP_LABEL in status
+    check_cleanup_waits(lab)
     assert expendable(lab) == garbage
     assert lab.containers() == containers, [lab.tasks(name) for name in lab.services()]
 
@@ -262,6 +262,7 @@ def test_an_older_swarm_arrives_with_all_its_data(
     assert expendable(lab) == garbage
     lab.swarmctl("swarm", "update", "--label-rm", CLEANUP_LABEL)
     eventually(lambda: len(expendable(lab)) == KEPT_EXPENDABLE)
+    assert ("", "cleanup-waits") not in findings(lab)
     check_snapshot(lab, tmp_path / "snapshot", kept)
 
 
@@ -280,6 +281,16 @@ def check_defaults(lab: TestLab) -> None:
     spec = cluster(lab).spec
     assert all(getattr(spec, name) for name in SWITCHES)
     assert CLEANUP_LABEL in spec.labels
+
+
+def check_cleanup_waits(lab: TestLab) -> None:
+    """The swarm is healthy. A note says when the clean-up begins, what it will remove, and how to begin at once."""
+    status = " ".join(eventually(lambda: lab.swarmctl("status")).split())
+    begins_at = cleanup_begins_at(cluster(lab))
+    assert begins_at == pytest.approx(time.time() + CLEANUP_DELAY, abs=3600)
+    assert f"- The limits of garbage begin at {show_time(begins_at, '')}." in status
+    assert "the managers then remove old images (garbage-s" in status
+    assert f"swarm update --label-rm {CLEANUP_LABEL}" in status
 
 
 def back_up(run: Callable[[str], str], lab: TestLab, directory: Path) -> str:
@@ -339,9 +350,8 @@ def check_snapshot(lab: TestLab, file: Path, kept: dict[str, Any]) -> None:
     lab.wait_ready("m1", "w1", timeout=120)
     eventually(lambda: cluster(lab).feature_level == SUPPORTED)
     check_defaults(lab)
-    restored = contents(lab, "m1")
-    assert restored.keys() == kept.keys()
-    assert all(restored[name] == kept[name] for name in kept if not name.startswith("node"))
+    other_managers = ("node m2", "node m3")  # a restore removes them
+    assert contents(lab, "m1") == {name: spec for name, spec in kept.items() if name not in other_managers}
     lab.swarmctl("service", "update", "--quiet", "--force", "mistaken", node="m1")
     assert rows_of(lab, "mistaken") == "on disk"
 
