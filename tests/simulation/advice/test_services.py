@@ -249,9 +249,8 @@ def test_the_advice_ends_the_finding(tried: Case) -> None:
     check(tried)
 
 
-@pytest.mark.parametrize("defaults", [8, 9])
-def test_more_parallelism_keeps_safe_updates(defaults: int) -> None:
-    world = an_update_waits(defaults)
+def test_more_parallelism_keeps_safe_updates() -> None:
+    world = an_update_waits()
     with opened(world) as terminal:
         before = world.snapshot.services.by_name("web")
         expected = effective_update(world.snapshot, before)

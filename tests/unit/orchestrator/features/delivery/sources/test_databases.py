@@ -36,7 +36,6 @@ def test_an_index_is_new_only_if_an_architecture_of_the_nodes_changed(swarm: Swa
 
 @pytest.fixture
 def pushes(swarm: Swarm, monkeypatch: pytest.MonkeyPatch) -> None:
-    swarm.run("swarm update --defaults-level 8")
     pin_all, peer = swarm.api.service._pin_all, calls.current_peer
 
     async def as_push(request: DeployStackRequest, *rest: object) -> list[str]:

@@ -228,16 +228,14 @@ def test_status_drops_an_outdated_refusal_while_another_request_holds_up_the_pol
     assert findings(swarm) == []
 
 
-@pytest.mark.parametrize("defaults", [7, 8])
-def test_the_flag_of_a_source_rehearses_images_only_with_the_new_defaults(swarm: Swarm, defaults: int) -> None:
-    swarm.run(f"swarm update --defaults-level {defaults}")
+def test_the_flag_of_a_source_rehearses_images(swarm: Swarm) -> None:
     swarm.run("stack follow-images --release s")
     swarm.api.images["web:1"] = NEW
     (source,) = map(copy_of, swarm.api.snapshot.table(kinds.SOURCE))
     source.spec.rehearse = True
     swarm.served.commit([Update(source)])
     eventually(lambda: len(swarm.api.snapshot.releases) > 1)
-    assert bool(swarm.api.snapshot.releases.rehearsals_of("s")) == (defaults == 8)
+    assert swarm.api.snapshot.releases.rehearsals_of("s")
 
 
 def test_a_request_that_waits_for_approval_stops_no_poll_and_status_names_the_image(swarm: Swarm) -> None:
