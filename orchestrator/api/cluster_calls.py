@@ -6,11 +6,12 @@ import asyncio
 from collections.abc import AsyncIterator
 from copy import deepcopy
 
-from swarm.basics.errors import FailedPrecondition, InvalidArgument
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotLeader
 from swarm.identity.peers import Role
 from swarm.identity.tokens import new_secret
 from swarm.network.addresses import join_address
 from swarm.rpc.servers import current_peer
+from swarm.rules.feature_levels import OLDEST
 from swarm.specs.https.console import console_spec
 from swarm.v1 import control_pb2, types_pb2
 
@@ -60,6 +61,8 @@ class ClusterCalls(Calls):
     ) -> control_pb2.GetClusterResponse:
         snapshot = await self._read()
         cluster = without_hidden(require_cluster(snapshot))
+        if cluster.feature_level < OLDEST:  # the migration is about to raise it, and clients would refuse the swarm
+            raise NotLeader("the leader has not yet converted the data of an earlier version; repeat in a moment")
         response = control_pb2.GetClusterResponse(
             cluster=cluster, rotation=rotation.progress(snapshot), mesh_progress=mesh_progress(snapshot)
         )
@@ -244,7 +247,8 @@ def _with_kept_settings(stored: types_pb2.ClusterSpec, asked: types_pb2.ClusterS
     """The spec to store. `defaults_level` is no setting, so it always keeps its value."""
     spec = deepcopy(asked)
     spec.ClearField("defaults_level")
+    given = {field.name for field, _ in spec.ListFields()}
     for field, value in stored.ListFields():
-        if field.name in (*_KEPT_IF_UNSET, "defaults_level") and not spec.HasField(field.name):
+        if field.name in (*_KEPT_IF_UNSET, "defaults_level") and field.name not in given:
             spec.MergeFrom(types_pb2.ClusterSpec(**{field.name: value}))
     return spec

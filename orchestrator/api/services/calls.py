@@ -119,7 +119,6 @@ class ServiceCalls(TrustCalls):
         self, request: control_pb2.CreateOneOffRequest, context: Context
     ) -> control_pb2.CreateServiceResponse:
         request.one_off.SetInParent()
-        check_managers(request, self.forwarder.level())
         decide = partial(create_one_off, request=request, ids=self.ids)
         warnings = await self._admit_changes(request.request_id, decide)
         written = await self._write(types_pb2.Service, request.request_id, decide)

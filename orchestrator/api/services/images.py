@@ -97,8 +97,6 @@ async def pin_image(
     given = parse_image_reference(container.image).digest
     if has_digest or resolve is None or before is current:
         given = given or container.image_digest  # otherwise it is the old image's
-    if resolve is None and before.container.image_in_swarm and BUILT in container.labels:
-        given = ""  # `stack deploy` built a newer image that stays on its host
     warnings: list[str] = []
     is_built = has_digest and container.image_in_swarm and given == container.image_digest
     container.image_in_swarm = False

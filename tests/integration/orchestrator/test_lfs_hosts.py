@@ -120,7 +120,7 @@ async def logo(git: Host, team_id: str = "") -> bytes | str:
     ca = (git.directory / "cert.pem").read_text()
     spec = SourceSpec(name="shop", url=f"{git.url}/shop.git", username="ann", password="hush", ca_pem=ca)
     teams = [Create(Team(id=team_id, spec=TeamSpec(name="shop")))] if team_id else []
-    snapshot = Store().snapshot().with_changes([Create(Cluster(id="c", spec={"defaults_level": 8})), *teams])
+    snapshot = Store().snapshot().with_changes([Create(Cluster(id="c")), *teams])
     with closing(Workspace(Path(tempfile.gettempdir()))) as workspace:
         polled = await repository.poll(snapshot, Source(spec=spec, team_id=team_id), "", workspace)
         if polled.error or polled.refusal:

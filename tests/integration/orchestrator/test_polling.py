@@ -43,12 +43,12 @@ def kept(tmp_path: Path) -> Iterator[Workspace]:
 
 
 async def polled(
-    repository: Repository, known: str = "", defaults: int = 8, kept: Workspace | None = None, **fields: Any
+    repository: Repository, known: str = "", kept: Workspace | None = None, **fields: Any
 ) -> tuple[Polled, dict[str, bytes]]:
     """Also returns the files whose names have no leading dot."""
     login = {"username": USER, "password": PASSWORD, "ca_pem": repository.server.ca_file.read_text()}
     source, files = Source(spec=SourceSpec(name="shop", **{"url": repository.https_url, **login, **fields})), {}
-    snapshot = Store().snapshot().with_changes([Create(Cluster(id="c", spec={"defaults_level": defaults}))])
+    snapshot = Store().snapshot().with_changes([Create(Cluster(id="c"))])
     with closing(Workspace(Path(tempfile.gettempdir()))) as new:
         result = await poll(snapshot, source, known, kept or new)
         if result.tree and not result.refusal:
@@ -104,7 +104,6 @@ async def test_what_cannot_be_fetched_is_named(server: Gitea) -> None:
     commit = site.push({})
     result, _ = await polled(site)
     assert result.commit == commit and 'submodule "docs" is at other.test,' in result.refusal
-    assert (await polled(site, defaults=7))[0].tree == site.git("rev-parse", "HEAD^{tree}"), "as before the upgrade"
     site.add_submodule("docs", site.https_url, "1" * 40)
     site.push({})
     assert '"docs": the server lacks its commit 1111111' in (await polled(site))[0].error

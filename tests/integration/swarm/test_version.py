@@ -57,7 +57,7 @@ def test_a_plain_copy_has_the_version_of_its_newest_source(tmp_path: Path) -> No
 def test_an_sdist_holds_the_program_and_nothing_else() -> None:
     files = SdistBuilder(str(ROOT)).recurse_included_files()
     names = {Path(file.distribution_path).parts[0] for file in files}
-    assert names == {"agent", "orchestrator", "proto", "LICENSE", "README.md"}
+    assert names == {"agent", "orchestrator", "proto", "CHANGELOG.md", "LICENSE", "README.md"}
 
 
 def test_the_program_knows_the_version_of_its_build() -> None:

@@ -6,7 +6,7 @@ import re
 from typing import Any
 
 import pytest
-from swarm.basics.names import NO_PROXY
+from swarm.rules.feature_levels import SUPPORTED
 from swarm.rules.reports import FREE_SPACE
 from swarm.rules.task_causes import cannot_run_proxy
 from swarm.specs.storage.backups import left_behind
@@ -15,7 +15,7 @@ from swarm.v1.overview_pb2 import Finding
 from swarm.v1.teams_pb2 import Team
 
 from orchestrator.core.scheduler.volumes.primaries import command_to_move
-from orchestrator.core.store import Snapshot, features
+from orchestrator.core.store import Snapshot
 from orchestrator.core.store.objects import StoreObject
 from orchestrator.features.findings import all_findings
 from orchestrator.features.findings.teams import member_of, seen_findings
@@ -34,7 +34,7 @@ def worker(state: types.NodeState.ValueType = types.NODE_STATE_READY, **reported
 
 
 def state_with(*objects: StoreObject, **cluster: Any) -> Snapshot:
-    return swarm(types.Cluster(id="c", feature_level=features.SUPPORTED, **cluster), *three(), *objects)
+    return swarm(types.Cluster(id="c", feature_level=SUPPORTED, **cluster), *three(), *objects)
 
 
 def findings(snapshot: Snapshot) -> list[Finding]:
@@ -54,14 +54,12 @@ def routed(*constraints: str) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("state", [types.TASK_STATE_ACCEPTED, types.TASK_STATE_READY, types.TASK_STATE_RUNNING])
-@pytest.mark.parametrize(
-    "status",
-    [{"remedy": {"problem": "it waits", "advice": FORGED}}, {"message": f"it waits; to start empty: {FORGED}"}],
-)
-def test_only_a_pending_task_has_a_remedy(state: types.TaskState.ValueType, status: dict[str, Any]) -> None:
+def test_only_a_pending_task_has_a_remedy(state: types.TaskState.ValueType) -> None:
+    remedy = {"problem": "it waits", "advice": FORGED}
+
     def advice(state: types.TaskState.ValueType) -> str:
         waiting = task("t1", state, on="w1")
-        waiting.status.MergeFrom(types.TaskStatus(cause=types.TASK_CAUSE_AWAITS_DATA, **status))
+        waiting.status.MergeFrom(types.TaskStatus(cause=types.TASK_CAUSE_AWAITS_DATA, remedy=remedy))
         return " ".join(each.advice for each in findings(state_with(worker(), service(), waiting)))
 
     assert FORGED in advice(types.TASK_STATE_PENDING) and FORGED not in advice(state)
@@ -165,8 +163,7 @@ def test_no_reported_name_becomes_an_option() -> None:
     ("problem", "is_down"),
     [
         ({"cause": "CAUSE_NO_PROXY", "problem": "has no HAProxy"}, True),
-        ({"cause": "CAUSE_STALE_PROXY", "problem": f"{NO_PROXY} with the new routes"}, False),
-        ({"problem": "cannot run its proxy: nginx has port 80"}, True),  # an older agent
+        ({"cause": "CAUSE_STALE_PROXY", "problem": "cannot run its proxy with the new routes"}, False),
         ({"problem": "cannot update its proxy: no space left"}, False),
     ],
 )

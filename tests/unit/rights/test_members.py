@@ -16,13 +16,14 @@ from swarm.basics.packing import packed
 from swarm.identity.authorization import allowed
 from swarm.identity.peers import Peer, Role, TlsFiles
 from swarm.rpc.channels import open_channel
+from swarm.rules.feature_levels import SUPPORTED
 from swarm.v1 import types_pb2 as types
 from swarm.v1.sources_pb2 import SourceSpec
 from swarm.v1.teams_pb2 import Team, TeamSpec
 from swarm.v1.users_pb2 import Credential
 
 from orchestrator.core.objects.plain import PLAIN
-from orchestrator.core.store import Create, Remove, Update, copy_of, features, kinds
+from orchestrator.core.store import Create, Remove, Update, copy_of, kinds
 from tests.support.members import member_certificate, with_rights
 from tests.unit.orchestrator.api.support import web
 from tests.unit.rights.world import FOR_ADMINS, METHODS, NAME, World, running_world
@@ -85,7 +86,7 @@ async def world(tmp_path: Path) -> AsyncIterator[World]:
     async with running_world(tmp_path) as running:
         api = running.api
         node, service = copy_of(api.snapshot.nodes["m1"]), copy_of(api.snapshot.services.by_name(NAME))
-        node.spec.name, node.description.feature_level = "host", features.SUPPORTED
+        node.spec.name, node.description.feature_level = "host", SUPPORTED
         node.description.used_volumes.add(name=NAME)
         service.spec.routes.add(domain=f"{NAME}.test", port=80)
         service.update_status.state = types.UPDATE_STATE_PAUSED

@@ -53,7 +53,7 @@ async def test_the_advice_leads_to_a_backup_that_restores_and_older_ones_stay(tm
     old.mkdir()
     new.mkdir()
     plan = types.BackupPlan(target=str(old), secret="key", keep_last=2)
-    await world.commit(Create(types.Cluster(id="c1", epoch=1, feature_level=10, spec={"defaults_level": 10})))
+    await world.commit(Create(types.Cluster(id="c1", epoch=1)))
     await world.commit(Create(types.Secret(id="s1", number=1, spec={"name": "key", "data": SECRET})))
 
     async def back_up(state: bytes) -> types.Cluster:
@@ -97,7 +97,7 @@ async def test_the_advice_leads_to_a_backup_that_restores_and_older_ones_stay(tm
     assert await restored(old, 0, tmp_path / "oldest") == earlier
 
 
-@pytest.mark.parametrize("change", [{"backups": {"target": "/elsewhere"}}, {"defaults_level": 9}])
+@pytest.mark.parametrize("change", [{"backups": {"target": "/elsewhere"}}, {"backup_read_back": {}}])
 async def test_a_check_ends_when_it_is_no_longer_wanted(change: dict, monkeypatch: pytest.MonkeyPatch) -> None:
     world, began, ended = World(), asyncio.Event(), asyncio.Event()
 
@@ -109,8 +109,8 @@ async def test_a_check_ends_when_it_is_no_longer_wanted(change: dict, monkeypatc
             ended.set()
 
     monkeypatch.setattr(Restic, "read_back", hang)
-    spec = {"defaults_level": 10, "backups": {"target": "/backups", "secret": "key"}}
-    made = types.Cluster(id="c1", epoch=1, feature_level=10, spec=spec, backup={"stored_in": "/backups"})
+    spec = {"backups": {"target": "/backups", "secret": "key"}}
+    made = types.Cluster(id="c1", epoch=1, spec=spec, backup={"stored_in": "/backups"})
     cluster = copy_of((await world.commit(Create(made))).cluster)
     await world.commit(Create(types.Secret(id="s1", number=1, spec={"name": "key", "data": SECRET})))
     running = asyncio.create_task(BackupReader(world.store, world.transactions, None, ManualClock(), period=0.01).run())

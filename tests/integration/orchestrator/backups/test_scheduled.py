@@ -34,7 +34,7 @@ async def test_a_repository_that_vanished_is_not_created_again(tmp_path: Path) -
     world, target, snapshot = World(), tmp_path / "backups", tmp_path / "snapshot"
     target.mkdir()
     snapshot.write_bytes(b"the state")
-    cluster = types.Cluster(id="c1", epoch=1, feature_level=5, backup=types.BackupStatus(requested=1))
+    cluster = types.Cluster(id="c1", epoch=1, backup=types.BackupStatus(requested=1))
     cluster.spec.backups.CopyFrom(types.BackupPlan(target=str(target), secret="key"))
     await world.commit(Create(cluster))
     await world.commit(Create(types.Secret(id="s1", number=1, spec={"name": "key", "data": b"RESTIC_PASSWORD=x"})))
@@ -69,7 +69,7 @@ async def test_older_backups_stay_while_an_image_is_missing(tmp_path: Path) -> N
     world, target, snapshot = World(), tmp_path / "backups", tmp_path / "snapshot"
     target.mkdir()
     snapshot.write_bytes(b"the state")
-    cluster = types.Cluster(id="c1", epoch=1, feature_level=5, backup=types.BackupStatus(requested=1))
+    cluster = types.Cluster(id="c1", epoch=1, backup=types.BackupStatus(requested=1))
     cluster.spec.backups.CopyFrom(types.BackupPlan(target=str(target), secret="key", keep_last=1, images=True))
     container = {"image": "web", "image_digest": "sha256:a", "image_in_swarm": True}
     await world.commit(Create(cluster))
@@ -100,7 +100,7 @@ async def test_older_backups_stay_while_an_image_is_missing(tmp_path: Path) -> N
 async def test_a_node_that_only_reports_a_volume_does_not_get_the_secret_of_its_backups() -> None:
     world, asked = World(), asyncio.Queue[str]()
     ready, used = {"state": types.NODE_STATE_READY}, {"used_volumes": [{"name": "data"}]}
-    await world.commit(Create(types.Cluster(id="c1", epoch=1, feature_level=10)))
+    await world.commit(Create(types.Cluster(id="c1", epoch=1)))
     await world.commit(Create(types.Secret(id="s1", number=1, spec={"name": "key", "data": b"RESTIC_PASSWORD=x"})))
     await world.commit(Create(types.Node(id="w1", number=1, status=ready, description=used, given={})))
     await world.commit(Create(types.Node(id="m1", number=2, status=ready, role=types.NODE_ROLE_MANAGER)))

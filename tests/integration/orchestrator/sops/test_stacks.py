@@ -12,11 +12,11 @@ from pathlib import Path
 import pytest
 
 from orchestrator.cli import main
-from orchestrator.core.store import Update, kinds
+from orchestrator.core.store import kinds
 from orchestrator.core.store.hidden import without_hidden
 from tests.support.members import served_to_members
 from tests.support.sops import encrypt, new_age_key
-from tests.unit.orchestrator.api.support import ServedApi, upgraded
+from tests.unit.orchestrator.api.support import ServedApi
 
 pytestmark = pytest.mark.slow
 WITH_ENV = "services: {web: {image: nginx, env_file: a.env}}"
@@ -202,12 +202,7 @@ def test_the_file_of_a_secret_needs_a_key_in_the_compose_file_only_for_own_keys(
     assert "is not one file that SOPS" in swarm.deploy(WITH_FILE % "x-sops: true", fails=True)
 
 
-def test_an_older_swarm_has_no_keys_but_own_keys_work(
-    swarm: Swarm, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    assert swarm.served.api.snapshot.cluster
-    swarm.served.commit([Update(upgraded(swarm.served.api.snapshot.cluster, 6))])
-    assert "feature level 7" in swarm.run("ann", "team key", fails=True)
+def test_the_users_own_key_works_too(swarm: Swarm, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     public = new_age_key(tmp_path / "own")
     encrypt(tmp_path / "key.pem", "sesame", public)
     assert "still encrypted" in swarm.deploy(WITH_FILE % "")

@@ -11,11 +11,13 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 import grpc
+import pytest
 from swarm.audit.queue import AuditQueue
 from swarm.basics.errors import Unavailable
 from swarm.basics.ids import id_source
 from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.rpc.servers import RpcServer
+from swarm.rules import feature_levels
 from swarm.v1 import node_pb2, types_pb2
 from swarm.v1.inside_pb2_grpc import add_InsideServicer_to_server
 from swarm.v1.system_pb2_grpc import add_SystemServicer_to_server
@@ -31,7 +33,7 @@ from orchestrator.client.session import Session
 from orchestrator.client.target import Target
 from orchestrator.core.identity.authority import RootAuthority
 from orchestrator.core.identity.membership import bootstrap_objects
-from orchestrator.core.store import Change, Snapshot, Store, Transactions, copy_of
+from orchestrator.core.store import Change, Snapshot, Store, Transactions
 from orchestrator.features.findings.observer import Observer
 from orchestrator.features.notifications.notifier import Notifier
 from orchestrator.features.notifications.webhook import receiver
@@ -58,13 +60,13 @@ class _OnlyImageConfigs:
     unary_stream = stream_unary = stream_stream = unary_unary
 
 
-def upgraded(cluster: types_pb2.Cluster, level: int) -> types_pb2.Cluster:
-    """A copy at this feature level, without the defaults of a new swarm."""
-    older = copy_of(cluster)
-    older.feature_level = level
-    for field, _ in with_defaults(types_pb2.ClusterSpec()).ListFields():
-        older.spec.ClearField(field.name)
-    return older
+def as_new_field(monkeypatch: pytest.MonkeyPatch, full_name: str) -> None:
+    """Treats the field as one that the previous release lacks."""
+
+    def since(message: Any, name: str) -> int:
+        return feature_levels.SUPPORTED if f"{message.full_name}.{name}" == full_name else 0
+
+    monkeypatch.setattr(feature_levels, "_since", since)
 
 
 def no_agents(node: types_pb2.Node) -> Any:

@@ -6,7 +6,7 @@ import base64
 from typing import Any
 
 import pytest
-from swarm.basics.errors import AlreadyExists, FailedPrecondition, InvalidArgument, ResourceExhausted
+from swarm.basics.errors import AlreadyExists, InvalidArgument, ResourceExhausted
 from swarm.basics.packing import packed, unpacked
 from swarm.identity.peers import LOCAL_PEER
 from swarm.v1 import control_pb2 as control
@@ -15,7 +15,7 @@ from swarm.v1.types_pb2 import LoginSpec
 from orchestrator.api.credentials import login_for
 from orchestrator.core.controllers.reaper import reap_service
 from orchestrator.core.objects.logins import MAX_LOGINS
-from orchestrator.core.store import Update, copy_of, features, kinds
+from orchestrator.core.store import kinds
 from tests.unit.orchestrator.api.support import CONTEXT, Api, web
 
 
@@ -89,16 +89,6 @@ async def test_logins_are_limited_because_one_message_carries_them_all() -> None
         await create(api, "docker.io")
 
 
-async def test_logins_wait_until_every_manager_can_read_them() -> None:
-    api = await Api().start()
-    assert api.snapshot.cluster is not None
-    cluster = copy_of(api.snapshot.cluster)
-    cluster.feature_level = features.LOGINS - 1
-    await api.transactions.commit([Update(cluster)])
-    with pytest.raises(FailedPrecondition, match="a login cannot be written yet"):
-        await create(api, "registry.example")
-
-
 # ----------------------------------------------------------------------------------------- a login for one service
 
 
@@ -149,14 +139,3 @@ async def test_a_services_login_goes_with_the_service() -> None:
     await api.service.RemoveService(control.RemoveRequest(reference="web"), CONTEXT)
     await api.transactions.commit(list(reap_service(api.snapshot, made.service.id).changes))
     assert made.service.id not in api.snapshot.services and logins_of(api, made.service.id) == {}
-
-
-async def test_older_managers_get_no_login_but_the_service_is_created() -> None:
-    api = await Api().start()
-    assert api.snapshot.cluster is not None
-    cluster = copy_of(api.snapshot.cluster)
-    cluster.feature_level = features.LOGINS - 1
-    await api.transactions.commit([Update(cluster)])
-    made = await api.service.CreateService(control.CreateServiceRequest(spec=web(), login=own()), CONTEXT)
-    assert "the login for r.example cannot be stored until every manager runs the new version" in made.warnings[0]
-    assert logins_of(api, made.service.id) == {}

@@ -12,7 +12,7 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.identity.membership import require_cluster
-from orchestrator.core.store import Create, Remove, Update, copy_of, kinds
+from orchestrator.core.store import Create, Remove, kinds
 from orchestrator.validation.clusters import check_cluster_spec
 from tests.unit.orchestrator.api.support import CONTEXT, Api, web
 
@@ -42,14 +42,10 @@ async def publish(
     await api.service.CreateService(control.CreateServiceRequest(spec=spec), CONTEXT)
 
 
-async def test_old_nodes_keep_encryption_off_and_nodes_behind_nat_keep_it_on() -> None:
+async def test_nodes_behind_nat_keep_encryption_on() -> None:
     api = await Api().start()
-    old = [types.Node(id=f"o{n}", description={"hostname": f"old{n}", "os": "linux"}) for n in range(12)]
     home = types.Node(id="h", behind_nat=True, description={"hostname": "home", "os": "linux", "mesh": {}})
-    await api.transactions.commit([Create(node) for node in (*old, home)])
-    with pytest.raises(FailedPrecondition, match=r"without encryption \(old0, old1, .* and 2 more\)"):
-        await update(api, enabled=True)
-    await api.transactions.commit([Remove(kinds.NODE, node.id) for node in old])
+    await api.transactions.commit([Create(home)])
     assert (await update(api, enabled=True)).enabled
 
     with pytest.raises(FailedPrecondition, match=r"nodes behind NAT need it \(home\)"):
@@ -89,15 +85,6 @@ async def test_a_network_is_encrypted_from_its_creation() -> None:
         await create_network(api, "unclear", "no")
     await update(api, enabled=True)
     assert (await create_network(api, "overruled", "false")).encrypted
-
-
-async def test_an_encrypted_network_needs_all_managers_to_know_it() -> None:
-    api = await Api().start()
-    cluster = copy_of(require_cluster(api.snapshot))
-    cluster.feature_level = 4
-    await api.transactions.commit([Update(cluster)])
-    with pytest.raises(FailedPrecondition, match="needs feature level 5, and the swarm is at 4"):
-        await create_network(api, "safe")
 
 
 async def test_the_ports_of_the_mesh_belong_to_whichever_used_them_first() -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest_asyncio
 from swarm.basics.clock import timestamp
-from swarm.basics.names import NODE_LEFT
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import ExplainServiceRequest, ExplainServiceResponse, GetStatusRequest
 
@@ -71,7 +70,7 @@ async def test_a_healthy_swarm_has_no_findings(api: Api) -> None:
 async def test_nodes_that_are_down_are_problems_and_drained_ones_are_not(api: Api) -> None:
     down, left = worker("w1", 2), worker("w2", 3)
     down.status.state, down.status.message = types.NODE_STATE_DOWN, "no heartbeat for 3 s"
-    left.status.state, left.status.message = types.NODE_STATE_DOWN, NODE_LEFT
+    left.status.state, left.status.cause = types.NODE_STATE_DOWN, types.NODE_CAUSE_LEFT
     drained = worker("w3", 4, availability=types.AVAILABILITY_DRAIN)
     await api.transactions.commit([Create(down), Create(left), Create(drained)])
     assert await reported(api) == [

@@ -23,13 +23,14 @@ from swarm.basics.errors import (
 from swarm.identity.peers import Role
 from swarm.rpc.channels import open_channel
 from swarm.rpc.servers import RpcServer, current_peer, forwarded_peer_metadata, is_forwarded
+from swarm.rules.feature_levels import OLDEST, SUPPORTED
 from swarm.v1 import control_pb2, types_pb2
 from swarm.v1.control_pb2_grpc import ControlServicer, ControlStub, add_ControlServicer_to_server
 
 from orchestrator.api.forwarding.channels import CLOSING_GRACE, PeerChannels
 from orchestrator.api.forwarding.forwarder import Forwarder, Route
 from orchestrator.core.consensus import ConsensusStatus, Leadership, Member, MemberStatus
-from orchestrator.core.store import features
+from tests.unit.orchestrator.api.support import as_new_field
 from tests.unit.orchestrator.core.identity.certificates import TestAuthority
 
 TIMEOUT = 30.0
@@ -163,7 +164,7 @@ class _Cluster:
         self.logs_anywhere = logs_anywhere
         self.leader = ""
         self.term = 0
-        self.level = features.SUPPORTED
+        self.level = SUPPORTED
         self.removed: set[str] = set()  # they know that they are no members any more
         self.managers: dict[str, _Manager] = {}
 
@@ -257,12 +258,15 @@ async def test_the_leaders_refusal_arrives_as_it_is() -> None:
 
 
 @pytest.mark.parametrize("asked", ["m1", "m2"])
-async def test_a_request_waits_until_every_manager_knows_its_fields(asked: str) -> None:
+async def test_a_request_waits_until_every_manager_knows_its_fields(
+    asked: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """An older leader would drop them: the port would be open to everybody."""
+    as_new_field(monkeypatch, "swarm.v1.PortConfig.host_ip")
     local = types_pb2.PortConfig(target_port=80, published_port=80, host_ip="127.0.0.1")
     request = control_pb2.CreateServiceRequest(spec=types_pb2.ServiceSpec(name="web", ports=[local]))
     async with three_managers() as cluster, cluster.stub(asked) as stub:
-        cluster.level = 2
+        cluster.level = OLDEST
         refused = await failure(stub.CreateService(request, timeout=TIMEOUT))
         assert "spec.ports.host_ip cannot be used yet" in str(refused)
         request.spec.ports[0].host_ip = ""

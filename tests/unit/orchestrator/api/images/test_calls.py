@@ -32,9 +32,9 @@ from orchestrator.cli import main
 from orchestrator.cli.commands.stack import images as stack_images
 from orchestrator.core.images import catalog
 from orchestrator.core.images.publishing import own_bases
-from orchestrator.core.store import Create, Remove, Snapshot, Update, copy_of, features, kinds
+from orchestrator.core.store import Create, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.stacks.plan import BUILT, merged
-from tests.unit.orchestrator.api.support import DIGEST, ServedApi, upgraded, web
+from tests.unit.orchestrator.api.support import DIGEST, ServedApi, web
 from tests.unit.orchestrator.core.images.swarm import image_id, ready_node
 
 ONE, TWO, ARM = map(image_id, ("one", "two", "arm"))
@@ -72,9 +72,9 @@ class Swarm:
     def __init__(self, served: ServedApi, hosts: dict[str, Host]) -> None:
         self.served, self.api, self.hosts = served, served.api, hosts
 
-    def set_cluster(self, level: int = features.IMAGES, registry: str = "") -> None:
+    def set_registry(self, registry: str) -> None:
         assert self.api.snapshot.cluster is not None
-        cluster = upgraded(self.api.snapshot.cluster, level)
+        cluster = copy_of(self.api.snapshot.cluster)
         cluster.spec.default_registry = registry
         self.served.commit([Update(cluster)])
 
@@ -119,7 +119,7 @@ def swarm(tmp_path: Path) -> Iterator[Swarm]:
             server.listen_unix(tmp_path / name)
             await server.start()
             channels[name] = open_local(tmp_path / name)
-        channels["m1"] = channels["w1"]  # the first manager has not reported its version, so it is asked nothing new
+        channels["m1"] = channels["w1"]  # the first manager shares the worker's agent
 
     async def stop() -> None:
         for channel in channels.values():
@@ -130,17 +130,14 @@ def swarm(tmp_path: Path) -> Iterator[Swarm]:
     with ServedApi(tmp_path / "api", lambda each: channels[each.id]) as served:
         served.run(start())
         served.commit([Create(ready_node(name, number)) for number, name in enumerate(hosts, 2)])
-        made = Swarm(served, hosts)
-        made.set_cluster()
-        yield made
+        yield Swarm(served, hosts)
         served.run(stop())
 
 
-@pytest.mark.parametrize("level", [features.IMAGES, features.BUILD_INPUTS])
-def test_only_the_swarms_own_bases_are_stored_and_only_at_their_level(level: int) -> None:
+def test_only_the_swarms_own_bases_are_stored() -> None:
     base = types.Image(id="index", variants=[types.ImageVariant(image_id="own")])
-    snapshot = Snapshot().with_changes([Create(types.Cluster(id="c", feature_level=level)), Create(base)])
-    assert own_bases(snapshot, ["own", "foreign"]) == ([] if level < features.BUILD_INPUTS else ["index"])
+    snapshot = Snapshot().with_changes([Create(base)])
+    assert own_bases(snapshot, ["own", "foreign"]) == ["index"]
 
 
 def pinned(service: types.Service) -> tuple[str, bool, list[str]]:
@@ -234,17 +231,17 @@ def test_a_name_that_hides_docker_hub_is_announced_and_can_be_removed(swarm: Swa
     assert pinned(swarm.deploy_again())[:2] == (DIGEST, False)
 
 
-def test_the_label_of_an_older_client_replaces_the_digest_and_the_reverse(swarm: Swarm) -> None:
-    swarm.publish("web", ONE)
-    spec = swarm.create("web").spec
+def test_a_digest_replaces_the_stored_label_of_a_build(swarm: Swarm) -> None:
+    spec = web(image="web")
     spec.task.container.labels[BUILT] = TWO
-    assert pinned(swarm.deploy_again(spec, no_resolve_image=True)) == ("", False, [])
-    assert not swarm.deploy_again().spec.task.container.labels
+    swarm.served.call("CreateService", control.CreateServiceRequest(spec=spec, no_resolve_image=True))
+    swarm.publish("web", ONE)
+    updated = swarm.deploy_again()
+    assert pinned(updated)[:2] == (ONE, True) and not updated.spec.task.container.labels
 
 
-@pytest.mark.parametrize("settings", [{"level": 4}, {"registry": "registry.example"}])
-def test_other_swarms_ask_the_registry_as_before(swarm: Swarm, settings: dict[str, Any]) -> None:
-    swarm.set_cluster(**settings)
+def test_a_swarm_with_a_default_registry_asks_that(swarm: Swarm) -> None:
+    swarm.set_registry("registry.example")
     swarm.hosts["m2"].names["web:latest"] = ONE, 1.0
     with pytest.raises(FailedPrecondition):
         swarm.publish("web", ONE)
@@ -260,7 +257,6 @@ def test_other_swarms_ask_the_registry_as_before(swarm: Swarm, settings: dict[st
         ("web", ["web:1"], "w1", InvalidArgument, "64 hexadecimal digits"),
         ("web", [ONE, TWO], "w1", InvalidArgument, "one variant for each platform"),
         ("web", [DIGEST], "w1", NotFound, 'node "w1": image .* is not on this node'),
-        ("web", [ONE], "m1", FailedPrecondition, "update its swarmd"),
     ],
 )
 def test_a_bad_request_publishes_nothing(
@@ -366,12 +362,11 @@ def test_a_stack_with_a_refused_image_changes_nothing(swarm: Swarm, tmp_path: Pa
     assert main.run(["--host", swarm.served.host, "stack", "deploy", "--detach", "-c", str(file), "shop"])
     assert capsys.readouterr().err.count("or is private") == 1 and not list(swarm.api.snapshot.services)
     checked = swarm.served.call("CheckImages", control.CheckImagesRequest(images=["ngnix"]))
-    assert not checked.missing, "older clients may have credentials, and send them only with the service"
+    assert not checked.missing, "the client may have credentials, and sends them only with the service"
 
 
 def test_a_build_from_the_same_inputs_keeps_the_image_while_a_node_has_it(swarm: Swarm) -> None:
     same, other = "a" * 64, "b" * 64
-    swarm.set_cluster(features.BUILD_INPUTS)
     swarm.publish("db", ONE, inputs=same)
     kept = swarm.publish("db", TWO, on="m2", inputs=same).image
     assert (kept.id, len(kept.variants[0].holders), swarm.means("db")) == (ONE, 1, ONE)
@@ -384,9 +379,8 @@ def test_a_build_from_the_same_inputs_keeps_the_image_while_a_node_has_it(swarm:
     assert swarm.publish("db", TWO, inputs=other).image.id == TWO, "the same node has built it again"
 
 
-@pytest.mark.parametrize("level", [features.IMAGES, features.RELEASES])
 def test_a_deployment_gets_its_own_build_and_its_release_keeps_that(
-    swarm: Swarm, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, level: int
+    swarm: Swarm, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def publish(*_: object, **__: object) -> str:
         digest = swarm.publish("app", ONE).image.id
@@ -396,14 +390,13 @@ def test_a_deployment_gets_its_own_build_and_its_release_keeps_that(
     monkeypatch.setattr(stack_images, "plan_parts", lambda *_, **__: [])
     monkeypatch.setattr(stack_images, "build_image", lambda *_, **__: BuildResult(image_id=ONE))
     monkeypatch.setattr(stack_images, "publish", publish)
-    swarm.set_cluster(level)
     (file := tmp_path / "compose.yaml").write_text("services: {web: {image: app, build: {dockerfile_inline: FROM x}}}")
     for _ in range(2):
         assert not main.run(["--host", swarm.served.host, "stack", "deploy", "--detach", "-c", str(file), "shop"])
         assert pinned(swarm.api.snapshot.services.by_name("shop_web")) == (ONE, True, ["amd64"])
     (revision,) = swarm.api.snapshot.revisions
     pruned = swarm.api.snapshot.with_changes([Remove(kinds.REVISION, revision.id)])
-    assert catalog.is_used(pruned, catalog.by_digest(pruned, ONE)) == (level == features.RELEASES)
+    assert catalog.is_used(pruned, catalog.by_digest(pruned, ONE))
 
 
 @pytest.mark.parametrize("has_parts", [False, True])
@@ -414,7 +407,6 @@ def test_a_deployment_tells_its_builders_and_asks_no_registry_for_a_lost_image(
     monkeypatch.setattr(stack_images, "plan_parts", lambda *_, **__: has_parts)
     monkeypatch.setattr(stack_images, "build_parts" if has_parts else "build_image", build)
     monkeypatch.setattr(stack_images, "publish", lambda *_, **__: ONE)  # and a user removes it at once
-    swarm.set_cluster(features.SUPPORTED)
     (file := tmp_path / "compose.yaml").write_text("services: {web: {image: app, build: {dockerfile_inline: FROM x}}}")
     assert main.run(["--host", swarm.served.host, "stack", "deploy", "--detach", "-c", str(file), "shop"])
     assert 'no longer has the image "app" of this build' in capsys.readouterr().err

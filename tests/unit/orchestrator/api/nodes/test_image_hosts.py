@@ -35,10 +35,9 @@ def test_the_callers_own_node_serves_even_if_it_is_drained() -> None:
 def test_a_deployment_prefers_a_builder_with_free_memory() -> None:
     nodes = node(1, "amd64"), node(2, "amd64"), node(3, "amd64")
     for each, shortage in zip(nodes, (3, 1, 2), strict=True):
-        each.description.feature_level, each.description.memory_shortage = 9, shortage
+        each.description.memory_shortage = shortage
     assert hosts(*nodes) == {"amd64": ("n2", True)}
     assert build_host(nodes).id == "n1", "the images of earlier calls are there"
-    assert hosts(*nodes, node(4, "amd64")) == {"amd64": ("n1", True)}, "the older node would always seem empty"
 
 
 def test_a_platform_is_needed_if_any_of_the_services_can_run_there() -> None:

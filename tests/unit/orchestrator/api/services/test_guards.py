@@ -8,7 +8,7 @@ import pytest
 from swarm.basics.errors import AlreadyExists
 from swarm.v1 import control_pb2 as control
 
-from orchestrator.core.store import Update, copy_of, features
+from orchestrator.core.store import Update, copy_of
 from tests.support.https.secrets import USERS
 from tests.unit.orchestrator.api.services.test_routes import Swarm, swarm  # noqa: F401
 from tests.unit.orchestrator.docker_api.support import SwarmClient
@@ -65,17 +65,6 @@ def test_a_guarded_route_moves_inside_its_stack_only(swarm: Swarm) -> None:
     request.spec.labels.clear()
     with pytest.raises(AlreadyExists):
         swarm.served.call("CreateService", request)
-
-
-def test_during_an_upgrade_only_the_move_of_a_guarded_route_must_wait(swarm: Swarm) -> None:
-    cluster = copy_of(swarm.served.api.snapshot.cluster)
-    cluster.feature_level = features.ROUTES
-    swarm.served.commit([Update(cluster)])
-    swarm.served.api.forwarder.level = lambda: features.ROUTES
-    swarm.run(f"stack deploy -d -c {swarm.file(APART)} s")
-    refused = swarm.run(f"stack deploy -d --prune -c {swarm.file(TOGETHER)} s", fails=True)
-    assert "a.test/admin would be open" in refused and "upgrade --finish" in refused
-    assert swarm.routes("s_admin") == [ADMIN]
 
 
 @pytest.mark.parametrize("flag", ["--domain-rm a.test/admin", "--domain-add a.test/admin,sticky"])

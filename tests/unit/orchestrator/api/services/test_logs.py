@@ -292,7 +292,7 @@ async def test_a_step_that_still_runs_has_a_log(tmp_path: Path) -> None:
     async with hosts(tmp_path, "w1") as made:
         made.agents["w1"].lines = {"a": [b"waiting for db"]}
         await made.add_task("a", 1, "w1", types_pb2.TASK_STATE_PREPARING)
-        status = types_pb2.TaskStatus(state=types_pb2.TASK_STATE_READY, message="running pre-start step 1 of 2")
+        status = types_pb2.TaskStatus(state=types_pb2.TASK_STATE_READY, cause=types_pb2.TASK_CAUSE_RUNS_STEP)
         await made.api.transactions.commit([SetTaskStatus("a", status)])
         assert [record.line for record in await collect(made.stream(), never)] == [b"waiting for db"]
 
@@ -388,14 +388,12 @@ async def test_the_name_of_a_node_is_the_given_one(tmp_path: Path) -> None:
         assert [record.node_name for record in await collect(made.stream(), never)] == ["named"]
 
 
-async def test_the_manager_searches_for_a_node_that_is_too_old_for_it(tmp_path: Path) -> None:
+async def test_the_nodes_get_the_pattern_of_a_search_unless_it_is_invalid(tmp_path: Path) -> None:
     async with hosts(tmp_path, "w1") as made:
-        made.agents["w1"].lines = {"a": [b"ok", b"error \xff", b"ok"]}
+        made.agents["w1"].lines = {"a": [b"error \xff"]}
         await made.add_task("a", 1, "w1")
         assert [record.line for record in await collect(made.stream(grep="err"), never)] == [b"error \xff"]
         assert made.agents["w1"].requests[0].grep == "err"
-        notice, _ = await collect(made.stream(grep="err", tail=3), never)
-        assert notice.notice.startswith("only the last 3 lines of each log were searched on host-w1")
         with pytest.raises(InvalidArgument, match=r"cannot search for '\(': missing \)"):
             await collect(made.stream(grep="("), never)
 

@@ -11,6 +11,7 @@ from typing import Any
 import grpc
 import pytest
 from swarm.basics.errors import AlreadyExists, FailedPrecondition
+from swarm.rules.feature_levels import OLDEST, SUPPORTED
 from swarm.specs.https.routes import parse_route, show_route
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
@@ -21,10 +22,10 @@ from orchestrator.cli import main
 from orchestrator.core.controllers.reaper import reap_versions
 from orchestrator.core.services.changes import create_service
 from orchestrator.core.services.rollbacks import restored_spec
-from orchestrator.core.store import Create, Update, copy_of, features, kinds
+from orchestrator.core.store import Create, Update, copy_of, kinds
 from orchestrator.features.findings.routes.proxies import proxy_findings
 from tests.support.https.secrets import USERS, certificate_pem
-from tests.unit.orchestrator.api.support import ServedApi, web
+from tests.unit.orchestrator.api.support import ServedApi, as_new_field, web
 from tests.unit.orchestrator.docker_api.support import SwarmClient
 
 EXPOSED = {"web": ["8080/tcp", "53/udp"], "next": ["3000"], "none": [], "two": ["80/tcp", "443/tcp"]}
@@ -74,9 +75,9 @@ class Swarm:
     def routes(self, name: str) -> list[str]:
         return sorted(map(show_route, self.service(name).spec.routes))
 
-    def set_node(self, state: types.NodeState.ValueType, level: int = features.ROUTES) -> None:
+    def set_node(self, state: types.NodeState.ValueType) -> None:
         changed = copy_of(self.served.api.snapshot.nodes["m1"])
-        changed.status.state, changed.description.feature_level = state, level
+        changed.status.state = state
         self.served.commit([Update(changed)])
 
 
@@ -265,13 +266,16 @@ async def test_dockers_clients_read_and_write_routes_as_labels(swarm: Swarm) -> 
     assert (spec.task_history_limit, spec.proxy.access_log, spec.acme.email) == (9, True, "ann@a.test")
 
 
-def test_the_managers_read_the_labels_of_older_clients(swarm: Swarm) -> None:
+def test_labels_become_routes_once_every_manager_knows_their_fields(
+    swarm: Swarm, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    as_new_field(monkeypatch, "swarm.v1.ServiceSpec.routes")
     spec = web(image="web")
     spec.labels["swarm.domain"] = "a.test"
-    swarm.served.api.forwarder.level = lambda: features.ROUTES - 1
+    swarm.served.api.forwarder.level = lambda: OLDEST
     with pytest.raises(FailedPrecondition, match="routes cannot be used yet"):
         swarm.served.call("CreateService", control.CreateServiceRequest(spec=spec))
-    swarm.served.api.forwarder.level = lambda: features.ROUTES
+    swarm.served.api.forwarder.level = lambda: SUPPORTED
     swarm.served.call("CreateService", control.CreateServiceRequest(spec=spec))
     assert swarm.routes("web") == ["a.test"] and not swarm.service("web").spec.labels
 
@@ -289,7 +293,5 @@ def test_proxy_settings_are_checked_and_routes_without_a_proxy_are_a_problem(swa
     assert problems() == ["no node meets node.labels.edge==1"]
     swarm.run("swarm update --proxy-constraint-rm node.labels.edge==1")
     assert not problems()
-    swarm.set_node(types.NODE_STATE_READY, level=4)
-    assert problems() == ["the swarmd of host1 is too old"]
     swarm.set_node(types.NODE_STATE_DOWN)
     assert problems() == ["all proxy nodes are down"]

@@ -6,7 +6,7 @@ import pytest
 from swarm.basics.clock import timestamp
 from swarm.basics.errors import FailedPrecondition, InUse
 from swarm.basics.names import FRESH_LABEL
-from swarm.rules.feature_levels import COPY_SETS, SUPPORTED
+from swarm.rules.feature_levels import SUPPORTED
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
@@ -17,7 +17,7 @@ from orchestrator.core.objects import volumes as declarations
 from orchestrator.core.scheduler.volumes.admission import admit
 from orchestrator.core.scheduler.volumes.primaries import primary_of
 from orchestrator.core.scheduler.volumes.remedies import remedy_commands, why_not_on_primary
-from orchestrator.core.store import Change, Create, Snapshot, Update, features, kinds
+from orchestrator.core.store import Change, Create, Snapshot, Update, kinds
 from orchestrator.features.findings.storage.volumes import volume_findings
 
 
@@ -56,7 +56,7 @@ def volume(primary: str = "n1") -> types.Volume:
 
 
 def world(*objects: types.Node | types.Service | types.Task | types.Volume) -> Snapshot:
-    cluster = types.Cluster(id="c", feature_level=features.SUPPORTED)
+    cluster = types.Cluster(id="c", feature_level=SUPPORTED)
     revisions = [
         types.ServiceRevision(id=f"{each.id}-1", service_id=each.id, number=1, spec=each.spec)
         for each in objects
@@ -320,8 +320,7 @@ def test_a_promotion_takes_the_set_along_if_no_volume_has_a_lease() -> None:
     rows, files, other = volume(), volume(), node(2, copy_at=1000)
     files.id = files.spec.name = rows.copy_set = files.copy_set = "files"
     other.description.volumes.add(name="files", generation=1, contents_at=timestamp(1000))
-    cluster = types.Cluster(id="c", feature_level=features.SUPPORTED, spec={"defaults_level": COPY_SETS})
-    snapshot = world(node(1, down=True), other, rows, files).with_changes([Update(cluster)])
+    snapshot = world(node(1, down=True), other, rows, files)
     changes = moves.promote(snapshot, control.PromoteVolumeRequest(reference="data"), 2000.0, ids=str)
     assert [(each.object.id, each.object.home.promoted_node_id) for each in changes] == [("v", "n2"), ("files", "n2")]
 
