@@ -211,7 +211,8 @@ def test_tasks_get_the_users_name_and_not_the_cookie(node: Node, one: int) -> No
 
 
 def test_the_route_is_closed_without_a_console(node: Node, one: int) -> None:
-    node.apply(replace(guarded(one, login("ann", "shop")), services=(service("a", *ROUTES),)))
+    whole = guarded(one, login("ann", "shop"))
+    node.apply(replace(whole, services=whole.services[:1]))
     assert [status(node, "ann", path) for path in ("/admin", "/")] == [503, 200]
 
 
