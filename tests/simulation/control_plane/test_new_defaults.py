@@ -6,22 +6,27 @@ import pytest
 from swarm.basics.clock import timestamp
 from swarm.basics.names import DISK_FULL
 from swarm.rules.feature_levels import CLEANUP_DELAY, OLDEST
+from swarm.v1.types_pb2 import ClusterSpec
 
 from orchestrator.core.store import Update, copy_of, kinds
 from orchestrator.features.findings.cluster.cleanup import cleanup_findings
+from orchestrator.manager.bootstrap import with_defaults
 from orchestrator.manager.migration.requests import migrate_requests, stack_names
 from orchestrator.manager.migration.settings import begin_cleanup, migrate_cluster
 from orchestrator.manager.migration.statuses import migrate_statuses
 from tests.simulation.control_plane.test_clones import CloneWorld, with_database
 from tests.simulation.control_plane.test_clones_yield import preview, release, serving
 from tests.simulation.control_plane.world import World
-from tests.unit.orchestrator.api.support import upgraded
 
 pytestmark = pytest.mark.slow
 
 
 def drop_defaults(world: World) -> None:
-    world._api([Update(upgraded(world.snapshot.cluster, OLDEST))])
+    cluster = copy_of(world.snapshot.cluster)
+    cluster.feature_level = OLDEST
+    for field, _ in with_defaults(ClusterSpec()).ListFields():
+        cluster.spec.ClearField(field.name)
+    world._api([Update(cluster)])
 
 
 def migrate(world: World) -> None:
