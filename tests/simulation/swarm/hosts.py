@@ -48,6 +48,8 @@ LEFT_OUT = {
     *("firewall", "proxy", "floating addresses", "console", "host checks", "closed ports", "garbage collection"),
     # The members of the log never change, and the simulation starts their managers.
     *("Raft membership", "roles", "role"),
+    # All hosts run one version.
+    "old managers",
     # They poll all the time, and no rule depends on them.
     *("backups", "autoscaling", "traffic", "leader alerts", "volume leases", "volumes of teams", "connections of teams"),
     "reading backups back",

@@ -136,7 +136,8 @@ class Replica:
 
     # ------------------------------------------------------------------------------------------------ for the manager
 
-    async def start(self):
+    async def start(self, check=None):
+        """Leaves out the check for old managers, because all hosts run one version."""
         self._context = contextvars.copy_context()
         self.apply_until(self._log.rng.randint(*self._on_disk()))
         self._log.replicas.append(self)

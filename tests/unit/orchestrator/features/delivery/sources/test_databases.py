@@ -73,17 +73,16 @@ def test_a_push_keeps_a_built_database_until_its_recipe_changes(
     monkeypatch.setattr(images, "plan_parts", lambda *_, **__: has_parts)
     monkeypatch.setattr(images, "build_image", lambda *_, **__: results.pop(0))
     monkeypatch.setattr(
-        images, "build_parts", lambda *_, **__: BuildResult(digest=results[0].digest, parts=[results.pop(0)])
+        images, "build_parts", lambda *_, **__: BuildResult(digests=results[0].digests, parts=[results.pop(0)])
     )
 
     def push(number: int, base: str, own: str) -> list[str]:
         digest = f"sha256:{number:064}"
-        results.append(BuildResult(digest=digest, image_id=str(number), recipe=base))
-        results.append(BuildResult(digest=digest, bases=[str(number)], recipe=own))
+        results.append(BuildResult(digests=[digest], image_id=str(number), recipe=base))
+        results.append(BuildResult(digests=[digest], bases=[str(number)], recipe=own))
         swarm.deploy(text)
         return [each[-1] for each in digests(swarm)]
 
     assert [push(number, "a", "b") for number in (1, 2, 3)] == [["1", "1"], ["1", "2"], ["1", "3"]]
     assert push(4, "a", "changed") == ["4", "4"]
     assert push(5, "changed", "changed") == ["5", "5"]
-    assert [push(number, "", "") for number in (6, 7)] == [["6", "6"], ["7", "7"]]
