@@ -18,7 +18,7 @@ from swarm.v1.control_pb2 import BackupRepository
 
 from orchestrator.backups.read_back import BackupReader
 from orchestrator.backups.scheduled import ScheduledBackups
-from orchestrator.core.controllers.volumes.read_back import PARTS, progress_of
+from orchestrator.core.controllers.volumes.read_back import PARTS, interval_of, progress_of
 from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.features.findings.storage.read_back import read_back_findings
 from tests.integration.orchestrator.backups.test_scheduled import served
@@ -32,6 +32,7 @@ __all__ = ["version"]
 pytestmark = pytest.mark.slow
 
 SECRET = b"RESTIC_PASSWORD=x"
+LONG_AGO = {"seconds": 1}  # a repository that was never read would wait for its turn
 
 
 async def until(world: World, holds: Callable[[types.Cluster], object]) -> None:
@@ -74,7 +75,7 @@ async def test_the_advice_leads_to_a_backup_that_restores_and_older_ones_stay(tm
         await back_up(earlier)
         cluster = await back_up(later)
         flip_a_bit(pack := packs_by_size(old / "swarm")[-1])
-        cluster.backup.read_backs.add(target=str(old), part=part_of(pack, PARTS))
+        cluster.backup.read_backs.add(target=str(old), part=part_of(pack, PARTS), attempted_at=LONG_AGO)
         await world.commit(Update(cluster))
         running.append(asyncio.create_task(BackupReader(*shared, clock, period=0.01).run()))
         await until(world, lambda cluster: progress_of(cluster).damage)
@@ -86,7 +87,7 @@ async def test_the_advice_leads_to_a_backup_that_restores_and_older_ones_stay(tm
             await restored(old, -1, tmp_path / "spoiled")
 
         plan.target = str(new)
-        await back_up(later)
+        clock.advance(interval_of(await back_up(later)))  # the first part is due within one interval
         await until(world, lambda cluster: progress_of(cluster).HasField("intact_at"))
         assert not list(read_back_findings(world.store.snapshot(), clock.wall()))
     finally:
@@ -111,6 +112,7 @@ async def test_a_check_ends_when_it_is_no_longer_wanted(change: dict, monkeypatc
     monkeypatch.setattr(Restic, "read_back", hang)
     spec = {"backups": {"target": "/backups", "secret": "key"}}
     made = types.Cluster(id="c1", epoch=1, spec=spec, backup={"stored_in": "/backups"})
+    made.backup.read_backs.add(target="/backups", attempted_at=LONG_AGO)
     cluster = copy_of((await world.commit(Create(made))).cluster)
     await world.commit(Create(types.Secret(id="s1", number=1, spec={"name": "key", "data": SECRET})))
     running = asyncio.create_task(BackupReader(world.store, world.transactions, None, ManualClock(), period=0.01).run())
