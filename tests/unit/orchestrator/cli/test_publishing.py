@@ -12,6 +12,8 @@ from swarm.v1 import image_catalog_pb2 as catalog
 from swarm.v1 import node_pb2 as node
 from swarm.v1 import types_pb2 as types
 
+from orchestrator.client import session
+from orchestrator.client.failover import Policy
 from tests.unit.orchestrator.cli.conftest import Result, Script
 
 Run = Callable[..., Result]
@@ -77,13 +79,12 @@ def test_a_name_is_removed_from_the_swarm_and_from_the_host(script: Script, swar
 def test_without_a_quorum_the_images_of_the_host_can_still_be_changed(
     script: Script, swarmctl: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def no_leader(managers: object) -> None:
-        raise Unavailable("no leader")  # a real client would first try again for seconds
-
-    for module in ("images.publishing", "commands.image.published"):
-        monkeypatch.setattr(f"orchestrator.cli.{module}.cluster_of", no_leader)
+    # A real client would first try again for seconds.
+    monkeypatch.setattr(session, "Policy", lambda **given: Policy(**given | {"failover_timeout": 0.0}))
     answer(script)
     script.answers["Remove"] = node.RemoveImageResponse(image_id=ID)
-    for words in (("tag", "web", "web:2"), ("rm", "web:2")):
+    script.answers["GetCluster"] = Unavailable("no leader")
+    for words, warning in ((("tag", "web", "web:2"), "stays"), (("rm", "web:2"), "may stay")):
         done = swarmctl("image", *words)
-        assert done.code == 0 and "stays" in done.err
+        assert done.code == 0 and warning in done.err
+    assert script.asked("Tag") and script.asked("Remove")

@@ -9,14 +9,13 @@ from typing import Any
 
 import pytest
 from swarm.basics.errors import Conflict, FailedPrecondition, InUse, NotFound
-from swarm.basics.names import NODE_LEFT
+from swarm.rules.feature_levels import SUPPORTED
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.commands import nodes
 from orchestrator.cli.commands.swarm import ca
-from orchestrator.core.store import features
 from tests.unit.orchestrator.cli.conftest import Result, Script, VirtualTime
 
 Run = Callable[..., Result]
@@ -427,7 +426,7 @@ def test_nodes_that_left_or_rejoined_come_with_a_hint(script: Script, swarmctl: 
     for number, gone in enumerate((left, old, lost), 2):
         gone.status.state = types.NODE_STATE_DOWN
         gone.description.address = f"10.0.0.{number}"
-    left.status.message = NODE_LEFT
+    left.status.cause = types.NODE_CAUSE_LEFT
     old.id, new.description.address = "w2-old", old.description.address
     script.answers["ListNodes"] = control.ListNodesResponse(nodes=[left, old, new, lost])
     script.answers["GetInfo"] = control.GetInfoResponse()
@@ -463,7 +462,7 @@ def test_info_and_version(script: Script, swarmctl: Run) -> None:
     found = json.loads(swarmctl("info", "--format", "json").out)
     assert (found["swarm"]["raft"]["term"], found["nodes"][0]["role"]) == (4, "manager")
     script.answers["GetCluster"] = control.GetClusterResponse(cluster=types.Cluster(feature_level=10))
-    levels = f"Feature level: 10 in the swarm, up to {features.SUPPORTED} in this client"
+    levels = f"Feature level: 10 in the swarm, up to {SUPPORTED} in this client"
     assert swarmctl("version").lines[1:] == ["Manager: 0.1.0", levels]
     versions = json.loads(swarmctl("version", "--format", "json").out)
     assert versions.pop("server") == {"version": "0.1.0", "feature_level": 10}

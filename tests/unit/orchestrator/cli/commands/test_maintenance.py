@@ -18,7 +18,7 @@ from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.servers.maintenance import replacement, waiting
 from orchestrator.servers.upgrade import host, rollout
 from tests.unit.orchestrator.api.support import ServedApi
-from tests.unit.orchestrator.api.test_findings import worker
+from tests.unit.orchestrator.api.test_findings import GIB, worker
 from tests.unit.orchestrator.cli.commands.system.test_status import Run, managers, run, uploads
 
 __all__ = ["managers", "run", "uploads"]
@@ -55,9 +55,19 @@ def test_the_plan_demotes_no_manager_that_replaces_a_worker(run: Run) -> None:
     assert code == 0 and out.startswith("host1 stays a manager, and gets the labels of w1,")
 
 
-def test_a_live_node_is_not_drained_if_a_service_could_not_move(managers: ServedApi, run: Run) -> None:
-    for _ in range(2):  # one step each; w1 is too old to send volumes
-        assert run("node", "replace", "w1", "w2", "--yes", "--wait-timeout", "0s")[0] == 7
+def test_a_live_node_is_not_drained_if_a_service_could_not_move(
+    managers: ServedApi, capsys: pytest.CaptureFixture[str]
+) -> None:
+    snapshot = managers.api.snapshot
+    service, revision = copy_of(snapshot.services["id-web"]), copy_of(snapshot.revisions["r-web"])
+    for each in (service, revision):
+        each.spec.task.reservations.memory_bytes = 2 * GIB
+    large = copy_of(snapshot.nodes["id-w1"])
+    large.spec.desired_role, large.description.resources.memory_bytes = types.NODE_ROLE_WORKER, 8 * GIB
+    managers.commit([Update(service), Update(revision), Update(large)])
+    for _ in range(2):  # one step each
+        assert main.run(["--host", managers.host, "node", "replace", "w1", "w2", "--yes", "--wait-timeout", "0s"]) == 7
+    assert "no other node can run web" in capsys.readouterr().err
     assert managers.api.snapshot.nodes["id-w1"].spec.availability != types.AVAILABILITY_DRAIN
 
 

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from swarm.rpc.channels import open_local
 from swarm.rpc.servers import RpcServer
+from swarm.rules.feature_levels import SUPPORTED
 from swarm.v1 import types_pb2 as types
 from swarm.v1.node_pb2_grpc import add_NodeAgentServicer_to_server
 
@@ -17,7 +18,7 @@ from agent.services.logs import NodeAgentService
 from orchestrator.cli import main
 from orchestrator.cli.progress import last_lines
 from orchestrator.console.pages.logs import log_lines
-from orchestrator.core.store import Create, Remove, SetTaskStatus, features, kinds
+from orchestrator.core.store import Create, Remove, SetTaskStatus, kinds
 from tests.support.waiting import until
 from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of
 from tests.unit.orchestrator.api.support import ServedApi, web
@@ -27,7 +28,7 @@ SINCE = "2001-01-01T00:00:00Z"
 
 
 def add_node(api: ServedApi, number: int, state: types.NodeState.ValueType) -> None:
-    description = types.NodeDescription(hostname=f"w{number}", feature_level=features.SUPPORTED)
+    description = types.NodeDescription(hostname=f"w{number}", feature_level=SUPPORTED)
     status = types.NodeStatus(state=state)
     api.commit([Create(types.Node(id=f"w{number}", number=number + 1, description=description, status=status))])
 
@@ -40,7 +41,14 @@ def api(tmp_path: Path) -> Iterator[ServedApi]:
     tasks = host.supervisor(engine)
     host.clock.advance(1e9)  # beyond the lines
 
-    async def start() -> RpcServer:
+    async def serve(node_id: str, service: NodeAgentService) -> RpcServer:
+        server = RpcServer()
+        add_NodeAgentServicer_to_server(service, server.server)
+        server.listen_unix(tmp_path / f"{node_id}.sock")
+        await server.start()
+        return server
+
+    async def start() -> list[RpcServer]:
         await tasks.prepare_recovery()
         tasks.apply(mirror_of(revision, old, new))
         for day, id_, text in ((2, OLD, "old"), (3, NEW, "\033[31mnew")):
@@ -50,20 +58,18 @@ def api(tmp_path: Path) -> Iterator[ServedApi]:
             log.write_text(f"2001-01-0{day}T00:00:00Z stdout F {text}\n")
         tasks.apply(mirror_of(revision, new, index=2))
         await until(lambda: OLD not in tasks.workers)
-        server = RpcServer()
-        add_NodeAgentServicer_to_server(NodeAgentService(engine), server.server)
-        server.listen_unix(tmp_path / "w1.sock")
-        await server.start()
-        return server
+        without_logs = FakeHost(tmp_path / "manager").engine()
+        return [await serve("w1", NodeAgentService(engine)), await serve("m1", NodeAgentService(without_logs))]
 
     with ServedApi(tmp_path / "control.sock", lambda node: open_local(tmp_path / f"{node.id}.sock")) as served:
-        server = served.run(start())
+        servers = served.run(start())
         add_node(served, 1, types.NODE_STATE_READY)
         stored = make_task(NEW)
         stored.node_id, stored.status.state = "w1", types.TASK_STATE_RUNNING
         served.commit([Create(types.Service(id="s1", spec=web())), Create(stored)])
         yield served
-        served.run(server.stop(0))
+        for server in servers:
+            served.run(server.stop(0))
         served.run(tasks.close())
 
 

@@ -284,6 +284,7 @@ def test_a_wait_that_is_over_repeats_why_an_update_stands_still(script: Script, 
     """All old tasks ran, so the service had no problem of its own."""
     script.answers["CreateService"] = control.CreateServiceResponse(service=service())
     known = progress(1, False, [task(1, types.TASK_STATE_PENDING)])
+    known.tasks[0].status.cause = types.TASK_CAUSE_NO_SUITABLE_NODE
     known.tasks[0].status.message = "no suitable node: 1 node is paused"
     known.message = "web.1: no suitable node: 1 node is paused"
     script.answers["WatchService"] = lambda _: [known, Unavailable("the leader is gone")]
@@ -363,6 +364,7 @@ def test_ps_shows_history_below_the_newest(script: Script, swarmctl: Run) -> Non
     new = task(1, age=5000, meta=types.Meta(created_index=9))
     waiting = task(2, types.TASK_STATE_PENDING, age=12000)
     waiting.node_id = ""
+    waiting.status.cause = types.TASK_CAUSE_NO_SUITABLE_NODE
     waiting.status.message = "no suitable node (insufficient memory on 3 nodes)"
     names = [
         control.TaskNames(task=f"web.{slot}", node=node, image="nginx:1")

@@ -10,13 +10,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from swarm.rules.feature_levels import SUPPORTED
 from swarm.specs.services import flags, name_of_image
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.routes_pb2 import Route
 
 from orchestrator.cli.formatting.messages import as_json
-from orchestrator.core.store import features
 from tests.unit.orchestrator.cli.conftest import Result, Script
 
 Run = Callable[..., Result]
@@ -77,7 +77,7 @@ NO_OPTIONS = {
     "task_aliases": [],
     "host_aliases": {},
 }  # of a network
-NEWEST = control.GetClusterResponse(cluster=types.Cluster(feature_level=features.SUPPORTED))
+NEWEST = control.GetClusterResponse(cluster=types.Cluster(feature_level=SUPPORTED))
 
 
 def device(host: str, container: str, access: str) -> dict[str, str]:

@@ -82,7 +82,7 @@ def test_a_volume_keeps_the_options_that_it_was_made_with(swarmctl: Run, script:
     script.answers = swarm(stored("s_web", device="other"))
     done = swarmctl("stack", "deploy", "-c", str(compose), "s")
     assert 'volume "s_data" keeps the driver and the driver_opts' in done.err
-    assert all(method.startswith(("List", "Get")) for method, _ in script.requests)
+    assert all(method.startswith(("List", "Get", "Check", "Abandon")) for method, _ in script.requests)
 
 
 @pytest.mark.parametrize("changes", [False, True])
@@ -181,7 +181,7 @@ def test_a_port_that_another_service_has_is_reported_before_anything_changes(
     done = swarmctl("stack", "deploy", "--detach", "-c", str(compose), "s")
     assert 'port 80/tcp is already published by service "other_web"; choose another' in done.err
     assert 'port 81/tcp is already published by service "s_old"; the files no longer name that one' in done.err
-    assert all(method.startswith(("List", "Get")) for method, _ in script.requests)
+    assert all(method.startswith(("List", "Get", "Check", "Abandon")) for method, _ in script.requests)
 
 
 def test_a_renamed_service_keeps_its_port(swarmctl: Run, script: Script, compose: Path) -> None:

@@ -60,7 +60,7 @@ def test_what_a_snapshot_holds_is_counted_in_words(
     swarmctl: Run, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     held: dict[str, Any] = {"services": 1, "tasks": 3, "nodes": 1, "networks": 2, "managers": [], "state_bytes": 9}
-    held |= {"cluster_name": "default", "cluster_id": "c", "epoch": 1, "feature_level": 1, "index": 7, "term": 2}
+    held |= {"cluster_name": "default", "cluster_id": "c", "epoch": 1, "feature_level": 10, "index": 7, "term": 2}
     monkeypatch.setattr(snapshots, "read", lambda file: held)
     lines = swarmctl("swarm", "snapshot", "inspect", str(tmp_path / "file")).lines
     assert lines[-1] == "Objects:   1 service, 3 tasks, 1 node, 2 networks"

@@ -129,9 +129,7 @@ def test_forecasts_name_the_remedy_and_change_nothing(managers: ServedApi, run: 
     assert run("status", "--without", "w1") == run("status", "--without", "zone=a") == (0, expected)
     each = json.loads(run("status", "--without", "each", "--format", "json")[1])["forecasts"]
     assert [(one["nodes"], one["keeps_quorum"]) for one in each] == [(["host1"], False), (["w1"], True)]
-    assert "service web does not return by itself" in run("node", "drain", "--dry-run", "w1")[1], (
-        "w1 is too old to send volumes"
-    )
+    assert "service web is back by itself" in run("node", "drain", "--dry-run", "w1")[1]
     assert "loses all data: it starts empty" in run("node", "rm", "--dry-run", "--force", "w1")[1]
     for refused in (
         "status --without w9",
