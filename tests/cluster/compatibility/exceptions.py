@@ -17,8 +17,12 @@ class Change(NamedTuple):
 
 EXCEPTIONS = (
     Change(
-        changelog="a script runs `swarm update --defaults-level`",
-        pattern=r"swarm update .*--defaults-level",
+        changelog="a script gives `--defaults-level`",
+        pattern=r"swarm (init|update) .*--defaults-level",
+    ),
+    Change(
+        changelog="a script reads `manager` from `swarmctl version --format json`",
+        pattern=r"swarmctl version --format (json|full) → no field \.manager$",
     ),
 )
 
