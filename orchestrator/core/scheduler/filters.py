@@ -7,7 +7,7 @@ sentence that `service ps` shows.
 from __future__ import annotations
 
 import enum
-from collections.abc import Sequence
+from collections.abc import Hashable, Sequence
 from dataclasses import dataclass, field, replace
 
 from swarm.basics.names import DISK_FULL, some_of
@@ -92,6 +92,13 @@ class Demand:
     key: KeyNeed | None = None  # if the tasks join an encrypted network
     plugins: Sequence[str] = ()  # of their volumes
     avoid: Sequence[Avoidance] = ()
+
+    @property
+    def static_needs(self) -> Hashable:
+        """All that `static_refusal` reads of a demand. If two demands agree in this, the same nodes suit them."""
+        platforms = tuple(each.SerializeToString() for each in self.platforms)
+        generation = self.key and self.key.generation
+        return tuple(self.constraints), platforms, self.version.level, generation, tuple(self.plugins)
 
     def static_refusal(self, node: Node, refusals: Refusals, *, has_data: bool = False) -> Reason | None:
         """Checks the properties of a node that do not change while tasks are placed.

@@ -94,8 +94,7 @@ class NodeCache:
         is_small = len(self._nodes_of.get(revision.service_id, ())) <= self.small * len(self.tallies)
         shares = is_small and revision.spec.name not in self.avoided
         owner = revision.spec.task.placement.SerializeToString(), "" if shares else revision.id
-        needs = tuple(demand.constraints), demand.version.level, demand.key and demand.key.generation
-        key = owner, request.companions, needs
+        key = owner, request.companions, demand.static_needs
         known = self._trees.pop(key, None)
         tree, outdated = self._trees[key] = known or (SpreadTree(request), set(self.tallies))
         if len(self._trees) > MAX_TREES:
