@@ -81,8 +81,9 @@ def plural(count: int, noun: str) -> str:
 
 
 def wrapped(text: str, width: int) -> list[str]:
-    """The lines of a text. Words and `swarmctl` commands stay whole, so that users can paste them."""
-    command, glue = r"swarmctl (?>'[^']*'|.)*?(?=[,;.`] | \(| (?:shows|says|names|lists) |$)", "\N{NO-BREAK SPACE}"
+    """The lines of a text. Words, `swarmctl` commands and text in backticks stay whole, so that users can paste them."""
+    command = r"`[^`]*`|swarmctl (?>'[^']*'|.)*?(?=[,;.`] | \(| (?:shows|says|names|lists) |$)"
+    glue = "\N{NO-BREAK SPACE}"
     glued = re.sub(command, lambda found: found[0].replace(" ", glue), text)
     lines = textwrap.wrap(glued, max(width, 1), break_on_hyphens=False, break_long_words=False)
     return [line.replace(glue, " ") for line in lines] or [""]

@@ -64,6 +64,10 @@ def test_a_quoted_name_does_not_end_a_line() -> None:
     assert wrapped(f"run: {command}; or wait", 10) == ["run:", f"{command};", "or wait"]
 
 
+def test_a_command_in_backticks_stays_on_one_line() -> None:
+    assert wrapped("run `a || b c` and then `d e`", 5) == ["run", "`a || b c`", "and", "then", "`d e`"]
+
+
 def test_advice_outside_of_stacks_is_only_the_command() -> None:
     assert Origin().lasting("COMMAND") == "COMMAND" and Origin().correct("it", "COMMAND") == "correct it: COMMAND"
 
