@@ -8,7 +8,7 @@ silent for `MISSED_PERIODS` periods is down. Silence counts only while the leade
 * If the connection to a manager breaks, the nodes behind it get the same grace period. They get it only once until they are
   heard again.
 * If the kernel of a silent node still accepts connections for its agent, the agent only gets too little CPU time.
-  Its tasks keep running, so the node gets SLOW_FACTOR times the usual time.
+  Its tasks keep running, so the node gets SLOW_FACTOR times the usual time. That does not hold for an agent that was refused.
 * If this process itself did not run for a while, that time does not count as silence.
 * If many nodes are silent at once, the managers probably are the cause. Nodes whose agents are alive then get
   MASS_SILENCE_FACTOR times the usual time. The others get one more grace period, in which they may connect again.
@@ -73,6 +73,7 @@ class Liveness:
     _via: dict[str, str] = field(default_factory=dict)
     _in_grace: set[str] = field(default_factory=set)  # nodes that got a grace period and were not heard since
     _broken: dict[str, float] = field(default_factory=dict)  # when the connection broke, if not heard since
+    _refused: set[str] = field(default_factory=set)  # nodes that got no session, and were not heard since
     _many_slow: float = -math.inf  # when many nodes whose agents are alive were last silent
     _many_lost: float = -math.inf  # the same for all silent nodes
     _earliest: float = -math.inf  # no deadline is earlier, so most ticks look at none
@@ -98,6 +99,12 @@ class Liveness:
         self._via[node_id] = via
         self._in_grace.discard(node_id)
         self._broken.pop(node_id, None)
+        self._refused.discard(node_id)
+
+    def refused(self, node_id: str) -> None:
+        """Records that the node's agent got no session. It is alive, but more time would not bring its heartbeats."""
+        if node_id in self._deadlines:
+            self._refused.add(node_id)
 
     def disconnected(self, node_id: str, now: float) -> None:
         """Records that the connection with the node has ended."""
@@ -134,6 +141,7 @@ class Liveness:
         self._via.pop(node_id, None)
         self._broken.pop(node_id, None)
         self._in_grace.discard(node_id)
+        self._refused.discard(node_id)
 
     def change_period(self, period: float, now: float) -> None:
         """Sets a new heartbeat period. Nodes that still use the old one are not declared down for it."""
@@ -163,6 +171,7 @@ class Liveness:
                 self._broken = {node_id: at + absence for node_id, at in self._broken.items()}
         self._checked_at = now
         late, nodes = self.late(now), len(self._deadlines)
+        slow = set(slow) - self._refused
         if len(slow) >= max(MASS_SILENCE_NODES, SLOW_SHARE * nodes):
             self._many_slow = now
         if len(late) >= max(MASS_SILENCE_NODES, LOST_SHARE * nodes):

@@ -189,6 +189,7 @@ class LeaderSide:
 
         The node counts as silent, like one that is cut off: its containers may still run, and its leases expire."""
         if self._registry.holder(node_id) is None:
+            self._liveness.refused(node_id)
             self._intend(node_id, Refused(version, feature_level))
 
     def unregister_session(self, node_id: str, session_id: str) -> None:

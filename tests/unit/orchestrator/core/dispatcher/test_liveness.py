@@ -131,6 +131,16 @@ def test_a_silent_node_whose_agent_lives_gets_more_time_but_not_forever() -> Non
         assert down == ({13.0: ["dead"], 10.0 + 3 * SLOW_FACTOR: ["slow"]}.get(tick / 4, []))
 
 
+def test_a_refused_agent_gets_no_more_time_until_it_is_heard_again() -> None:
+    liveness = Liveness(1.0, 0.0)
+    for node_id in ("old", "upgraded"):
+        liveness.heard(node_id, 10.0)
+        liveness.refused(node_id)
+    liveness.heard("upgraded", 10.0)
+    for tick in range(40, 60):
+        assert liveness.expire(tick / 4, {"old", "upgraded"}) == (["old"] if tick / 4 == 13.0 else [])
+
+
 @pytest.mark.parametrize(("silent", "times"), [(2, [13.0, 13.25]), (4, [13.75] * 4)])
 def test_nodes_are_down_together_if_almost_all_fall_silent(silent: int, times: list[float]) -> None:
     liveness = Liveness(1.0, 0.0)
