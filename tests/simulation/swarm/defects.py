@@ -41,6 +41,12 @@ def _follows_only_without_open_rehearsals(snapshot, source, may_follow=image_upd
     return may_follow(snapshot, source) and not open_rehearsals(snapshot, source.spec.name)
 
 
+def _follows_any_failure(ledger, history, *_):
+    """Whether the last change has failed without a release of its own, whoever asked for it."""
+    changes = [each for each in ledger.requests if each.trigger != each.TRIGGER_ROLLBACK]
+    return any(each.stage in rollbacks._FAILURES and each.release != history.last.number for each in changes[-1:])
+
+
 def _still_has_revisions(snapshot, release):
     for entry in release.services:
         if (service := snapshot.services.get(entry.id)) and service.revision_id == entry.revision_id:
@@ -53,9 +59,7 @@ _ENDLESS = {StackRequest.CAUSE_NO_VERDICT: states.RULES[StackRequest.CAUSE_NO_VE
 DEFECTS = {
     "dead-host-blocks-rollback": Defect(rules.GOES_OUT, 52, [(Disruptions, "_has_spare", _NEVER)]),
     "any-failure-disarms-rollback": Defect(
-        rules.GOES_OUT,
-        10,
-        [(rollbacks, "_follows_own_failure", lambda *given: rollbacks._follows_any_failure(*given[:3]))],
+        rules.GOES_OUT, 10, [(rollbacks, "_follows_own_failure", _follows_any_failure)]
     ),
     "earlier-release-is-blamed": Defect(
         rules.UNDOES_EXACTLY, 48, [(crashes, "_began_later", _NEVER), (crashes, "_running", _still_has_revisions)]
