@@ -34,10 +34,10 @@ from orchestrator.api.stacks.image_updates import ImageUpdates
 from orchestrator.api.volumes import moves
 from orchestrator.core.objects import backups, networks, plain
 from orchestrator.core.queries.lookup import find, find_network, find_node, find_task
-from orchestrator.core.scheduler.volumes.given import give
 from orchestrator.core.store import Change, Snapshot, kinds
 from orchestrator.core.store.hidden import without_hidden
 from orchestrator.core.teams.sight import hide_private
+from orchestrator.core.volumes.given import give
 from orchestrator.validation.clusters import check_node_spec
 from orchestrator.validation.networks import check_network_spec
 

@@ -1,4 +1,4 @@
-"""The leader starts the checks of backup repositories that are due (`controllers.volumes.read_back`).
+"""The leader starts the checks of backup repositories that are due (`volumes.backups.read_back`).
 
 This loop and the backups never wait for each other. If the leadership ends, the next leader repeats the part.
 A check ends early if its backups get another target, or are no longer to be read.
@@ -23,10 +23,10 @@ from swarm.v1.types_pb2 import Cluster, ReadBack, Volume
 
 from orchestrator.api.nodes.agents import AgentChannel, call_agent
 from orchestrator.backups.jobs import PERIOD, Job, run_jobs
-from orchestrator.core.controllers.volumes import read_back
-from orchestrator.core.controllers.volumes.backups import RETRY, Subject, repository_of, subjects
-from orchestrator.core.controllers.volumes.read_back import PARTS, progress_of
 from orchestrator.core.store import Change, Snapshot, Store, Transactions, Update, copy_of, kinds
+from orchestrator.core.volumes.backups import read_back
+from orchestrator.core.volumes.backups.read_back import PARTS, progress_of
+from orchestrator.core.volumes.backups.schedule import RETRY, Subject, repository_of, subjects
 
 log = logging.getLogger(__name__)
 

@@ -31,13 +31,13 @@ from orchestrator.api.calls import CONFLICTS
 from orchestrator.api.nodes.agents import AgentChannel, call_agent
 from orchestrator.api.restores import steps
 from orchestrator.api.restores.trial import try_restore
-from orchestrator.core.controllers.volumes.backups import repository_of
 from orchestrator.core.objects.backups import backed_up
 from orchestrator.core.queries.lookup import find_node
 from orchestrator.core.queries.restores import is_running
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.jobs import Job, run_jobs
 from orchestrator.core.store.threads import in_thread
+from orchestrator.core.volumes.backups.schedule import repository_of
 from orchestrator.features.delivery.releases.carrying import Carrier
 from orchestrator.features.delivery.releases.history import Commits
 

@@ -1,4 +1,4 @@
-"""The leader starts the backups that are due (`controllers.volumes.backups`) and records their results.
+"""The leader starts the backups that are due (`volumes.backups.schedule`) and records their results.
 
 A volume's primary node makes its backup and gets the secret with the call. The leader backs up the swarm's state itself. If
 the leadership ends, running backups are cancelled, and the next leader repeats them.
@@ -29,9 +29,9 @@ from swarm.v1.types_pb2 import NODE_STATE_READY, BackupPlan, BackupSet, BackupSt
 from orchestrator.api.nodes.agents import AgentChannel, call_agent
 from orchestrator.backups.jobs import PERIOD, Job, run_jobs
 from orchestrator.backups.sets import Attempt, BackupSets
-from orchestrator.core.controllers.volumes.backup_dates import next_date
-from orchestrator.core.controllers.volumes.backup_sets import DueSet, due_sets
-from orchestrator.core.controllers.volumes.backups import (
+from orchestrator.core.store import Change, Snapshot, Store, Transactions, Update, copy_of, kinds
+from orchestrator.core.volumes.backups.dates import next_date
+from orchestrator.core.volumes.backups.schedule import (
     Subject,
     due_at,
     is_state_outdated,
@@ -40,8 +40,8 @@ from orchestrator.core.controllers.volumes.backups import (
     repository_of,
     secret_id,
 )
-from orchestrator.core.scheduler.volumes.contents import awaited_node, has_unknown_backups, not_given
-from orchestrator.core.store import Change, Snapshot, Store, Transactions, Update, copy_of, kinds
+from orchestrator.core.volumes.backups.sets import DueSet, due_sets
+from orchestrator.core.volumes.contents import awaited_node, has_unknown_backups, not_given
 
 log = logging.getLogger(__name__)
 

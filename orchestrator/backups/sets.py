@@ -1,4 +1,4 @@
-"""Has the nodes back up a set of volumes at one instant (`controllers.volumes.backup_sets`), as they do for a clone."""
+"""Has the nodes back up a set of volumes at one instant (`volumes.backups.sets`), as they do for a clone."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ from swarm.v1.node_pb2_grpc import NodeVolumesStub
 from swarm.v1.types_pb2 import BackupSet, Node, Volume
 
 from orchestrator.api.nodes.agents import AgentChannel, call_agent
-from orchestrator.core.controllers.volumes.backup_dates import next_date
-from orchestrator.core.controllers.volumes.backup_sets import DueSet
-from orchestrator.core.controllers.volumes.backups import repository_of
 from orchestrator.core.store import Snapshot, Store
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.store.threads import in_thread
+from orchestrator.core.volumes.backups.dates import next_date
+from orchestrator.core.volumes.backups.schedule import repository_of
+from orchestrator.core.volumes.backups.sets import DueSet
 from orchestrator.features.delivery.releases.contents import captured, drift, stack_of
 from orchestrator.stacks.states import has_run
 

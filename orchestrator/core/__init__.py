@@ -9,8 +9,9 @@ It never imports `features`. Begin with `controllers/loop.py`. A package may imp
     services/         how a service may change, and whether an update has failed or served
     teams/            what the members of a team may see and write
     allocator/        chooses addresses, ports, subnets and VNIs
-    images/           the names and holders of the swarm's own images
     scheduler/        chooses a node for each task
+    volumes/          where the data of each volume is, and which tasks may use it
+    images/           the names and holders of the swarm's own images
     queries/          questions about a snapshot: pods, routes, the rules of teams, names
     store/            the replicated state: kinds of objects, snapshots, transactions, watches
     raft/             the replicated log, on a corrected pysyncobj

@@ -35,7 +35,6 @@ from swarm.rules.feature_levels import RESTORED_LABEL
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.consensus import Member
-from orchestrator.core.controllers.volumes.removed_nodes import remember_volumes
 from orchestrator.core.identity import unlock_key
 from orchestrator.core.identity.joins import check_data_path
 from orchestrator.core.identity.membership import new_node, require_cluster, split_advertised
@@ -54,6 +53,7 @@ from orchestrator.core.store import (
     kinds,
 )
 from orchestrator.core.store.persistence import load
+from orchestrator.core.volumes.removed_nodes import remember_volumes
 from orchestrator.manager.keys import ManagerKeys, has_log
 from orchestrator.manager.options import ManagerPaths, OfflineOptions
 from orchestrator.manager.pidfile import locked

@@ -23,13 +23,13 @@ from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.core.consensus import Consensus
 from orchestrator.core.controllers.progress import TaskCounts
-from orchestrator.core.controllers.volumes.backup_dates import backed_up_at
-from orchestrator.core.controllers.volumes.read_back import progress_of
 from orchestrator.core.queries.clones import clone_owning
-from orchestrator.core.scheduler.volumes.placement import copies_of
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.kinds import KINDS, VOLUME
 from orchestrator.core.store.tables import node_name
+from orchestrator.core.volumes.backups.dates import backed_up_at
+from orchestrator.core.volumes.backups.read_back import progress_of
+from orchestrator.core.volumes.homes import copies_of
 from orchestrator.features.https.state import certificate_states
 from orchestrator.prometheus.counters import TaskCounters
 

@@ -14,8 +14,8 @@ from swarm.v1.store_pb2 import Command
 
 from orchestrator.core.controllers.core import ControlCore
 from orchestrator.core.queries.update_status import is_paused, is_rollback
-from orchestrator.core.scheduler.volumes.waits import remedy_of
 from orchestrator.core.store import Snapshot, Store, Transactions, kinds
+from orchestrator.core.volumes.waits import remedy_of
 from orchestrator.manager.migration.steps import Migration
 from tests.frozen.data import LEVELS, store_of
 from tests.support.clock import ManualClock

@@ -16,19 +16,19 @@ from swarm.v1 import types_pb2
 
 from orchestrator.core.consensus import ConsensusStatus
 from orchestrator.core.controllers.volumes.primaries import successor_copy
-from orchestrator.core.controllers.volumes.removed_nodes import remember_volumes
 from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.identity.named_proxies import note_removal
 from orchestrator.core.identity.revocation import revoke
 from orchestrator.core.images import catalog
 from orchestrator.core.queries.advice import reference
-from orchestrator.core.scheduler.volumes.contents import candidates
-from orchestrator.core.scheduler.volumes.members import group_of, quorum_using, why_needed
-from orchestrator.core.scheduler.volumes.placement import copies_of
-from orchestrator.core.scheduler.volumes.primaries import data_on
-from orchestrator.core.scheduler.volumes.remedies import volume_named
 from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.tables import node_name
+from orchestrator.core.volumes.contents import candidates
+from orchestrator.core.volumes.homes import copies_of
+from orchestrator.core.volumes.members import group_of, quorum_using, why_needed
+from orchestrator.core.volumes.remedies import volume_named
+from orchestrator.core.volumes.removed_nodes import remember_volumes
+from orchestrator.core.volumes.slots import data_on
 
 _TO_REPLACE_MEMBER = "`swarmctl status` says how to replace that member"
 

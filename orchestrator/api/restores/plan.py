@@ -14,20 +14,20 @@ from swarm.v1.control_pb2 import Backup, RestoreStackRequest
 from swarm.v1.stacks_pb2 import RELEASE_SOURCE_ADOPTED, Release, StackRestore
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, BackupSet, Node, Volume
 
-from orchestrator.core.controllers.volumes.backup_sets import volumes_with_backups
-from orchestrator.core.controllers.volumes.copies import can_receive, can_run, demands_on, rank
 from orchestrator.core.objects.volumes import holders_of, services_using
 from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.queries.lookup import find_node
 from orchestrator.core.queries.restores import is_half_restored
 from orchestrator.core.queries.stacks import services_of
-from orchestrator.core.scheduler.volumes.contents import awaited_node
-from orchestrator.core.scheduler.volumes.members import Seat, seat_of, volumes_by_quorum
-from orchestrator.core.scheduler.volumes.placement import copies_of, is_lost, report_of, to_allow_users, users_of
-from orchestrator.core.scheduler.volumes.primaries import has_single_slot
-from orchestrator.core.scheduler.volumes.remedies import volume_named
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.tables import node_name
+from orchestrator.core.volumes.backups.sets import volumes_with_backups
+from orchestrator.core.volumes.contents import awaited_node
+from orchestrator.core.volumes.copies import can_receive, can_run, demands_on, rank
+from orchestrator.core.volumes.homes import copies_of, is_lost, report_of, to_allow_users, users_of
+from orchestrator.core.volumes.members import Seat, seat_of, volumes_by_quorum
+from orchestrator.core.volumes.remedies import volume_named
+from orchestrator.core.volumes.slots import has_single_slot
 from orchestrator.features.delivery.releases.contents import captured, drift, stack_of
 from orchestrator.stacks.states import has_served
 

@@ -22,9 +22,9 @@ from orchestrator.core.objects.backups import rewound
 from orchestrator.core.objects.volumes import services_using
 from orchestrator.core.queries.restores import is_stopping, stopped_for
 from orchestrator.core.queries.stacks import services_of
-from orchestrator.core.scheduler.volumes.placement import copies_of
-from orchestrator.core.scheduler.volumes.remedies import volume_named
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, merge_changes
+from orchestrator.core.volumes.homes import copies_of
+from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.features.delivery.releases.history import MAX_ERROR, Commits
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.requests.rollbacks import roll_back

@@ -17,13 +17,13 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import CreateOneOffRequest
 
 from orchestrator.core.queries.lookup import find_service
-from orchestrator.core.scheduler.filters import demand_of
-from orchestrator.core.scheduler.volumes.placement import volumes_with_primary
-from orchestrator.core.scheduler.volumes.primaries import is_excluded_by_name, primary_of
+from orchestrator.core.queries.node_filters import demand_of
 from orchestrator.core.services.changes import check_updatable, create_service
 from orchestrator.core.store import Change, Create, Snapshot, kinds
 from orchestrator.core.store.states import has_run, is_live
 from orchestrator.core.store.tables import node_name
+from orchestrator.core.volumes.homes import volumes_with_primary
+from orchestrator.core.volumes.slots import is_excluded_by_name, primary_of
 
 
 def create_one_off(snapshot: Snapshot, request: CreateOneOffRequest, *, ids: IdSource) -> list[Change]:

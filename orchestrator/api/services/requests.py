@@ -30,9 +30,9 @@ from orchestrator.core.services.changes import (
 from orchestrator.core.services.edits import with_edits
 from orchestrator.core.services.gate import Admitted
 from orchestrator.core.services.verdicts import outcomes
-from orchestrator.core.services.volume_changes import mount_warnings
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.tables import node_name
+from orchestrator.core.volumes.mount_changes import mount_warnings
 
 MAX_PREVIEWED = 1000  # replaced or removed tasks in the response to a dry run
 

@@ -42,7 +42,6 @@ from orchestrator.api.services.calls import ServiceCalls
 from orchestrator.api.services.port_conflicts import check_ports_free, check_proxy_ports
 from orchestrator.api.stacks.checks import check_stack
 from orchestrator.core.controllers.progress import measure
-from orchestrator.core.controllers.volumes.backup_sets import volumes_with_backups
 from orchestrator.core.images.trust import added_by_specs, has_rules
 from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.services.databases import is_database
@@ -51,6 +50,7 @@ from orchestrator.core.store.hidden import without_hidden
 from orchestrator.core.store.threads import in_thread
 from orchestrator.core.teams.admission import owning_team
 from orchestrator.core.teams.sources import admit_release, check_stack_name, deploying
+from orchestrator.core.volumes.backups.sets import volumes_with_backups
 from orchestrator.features.delivery.clones.settings import as_deployed
 from orchestrator.features.delivery.releases import beginning, recipes
 from orchestrator.features.delivery.releases.beginning import Submitted

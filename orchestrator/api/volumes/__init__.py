@@ -1,4 +1,4 @@
 """Checks and decisions about volumes, and the calls that ask the nodes for theirs (`on_nodes`).
 
-The rules for placing volumes come from `scheduler.volumes` and `controllers.volumes`. It does not import `api.services`.
+The rules for placing volumes come from `core.volumes` and `controllers.volumes`. It does not import `api.services`.
 """

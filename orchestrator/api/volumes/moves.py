@@ -20,17 +20,19 @@ from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.core.controllers.moves import begin_moves
 from orchestrator.core.controllers.rebalancing import Move
-from orchestrator.core.controllers.volumes.copies import siblings
 from orchestrator.core.controllers.volumes.primaries import drain_target, take_promoted
 from orchestrator.core.objects.volumes import check_idle, check_one_primary, mounts_volume
 from orchestrator.core.queries.advice import reference
 from orchestrator.core.queries.lookup import find, find_node, find_service, find_task, name_of_task
-from orchestrator.core.scheduler.filters import Refusals, explain_one, whole_demand
-from orchestrator.core.scheduler.nodes import tally
-from orchestrator.core.scheduler.volumes.companions import linked_services
-from orchestrator.core.scheduler.volumes.contents import candidates, conflict_on, on_node
-from orchestrator.core.scheduler.volumes.members import caution, is_own_volume
-from orchestrator.core.scheduler.volumes.placement import (
+from orchestrator.core.queries.node_filters import Refusals, explain_one, whole_demand
+from orchestrator.core.queries.tallies import tally
+from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of, kinds
+from orchestrator.core.store.states import is_live, is_wanted
+from orchestrator.core.store.tables import node_name
+from orchestrator.core.volumes.companions import linked_services
+from orchestrator.core.volumes.contents import candidates, conflict_on, on_node
+from orchestrator.core.volumes.copies import siblings
+from orchestrator.core.volumes.homes import (
     copies_of,
     default_copy,
     is_gone,
@@ -42,13 +44,11 @@ from orchestrator.core.scheduler.volumes.placement import (
     to_allow_users,
     where_lost,
 )
-from orchestrator.core.scheduler.volumes.primaries import command_to_empty, command_to_move, local_volumes, primaries_of
-from orchestrator.core.scheduler.volumes.remedies import remedy_commands, volume_named
-from orchestrator.core.scheduler.volumes.sets import promoted_with
-from orchestrator.core.scheduler.volumes.waits import Way
-from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of, kinds
-from orchestrator.core.store.states import is_live, is_wanted
-from orchestrator.core.store.tables import node_name
+from orchestrator.core.volumes.members import caution, is_own_volume
+from orchestrator.core.volumes.remedies import remedy_commands, volume_named
+from orchestrator.core.volumes.sets import promoted_with
+from orchestrator.core.volumes.slots import command_to_empty, command_to_move, local_volumes, primaries_of
+from orchestrator.core.volumes.waits import Way
 
 
 def promote(

@@ -27,17 +27,17 @@ from swarm.v1.node_pb2_grpc import NodeVolumesStub
 from orchestrator.api.listing import MAX_PAGE, Predicate, matching, page
 from orchestrator.api.nodes.agents import call_agent
 from orchestrator.api.nodes.reads import AgentReader
-from orchestrator.core.controllers.volumes.backups import repository
 from orchestrator.core.objects.backups import backed_up
 from orchestrator.core.objects.in_use import check_removable
 from orchestrator.core.objects.volumes import check_dispensable, check_idle, mounts_volume, services_using, tasks_using
 from orchestrator.core.queries.lookup import find_node, name_of_task
 from orchestrator.core.queries.standby import may_serve_original
-from orchestrator.core.scheduler.volumes.contents import candidates, on_node
-from orchestrator.core.scheduler.volumes.placement import copies_of, is_gone, is_lost, report_of
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.tables import node_name, reported_volumes
 from orchestrator.core.teams.sight import Sight
+from orchestrator.core.volumes.backups.schedule import repository
+from orchestrator.core.volumes.contents import candidates, on_node
+from orchestrator.core.volumes.homes import copies_of, is_gone, is_lost, report_of
 
 if TYPE_CHECKING:
     from swarm.v1.node_pb2_grpc import NodeVolumesAsyncStub

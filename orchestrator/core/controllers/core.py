@@ -48,8 +48,6 @@ from orchestrator.core.controllers.team_limits import renew_limits
 from orchestrator.core.controllers.volumes.primaries import VOLUMES_STEP, VolumePrimaries
 from orchestrator.core.images.holders import ImageHolders
 from orchestrator.core.queries.pods import Pod, check_pod, pods_of
-from orchestrator.core.scheduler.volumes.contents import may_conflict
-from orchestrator.core.scheduler.volumes.given import before_forgetting
 from orchestrator.core.store import (
     Change,
     Create,
@@ -66,6 +64,8 @@ from orchestrator.core.store.faults import STRICT, Faults, Guard
 from orchestrator.core.store.snapshot import apply_changes
 from orchestrator.core.store.states import is_serving
 from orchestrator.core.store.task_table import SlotKey, slot_key
+from orchestrator.core.volumes.contents import may_conflict
+from orchestrator.core.volumes.given import before_forgetting
 
 MAX_ADDED = 200  # replicas of all services in one round; all other writes wait while its entry is applied
 RETRY_DELAY = 1.0  # seconds between two rounds without events, while something is set aside

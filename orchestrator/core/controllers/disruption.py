@@ -30,8 +30,6 @@ from orchestrator.core.queries.lookup import name_of_task
 from orchestrator.core.queries.pods import main_of
 from orchestrator.core.queries.quorums import is_member, member_id, peers_of
 from orchestrator.core.queries.update_status import IN_PROGRESS
-from orchestrator.core.scheduler.volumes.placement import volumes_with_primary
-from orchestrator.core.scheduler.volumes.primaries import local_volumes
 from orchestrator.core.services.update_defaults import config_of, follows_rollback_settings, to_set_parallelism
 from orchestrator.core.services.verdicts import failed_task
 from orchestrator.core.store import Snapshot, earliest
@@ -45,6 +43,8 @@ from orchestrator.core.store.states import (
     needs_old_address,
 )
 from orchestrator.core.store.task_table import SlotKey, slot_key
+from orchestrator.core.volumes.homes import volumes_with_primary
+from orchestrator.core.volumes.slots import local_volumes
 
 
 def serves(state: ServiceState, task: Task) -> bool:

@@ -20,10 +20,10 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceState
 from orchestrator.core.queries.quorums import Member, MemberId, keeps_majority, members_in, peers_of
 from orchestrator.core.queries.update_status import IN_PROGRESS, is_paused, is_rollback
-from orchestrator.core.scheduler.volumes.placement import volumes_with_primary
 from orchestrator.core.services.update_defaults import config_of, monitor_period
 from orchestrator.core.services.verdicts import failed_task, update_failure
 from orchestrator.core.store.states import has_run, is_serving, is_stuck, is_wanted
+from orchestrator.core.volumes.homes import volumes_with_primary
 
 SETTLE_TIME = 5.0  # seconds after a member has stopped, moved or started, in which it still counts as changing
 _UP = (NodeCondition.OK, NodeCondition.DRAINING, NodeCondition.DATA_MOVING)

@@ -30,10 +30,10 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot
-from orchestrator.core.scheduler.volumes.placement import volumes_with_primary
-from orchestrator.core.scheduler.volumes.primaries import local_volumes
 from orchestrator.core.services.restarts import allows_restart
 from orchestrator.core.store.states import is_ended, is_live, is_serving
+from orchestrator.core.volumes.homes import volumes_with_primary
+from orchestrator.core.volumes.slots import local_volumes
 
 JOB_WAIT = 60.0  # seconds
 GAP_WAIT = 12.0  # seconds; with the 3 s until a node is down, that is Docker's timeout

@@ -19,12 +19,12 @@ from swarm.v1.types_pb2 import NODE_STATE_DOWN, TASK_STATE_ASSIGNED, TASK_STATE_
 
 from orchestrator.core.queries.singletons import may_hold_lease
 from orchestrator.core.queries.update_status import IN_PROGRESS
-from orchestrator.core.scheduler.volumes.primaries import local_volumes
 from orchestrator.core.services.databases import may_be_database, may_have_written, was_ready
 from orchestrator.core.services.revisions import KEPT_REVISIONS
 from orchestrator.core.store import Change, Decision, Remove, SetDesiredState, Snapshot, kinds
 from orchestrator.core.store.states import has_run, is_confirmed_stopped, is_wanted
 from orchestrator.core.store.task_table import SlotKey
+from orchestrator.core.volumes.slots import local_volumes
 
 DEFAULT_HISTORY = 5  # finished tasks kept for each slot
 

@@ -40,10 +40,10 @@ from orchestrator.core.controllers.modes import mode_of
 from orchestrator.core.controllers.separation import separations
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, Slot
 from orchestrator.core.queries.lookup import name_of_task
+from orchestrator.core.queries.node_filters import Demand, Refusals, whole_demand
 from orchestrator.core.queries.quorums import is_member, peers_of
-from orchestrator.core.scheduler.filters import Demand, Refusals, whole_demand
+from orchestrator.core.queries.tallies import NodeTally, tally
 from orchestrator.core.scheduler.members import destination_of
-from orchestrator.core.scheduler.nodes import NodeTally, tally
 from orchestrator.core.scheduler.spread import BranchKey, branches_of
 from orchestrator.core.services.update_defaults import parallelism, to_set_parallelism
 from orchestrator.core.store import Snapshot

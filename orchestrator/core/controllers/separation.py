@@ -16,15 +16,15 @@ from swarm.specs.templates import is_for_slot
 from swarm.v1.types_pb2 import Node, Task
 
 from orchestrator.core.controllers.modes import mode_of
-from orchestrator.core.controllers.volumes.copies import can_receive
+from orchestrator.core.queries.node_filters import Refusals, whole_demand
 from orchestrator.core.queries.quorums import Member
-from orchestrator.core.scheduler.filters import Refusals, whole_demand
+from orchestrator.core.queries.tallies import tally
 from orchestrator.core.scheduler.members import Crowds, destination_of
-from orchestrator.core.scheduler.nodes import tally
 from orchestrator.core.scheduler.spread import avoided_nodes
-from orchestrator.core.scheduler.volumes.companions import linked_services
-from orchestrator.core.scheduler.volumes.primaries import local_volumes
 from orchestrator.core.store import Snapshot
+from orchestrator.core.volumes.companions import linked_services
+from orchestrator.core.volumes.copies import can_receive
+from orchestrator.core.volumes.slots import local_volumes
 
 
 class Separation(NamedTuple):

@@ -41,13 +41,10 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.core.controllers.expectations import Expectations
 from orchestrator.core.controllers.losses import ReplacementBudget
+from orchestrator.core.queries.node_filters import whole_demand
 from orchestrator.core.queries.pods import is_held, listed_sidecars, next_sidecars, sidecars_of, whole_pod
 from orchestrator.core.queries.singletons import first_lease, may_hold_lease
 from orchestrator.core.queries.task_networks import is_ingress, needs_ingress
-from orchestrator.core.scheduler.filters import whole_demand
-from orchestrator.core.scheduler.volumes.contents import conflict_on
-from orchestrator.core.scheduler.volumes.placement import has_slot_volumes, stops_service, volumes_with_primary
-from orchestrator.core.scheduler.volumes.primaries import local_volumes
 from orchestrator.core.services.revisions import meets, only_constrains, replaces
 from orchestrator.core.services.update_defaults import default_order
 from orchestrator.core.services.upgrades import with_data_settings
@@ -55,6 +52,9 @@ from orchestrator.core.services.watching import watched_until
 from orchestrator.core.store import Change, Create, SetDesiredState, Snapshot, copy_of
 from orchestrator.core.store.states import is_confirmed_stopped, is_ended, is_wanted
 from orchestrator.core.store.task_table import SlotKey, slot_key
+from orchestrator.core.volumes.contents import conflict_on
+from orchestrator.core.volumes.homes import has_slot_volumes, stops_service, volumes_with_primary
+from orchestrator.core.volumes.slots import local_volumes
 
 
 class NodeCondition(enum.Enum):

@@ -8,11 +8,11 @@ from swarm.identity.peers import Peer
 from swarm.specs.storage.backups import WRONG_PASSWORD, check_plan, credentials
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.controllers.volumes.backups import Subject, obstacle, repository, subjects
 from orchestrator.core.queries.standby import is_on_standby
-from orchestrator.core.scheduler.volumes.placement import is_lost
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.tables import node_name
+from orchestrator.core.volumes.backups.schedule import Subject, obstacle, repository, subjects
+from orchestrator.core.volumes.homes import is_lost
 
 
 def check_secret(snapshot: Snapshot, plan: types.BackupPlan) -> None:

@@ -21,7 +21,11 @@ from swarm.v1.dispatcher_pb2 import VolumeUsers
 from orchestrator.core.objects.backups import check_secret
 from orchestrator.core.objects.in_use import check_unused
 from orchestrator.core.queries.lookup import name_of_task
-from orchestrator.core.scheduler.volumes.contents import (
+from orchestrator.core.services.references import check_driver
+from orchestrator.core.store import Snapshot, kinds
+from orchestrator.core.store.states import is_ended, is_wanted
+from orchestrator.core.store.tables import node_name
+from orchestrator.core.volumes.contents import (
     candidates,
     conflict_on,
     may_conflict,
@@ -29,16 +33,12 @@ from orchestrator.core.scheduler.volumes.contents import (
     on_node,
     rivals,
 )
-from orchestrator.core.scheduler.volumes.placement import users_of
-from orchestrator.core.scheduler.volumes.primaries import local_volumes, primaries_of, primary_of
-from orchestrator.core.scheduler.volumes.remedies import remedy_commands, volume_named
-from orchestrator.core.scheduler.volumes.waits import Way
-from orchestrator.core.scheduler.volumes.writers import volume_names
-from orchestrator.core.services.references import check_driver
-from orchestrator.core.services.single_writers import check_declaration
-from orchestrator.core.store import Snapshot, kinds
-from orchestrator.core.store.states import is_ended, is_wanted
-from orchestrator.core.store.tables import node_name
+from orchestrator.core.volumes.homes import users_of
+from orchestrator.core.volumes.remedies import remedy_commands, volume_named
+from orchestrator.core.volumes.single_writers import check_declaration
+from orchestrator.core.volumes.slots import local_volumes, primaries_of, primary_of
+from orchestrator.core.volumes.waits import Way
+from orchestrator.core.volumes.writers import volume_names
 
 
 def mounts_volume(task: types.TaskSpec, name: str) -> bool:

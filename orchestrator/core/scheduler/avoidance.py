@@ -14,15 +14,15 @@ from itertools import permutations
 from swarm.specs.scheduling.declarations import quorum_of
 from swarm.v1.types_pb2 import TASK_STATE_SHUTDOWN, Node, Task, TaskSpec
 
+from orchestrator.core.queries.node_filters import Refusals, whole_demand
 from orchestrator.core.queries.quorums import members_of
-from orchestrator.core.scheduler.filters import Refusals, whole_demand
+from orchestrator.core.queries.tallies import tally
 from orchestrator.core.scheduler.node_cache import NodeCache
-from orchestrator.core.scheduler.nodes import tally
-from orchestrator.core.scheduler.volumes.primaries import primary_of
 from orchestrator.core.store import Change, SetDesiredState, Snapshot
 from orchestrator.core.store.changes import key_of_change
 from orchestrator.core.store.states import is_live, is_serving, is_unplaceable
 from orchestrator.core.store.task_table import slot_key
+from orchestrator.core.volumes.slots import primary_of
 
 
 @dataclass

@@ -13,10 +13,10 @@ from swarm.v1.types_pb2 import Node, Service
 
 from orchestrator.core.queries.quorums import Member, MemberId, is_member, members_in, peers_of
 from orchestrator.core.scheduler.spread import Spread
-from orchestrator.core.scheduler.volumes.placement import volumes_with_primary
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
 from orchestrator.core.store.tables import zone_of
+from orchestrator.core.volumes.homes import volumes_with_primary
 
 
 def destination_of(snapshot: Snapshot, member: Member) -> str:

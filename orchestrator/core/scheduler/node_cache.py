@@ -11,8 +11,8 @@ from __future__ import annotations
 from collections.abc import Hashable, Iterator
 from contextlib import contextmanager
 
-from orchestrator.core.scheduler.filters import Demand, Refusals
-from orchestrator.core.scheduler.nodes import NodeTally, tally
+from orchestrator.core.queries.node_filters import Demand, Refusals
+from orchestrator.core.queries.tallies import NodeTally, tally
 from orchestrator.core.scheduler.spread import PlacementRequest, SpreadTree
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.faults import STRICT, Faults

@@ -13,7 +13,7 @@ from dataclasses import replace
 from swarm.v1.types_pb2 import TASK_STATE_ASSIGNED, Resources, Task
 
 from orchestrator.core.queries.pods import pod_of_task
-from orchestrator.core.scheduler.nodes import NodeTally
+from orchestrator.core.queries.tallies import NodeTally
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.task_table import slot_key
 

@@ -33,10 +33,10 @@ from swarm.specs.networking.ports import PortKey
 from swarm.specs.scheduling.constraints import attribute
 from swarm.v1.types_pb2 import Node, ServiceRevision, Task
 
-from orchestrator.core.scheduler.nodes import NodeTally
-from orchestrator.core.scheduler.volumes.companions import Companions
+from orchestrator.core.queries.tallies import NodeTally
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.task_table import slot_key
+from orchestrator.core.volumes.companions import Companions
 
 Refuses = Callable[[NodeTally], bool]
 Rank = tuple[bool, int, int, int, int, int, int, int, str]

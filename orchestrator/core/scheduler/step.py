@@ -46,30 +46,16 @@ from swarm.v1.types_pb2 import (
     Volume,
 )
 
+from orchestrator.core.queries.node_filters import Refusals, explain, explain_one, whole_demand
 from orchestrator.core.queries.pods import listed_sidecars, pod_of_task, sidecar_task, sidecars_of, whole_pod
+from orchestrator.core.queries.priority import has_low_priority
 from orchestrator.core.queries.quorums import MemberId, is_member, member_id
+from orchestrator.core.queries.tallies import NodeTally
 from orchestrator.core.scheduler.avoidance import break_deadlock
-from orchestrator.core.scheduler.filters import Refusals, explain, explain_one, whole_demand
 from orchestrator.core.scheduler.members import Crowds, destinations
 from orchestrator.core.scheduler.node_cache import STEP, NodeCache
-from orchestrator.core.scheduler.nodes import NodeTally
-from orchestrator.core.scheduler.priority import has_low_priority
 from orchestrator.core.scheduler.reserve import node_with_reserve, with_reserve
 from orchestrator.core.scheduler.spread import PlacementRequest, SpreadTree, avoided_nodes, failing_node
-from orchestrator.core.scheduler.volumes.admission import admit
-from orchestrator.core.scheduler.volumes.companions import Companions, companions
-from orchestrator.core.scheduler.volumes.contents import awaited_node
-from orchestrator.core.scheduler.volumes.placement import set_primary, volumes_with_primary
-from orchestrator.core.scheduler.volumes.primaries import (
-    is_excluded_by_name,
-    local_volumes,
-    may_start_elsewhere,
-    primary_of,
-    waits_for,
-    why_missing,
-)
-from orchestrator.core.scheduler.volumes.remedies import waits_for_primary, why_not_on_primary, why_undecided
-from orchestrator.core.scheduler.volumes.writers import OldWriters
 from orchestrator.core.scheduler.yielding import displaced_by
 from orchestrator.core.store import Change, Decision, SetDesiredState, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.decisions import Waiting, waiting_because
@@ -77,6 +63,20 @@ from orchestrator.core.store.faults import STRICT, Faults
 from orchestrator.core.store.states import is_live
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.store.task_table import slot_key
+from orchestrator.core.volumes.admission import admit
+from orchestrator.core.volumes.companions import Companions, companions
+from orchestrator.core.volumes.contents import awaited_node
+from orchestrator.core.volumes.homes import set_primary, volumes_with_primary
+from orchestrator.core.volumes.remedies import waits_for_primary, why_not_on_primary, why_undecided
+from orchestrator.core.volumes.slots import (
+    is_excluded_by_name,
+    local_volumes,
+    may_start_elsewhere,
+    primary_of,
+    waits_for,
+    why_missing,
+)
+from orchestrator.core.volumes.writers import OldWriters
 
 
 def step(

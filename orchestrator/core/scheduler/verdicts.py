@@ -7,11 +7,11 @@ from dataclasses import dataclass
 
 from swarm.v1.types_pb2 import PUBLISH_MODE_HOST, Node, Service, ServiceRevision, Task
 
-from orchestrator.core.scheduler.filters import Refusals, explain_one, whole_demand
-from orchestrator.core.scheduler.nodes import NodeTally, tally
+from orchestrator.core.queries.node_filters import Refusals, explain_one, whole_demand
+from orchestrator.core.queries.tallies import NodeTally, tally
 from orchestrator.core.scheduler.spread import PlacementRequest, SpreadTree, avoided_nodes
-from orchestrator.core.scheduler.volumes.companions import companions
 from orchestrator.core.store import Snapshot
+from orchestrator.core.volumes.companions import companions
 
 
 @dataclass(frozen=True)

@@ -11,9 +11,9 @@ from dataclasses import replace
 
 from swarm.v1.types_pb2 import Task
 
-from orchestrator.core.scheduler.filters import Demand, Refusals
-from orchestrator.core.scheduler.nodes import NodeTally
-from orchestrator.core.scheduler.priority import has_low_priority
+from orchestrator.core.queries.node_filters import Demand, Refusals
+from orchestrator.core.queries.priority import has_low_priority
+from orchestrator.core.queries.tallies import NodeTally
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
 

@@ -16,8 +16,8 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import UpdateServiceRequest
 
 from orchestrator.core.services.gate import Admitted
-from orchestrator.core.services.single_writers import check_writers, writer_warnings
 from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of
+from orchestrator.core.volumes.single_writers import check_writers, writer_warnings
 
 _UNFINISHED = (
     types.UPDATE_STATE_UPDATING,

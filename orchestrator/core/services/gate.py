@@ -26,14 +26,14 @@ from orchestrator.core.services.isolation import check_clones, yielded_domains
 from orchestrator.core.services.placement_warnings import placement_warnings
 from orchestrator.core.services.quotas import check_quotas
 from orchestrator.core.services.routes import check_routes
-from orchestrator.core.services.single_writers import check_regained_volumes, check_writers, writer_warnings
-from orchestrator.core.services.slot_volumes import declare_slot_volumes
 from orchestrator.core.services.splits import split_warnings
 from orchestrator.core.services.upgrades import snapshot_warnings
 from orchestrator.core.services.virtual_ips import check_virtual_ips
-from orchestrator.core.services.volume_changes import check_declared_options
 from orchestrator.core.store import Change, Create, Snapshot, Update
 from orchestrator.core.teams.admission import check_changes
+from orchestrator.core.volumes.mount_changes import check_declared_options
+from orchestrator.core.volumes.single_writers import check_regained_volumes, check_writers, writer_warnings
+from orchestrator.core.volumes.slot_declarations import declare_slot_volumes
 from orchestrator.validation.services import check_kernel_names
 
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from swarm.basics.names import some_of
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.scheduler.volumes.companions import linked_services
-from orchestrator.core.scheduler.volumes.placement import volumes_with_primary
-from orchestrator.core.scheduler.volumes.primaries import primary_of
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
+from orchestrator.core.volumes.companions import linked_services
+from orchestrator.core.volumes.homes import volumes_with_primary
+from orchestrator.core.volumes.slots import primary_of
 
 
 def split_warnings(snapshot: Snapshot, service: types.Service) -> list[str]:

@@ -16,17 +16,17 @@ from swarm.v1.overview_pb2 import Maintenance, Shortage
 from orchestrator.core.consensus import ConsensusStatus
 from orchestrator.core.controllers.disruption import Holder, holding_on
 from orchestrator.core.controllers.progress import TaskCounts
-from orchestrator.core.controllers.volumes.copies import can_receive
 from orchestrator.core.images import catalog
 from orchestrator.core.images.holders import missing_holders
 from orchestrator.core.queries.lookup import name_of_task
-from orchestrator.core.scheduler.priority import has_low_priority
-from orchestrator.core.scheduler.volumes.placement import copies_of, is_lost, report_of
-from orchestrator.core.scheduler.volumes.primaries import volumes_on
-from orchestrator.core.scheduler.volumes.waits import remedy_of
+from orchestrator.core.queries.priority import has_low_priority
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.states import is_ended
 from orchestrator.core.store.tables import node_name
+from orchestrator.core.volumes.copies import can_receive
+from orchestrator.core.volumes.homes import copies_of, is_lost, report_of
+from orchestrator.core.volumes.slots import volumes_on
+from orchestrator.core.volumes.waits import remedy_of
 from orchestrator.features.findings.cluster.managers import lost_managers, voters
 from orchestrator.features.forecast.report import loss_of
 

@@ -19,11 +19,11 @@ from orchestrator.core.controllers import ControlCore
 from orchestrator.core.controllers.progress import TaskCounts
 from orchestrator.core.images import catalog
 from orchestrator.core.images.holders import ImageHolders
-from orchestrator.core.scheduler.volumes.contents import reported_by
-from orchestrator.core.scheduler.volumes.placement import report_of, volumes_with_primary
 from orchestrator.core.store import Change, SetTaskStatus, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.snapshot import Stamp, apply_changes
 from orchestrator.core.store.states import is_ended, is_serving, is_wanted
+from orchestrator.core.volumes.contents import reported_by
+from orchestrator.core.volumes.homes import report_of, volumes_with_primary
 
 HORIZON = 600.0  # seconds that are played after the longest failover time
 MAX_ROUNDS = 1000

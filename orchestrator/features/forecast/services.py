@@ -15,11 +15,11 @@ from swarm.v1.overview_pb2 import Effect
 
 from orchestrator.core.controllers.disruption import lasting_hold
 from orchestrator.core.controllers.progress import TaskCounts
-from orchestrator.core.controllers.volumes.copies import can_run
-from orchestrator.core.scheduler.filters import whole_demand
-from orchestrator.core.scheduler.volumes.members import group_of
+from orchestrator.core.queries.node_filters import whole_demand
 from orchestrator.core.services.update_defaults import clients_of, open_ports
 from orchestrator.core.store import Snapshot
+from orchestrator.core.volumes.copies import can_run
+from orchestrator.core.volumes.members import group_of
 from orchestrator.features.forecast.playing import Play, missing_image
 from orchestrator.features.forecast.quorums import doubt_volumes, judge_member
 from orchestrator.features.forecast.volumes import MORE_MANAGERS, lost_volumes

@@ -12,8 +12,9 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Effect
 
 from orchestrator.core.queries.advice import origin_of, reference
-from orchestrator.core.scheduler.volumes.members import group_of
-from orchestrator.core.scheduler.volumes.placement import (
+from orchestrator.core.store.states import is_wanted
+from orchestrator.core.store.tables import node_name
+from orchestrator.core.volumes.homes import (
     Copy,
     has_slot_volumes,
     is_lost,
@@ -21,11 +22,10 @@ from orchestrator.core.scheduler.volumes.placement import (
     report_of,
     users_of,
 )
-from orchestrator.core.scheduler.volumes.primaries import local_volumes, primaries_of, primary_of
-from orchestrator.core.scheduler.volumes.remedies import to_set_copies, volume_named
-from orchestrator.core.scheduler.volumes.sets import ahead_of
-from orchestrator.core.store.states import is_wanted
-from orchestrator.core.store.tables import node_name
+from orchestrator.core.volumes.members import group_of
+from orchestrator.core.volumes.remedies import to_set_copies, volume_named
+from orchestrator.core.volumes.sets import ahead_of
+from orchestrator.core.volumes.slots import local_volumes, primaries_of, primary_of
 from orchestrator.features.forecast.playing import Play
 
 MORE_MANAGERS = "add managers, so that a majority is left: " + swarmctl("node promote NODE")

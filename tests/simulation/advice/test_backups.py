@@ -15,8 +15,8 @@ from swarm.v1.node_pb2 import BackUpTogetherResponse, CheckBackupsRequest, Check
 from swarm.v1.types_pb2 import Node, ReadBack
 
 from orchestrator.backups import read_back, scheduled
-from orchestrator.core.controllers.volumes.backups import RETRY
 from orchestrator.core.store import Update, copy_of
+from orchestrator.core.volumes.backups.schedule import RETRY
 from orchestrator.features.findings.storage.backups import LATE
 from tests.simulation.advice.cases import advised, follows, found, lose, opened
 from tests.simulation.advice.command_line import CommandLine

@@ -14,8 +14,8 @@ from swarm.v1.control_pb2 import RestoreStackRequest
 from orchestrator.api.restores.plan import plan_restore
 from orchestrator.cli import main as program
 from orchestrator.core.controllers.progress import MAX_PROBLEM, TaskCounts
-from orchestrator.core.controllers.volumes.backup_sets import groups
 from orchestrator.core.store import kinds
+from orchestrator.core.volumes.backups.sets import groups
 from orchestrator.features.forecast.maintenance import maintenance_of
 from tests.simulation.advice.cases import Advice, advised, change, follows, found, lose, opened
 from tests.simulation.advice.command_line import CommandLine

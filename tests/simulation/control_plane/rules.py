@@ -28,14 +28,14 @@ from orchestrator.core.controllers.dependencies import unmet_dependency
 from orchestrator.core.controllers.disruption import lasting_hold
 from orchestrator.core.queries.pods import main_of
 from orchestrator.core.scheduler.verdicts import verdicts
-from orchestrator.core.scheduler.volumes.placement import volumes_with_primary
-from orchestrator.core.scheduler.volumes.primaries import primary_of
 from orchestrator.core.services.revisions import KEPT_REVISIONS
 from orchestrator.core.services.update_defaults import config_of, effective_update, monitor_period, parallelism
 from orchestrator.core.store import Snapshot, StoreObject, kinds
 from orchestrator.core.store.states import is_serving, is_unplaceable, is_wanted, needs_old_address
 from orchestrator.core.store.tables import bare_address
 from orchestrator.core.store.task_table import SlotKey, slot_key
+from orchestrator.core.volumes.homes import volumes_with_primary
+from orchestrator.core.volumes.slots import primary_of
 from tests.simulation.control_plane.deliveries import objects_of_task, volumes_on
 
 if TYPE_CHECKING:

@@ -24,9 +24,9 @@ from swarm.v1.types_pb2 import (
 from orchestrator.api.services.requests import stop_or_start
 from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.objects import plain
-from orchestrator.core.scheduler.volumes.primaries import data_on
 from orchestrator.core.store import Update, copy_of, kinds
 from orchestrator.core.store.states import is_live
+from orchestrator.core.volumes.slots import data_on
 from orchestrator.features.findings.stacks.unfinished import unfinished_findings
 from orchestrator.features.findings.workloads.services import service_findings
 from tests.simulation.control_plane.world import World, service_spec

@@ -16,8 +16,8 @@ from agent.volumes.copies import About
 from orchestrator.api.volumes.moves import promote
 from orchestrator.core.dispatcher.leader.nodes import Down, NodeIntent, NodeIntents, Ready
 from orchestrator.core.objects.volumes import check_dispensable, holders_of, volume_users
-from orchestrator.core.scheduler.volumes.given import MAX_UNREPORTED, after_report, before_forgetting, give
 from orchestrator.core.store import Create, Remove, Update, copy_of, kinds
+from orchestrator.core.volumes.given import MAX_UNREPORTED, after_report, before_forgetting, give
 from tests.simulation.control_plane.world import World
 from tests.simulation.volumes.histories import Operator
 from tests.simulation.volumes.hosts import Disk

@@ -10,9 +10,9 @@ from swarm.rules import volume_versions as versions
 from swarm.v1.types_pb2 import Term
 
 from orchestrator.core.objects.volumes import volume_users
-from orchestrator.core.scheduler.volumes import contents as known_contents
-from orchestrator.core.scheduler.volumes.admission import Admission
-from orchestrator.core.scheduler.volumes.writers import OldWriters
+from orchestrator.core.volumes import contents as known_contents
+from orchestrator.core.volumes.admission import Admission
+from orchestrator.core.volumes.writers import OldWriters
 from tests.simulation.volumes.histories import Operator, live
 from tests.simulation.volumes.world import VolumeWorld
 

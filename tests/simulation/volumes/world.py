@@ -38,11 +38,11 @@ from swarm.v1.types_pb2 import (
 )
 
 from agent.volumes.copies import About, copied_to
-from orchestrator.core.controllers.volumes.backups import obstacle
 from orchestrator.core.dispatcher.leader.nodes import NodeIntents, Ready
-from orchestrator.core.scheduler.volumes.contents import has_unknown_backups
 from orchestrator.core.store import Create, Store, Update, copy_of, kinds
 from orchestrator.core.store.changes import to_action
+from orchestrator.core.volumes.backups.schedule import obstacle
+from orchestrator.core.volumes.contents import has_unknown_backups
 from orchestrator.features.findings.storage.volumes import volume_findings
 from orchestrator.features.findings.workloads.services import service_findings
 from orchestrator.manager.offline import Cut, cut_changes

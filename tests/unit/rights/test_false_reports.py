@@ -14,9 +14,9 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.teams_pb2 import Team
 
-from orchestrator.core.scheduler.volumes.primaries import command_to_move
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.objects import StoreObject
+from orchestrator.core.volumes.slots import command_to_move
 from orchestrator.features.findings import all_findings
 from orchestrator.features.findings.teams import member_of, seen_findings
 from tests.unit.orchestrator.features.findings.test_findings import NOW, managers, node, service, swarm, task, three

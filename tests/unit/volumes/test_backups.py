@@ -11,10 +11,10 @@ from swarm.specs.storage.backups import MAX_KEPT, check_plan, credentials, kept,
 from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import Stack
 
-from orchestrator.core.controllers.volumes.backups import RETRY, due_at, repository_of
 from orchestrator.core.objects.backups import check_secret_update
 from orchestrator.core.objects.plain import PLAIN
 from orchestrator.core.store import Create, Snapshot, kinds
+from orchestrator.core.volumes.backups.schedule import RETRY, due_at, repository_of
 from orchestrator.features.findings.storage.backups import LATE, backup_findings
 from tests.unit.orchestrator.api.volumes.test_moves import node, volume, world
 

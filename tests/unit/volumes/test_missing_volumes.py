@@ -14,8 +14,8 @@ from swarm.v1 import types_pb2 as types
 from agent.volumes.store import SwarmHooks
 from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.objects.task_table import MAX_ERROR, Line, task_row
-from orchestrator.core.scheduler.volumes.primaries import why_missing
 from orchestrator.core.store import Snapshot, Update
+from orchestrator.core.volumes.slots import why_missing
 from tests.unit.volumes.test_volumes import STANDALONE, Swarm, mounting, swarm
 
 __all__ = ["swarm"]

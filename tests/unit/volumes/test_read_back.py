@@ -7,7 +7,7 @@ from itertools import pairwise
 import pytest
 from swarm.v1.types_pb2 import Cluster, ReadBack
 
-from orchestrator.core.controllers.volumes.read_back import PARTS, after_failure, after_result, interval_of, is_due
+from orchestrator.core.volumes.backups.read_back import PARTS, after_failure, after_result, interval_of, is_due
 
 HOUR, DAY = 3600, 24 * 3600
 START = 20_000 * DAY

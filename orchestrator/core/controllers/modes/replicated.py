@@ -22,9 +22,9 @@ from orchestrator.core.controllers.modes.mode import Arrangement, Mode
 from orchestrator.core.controllers.service_view import ServiceView, Slot, stop
 from orchestrator.core.queries.pods import main_of
 from orchestrator.core.scheduler.spread import Spread
-from orchestrator.core.scheduler.volumes.primaries import local_volumes
 from orchestrator.core.store import Change, Snapshot
 from orchestrator.core.store.states import is_ended, is_healthy
+from orchestrator.core.volumes.slots import local_volumes
 
 
 class Replicated(Mode):

@@ -17,7 +17,7 @@ primary changes in one of these ways:
   A copy with a known difference gives way to another one that is almost as new.
   An unfit primary may still stop its tasks and send the rest. Then the copy takes over at once, as in a move.
   A primary that is up is lost too if it once reported the contents (`filled`) and no longer does. Then the operator decides.
-* **A conflict.** Newer or diverged contents are known (`scheduler.volumes.contents`). Nothing happens until the
+* **A conflict.** Newer or diverged contents are known (`volumes.contents`). Nothing happens until the
   operator promotes one set of contents.
 
 No automatic decision discards newer or diverged contents, except those of the lost primary and of a copy that gave way.
@@ -42,12 +42,14 @@ from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, Node, Task, Volume, VolumeCop
 from orchestrator.core.controllers.disruption import holding_on
 from orchestrator.core.controllers.leases import Stopwatch
 from orchestrator.core.controllers.losses import doubt_ends
-from orchestrator.core.controllers.volumes.copies import can_receive, can_run, choose_copies, demands_on, rank, siblings
 from orchestrator.core.controllers.volumes.stopping import stop_time, stopping_first
 from orchestrator.core.queries.gaps import gap_ends
 from orchestrator.core.queries.quorums import is_member, member_id
 from orchestrator.core.scheduler.members import ranking_for_move
-from orchestrator.core.scheduler.volumes.contents import (
+from orchestrator.core.store import Change, Decision, Snapshot, Update, copy_of, earliest, kinds
+from orchestrator.core.store.faults import Faults
+from orchestrator.core.store.states import has_run, is_live, is_wanted
+from orchestrator.core.volumes.contents import (
     Candidate,
     awaited_node,
     candidates,
@@ -56,8 +58,8 @@ from orchestrator.core.scheduler.volumes.contents import (
     is_current,
     on_node,
 )
-from orchestrator.core.scheduler.volumes.members import quorum_using
-from orchestrator.core.scheduler.volumes.placement import (
+from orchestrator.core.volumes.copies import can_receive, can_run, choose_copies, demands_on, rank, siblings
+from orchestrator.core.volumes.homes import (
     Copy,
     avoided_for,
     copies_of,
@@ -73,11 +75,9 @@ from orchestrator.core.scheduler.volumes.placement import (
     volume_sets,
     volumes_with_primary,
 )
-from orchestrator.core.scheduler.volumes.sets import copy_sets, failover_time
-from orchestrator.core.scheduler.volumes.writers import volume_names
-from orchestrator.core.store import Change, Decision, Snapshot, Update, copy_of, earliest, kinds
-from orchestrator.core.store.faults import Faults
-from orchestrator.core.store.states import has_run, is_live, is_wanted
+from orchestrator.core.volumes.members import quorum_using
+from orchestrator.core.volumes.sets import copy_sets, failover_time
+from orchestrator.core.volumes.writers import volume_names
 
 # Seconds for a stopped volume to reach its new primary. Then the tasks restart on the old one.
 FINAL_SYNC_TIMEOUT = 600.0

@@ -11,10 +11,10 @@ from collections.abc import Iterator, Sequence
 from swarm.specs.containers.stopping import DEFAULT_GRACE_PERIOD, grace_period
 from swarm.v1.types_pb2 import TASK_STATE_ASSIGNED, Task, Volume
 
-from orchestrator.core.scheduler.volumes.placement import volumes_with_primary
 from orchestrator.core.services.databases import is_database
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_ended
+from orchestrator.core.volumes.homes import volumes_with_primary
 
 CLEAN_UP = 10.0  # seconds that a stop may take beyond its grace periods
 

@@ -14,8 +14,8 @@ from swarm.rules.task_causes import is_out_of_service, why_unfit
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.identity.membership import use_mesh_address
-from orchestrator.core.scheduler.volumes.given import after_report
 from orchestrator.core.store import Snapshot, Update, copy_of
+from orchestrator.core.volumes.given import after_report
 
 
 @dataclass(frozen=True)

@@ -26,13 +26,13 @@ from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.control_pb2 import Backup, BackupRepository
 from swarm.v1.types_pb2 import NODE_STATE_READY, Node, RouteCheck, VolumeSpec
 
-from orchestrator.core.controllers.volumes.backups import repository
 from orchestrator.core.objects.backups import backed_up
 from orchestrator.core.queries.clones import is_filled
 from orchestrator.core.queries.gaps import gap_ends
 from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, earliest, kinds
 from orchestrator.core.store.jobs import Job, run_jobs
 from orchestrator.core.store.tables import node_name
+from orchestrator.core.volumes.backups.schedule import repository
 from orchestrator.features.delivery.clones import images, rehearsals, removal
 from orchestrator.features.delivery.clones.answers import questions
 from orchestrator.features.delivery.releases.carrying import NODE_RETRIES, Carrier

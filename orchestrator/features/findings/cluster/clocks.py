@@ -11,8 +11,8 @@ from swarm.v1.types_pb2 import Service, Volume
 
 from orchestrator.core.controllers.planned_times import ran_until
 from orchestrator.core.controllers.runs import is_scheduled
-from orchestrator.core.controllers.volumes.backups import subjects
 from orchestrator.core.store import Snapshot
+from orchestrator.core.volumes.backups.schedule import subjects
 from orchestrator.features.findings.finding import NOTE, finding
 
 _CHECK = "check the leader's clock. If it is right, "

@@ -14,12 +14,12 @@ from swarm.v1.overview_pb2 import BackupAge, Finding
 from swarm.v1.stacks_pb2 import Stack, StackRestore
 from swarm.v1.types_pb2 import Volume
 
-from orchestrator.core.controllers.volumes.backup_dates import backed_up_at
-from orchestrator.core.controllers.volumes.backup_sets import groups, last_complete
-from orchestrator.core.controllers.volumes.backups import due_at, obstacle, subjects
 from orchestrator.core.queries.restores import awaited_by, is_half_restored, is_running, stopped_for
 from orchestrator.core.queries.standby import is_on_standby
 from orchestrator.core.store import Snapshot, kinds
+from orchestrator.core.volumes.backups.dates import backed_up_at
+from orchestrator.core.volumes.backups.schedule import due_at, obstacle, subjects
+from orchestrator.core.volumes.backups.sets import groups, last_complete
 from orchestrator.features.findings.finding import CRITICAL, NOTE, Kind, finding
 
 LATE = 3600.0  # seconds after its planned time at which a backup counts as missing

@@ -16,11 +16,11 @@ from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, CopyComparison, Node, UsedVolume, Volume
 
 from orchestrator.core.queries.advice import reference
-from orchestrator.core.scheduler.volumes.contents import ignored_nodes
-from orchestrator.core.scheduler.volumes.placement import Copy, copies_of, is_lost, report_of
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.faults import STRICT, Faults
 from orchestrator.core.store.tables import node_name
+from orchestrator.core.volumes.contents import ignored_nodes
+from orchestrator.core.volumes.homes import Copy, copies_of, is_lost, report_of
 from orchestrator.features.findings.finding import NOTE, STEP, WARNING, finding
 
 MENTIONED_FOR = 86400.0  # seconds for which a repaired difference is mentioned

@@ -14,11 +14,11 @@ from swarm.v1.overview_pb2 import Finding
 from swarm.v1.stacks_pb2 import Release
 from swarm.v1.types_pb2 import Node, Service
 
-from orchestrator.core.scheduler.volumes.contents import nodes_with
-from orchestrator.core.scheduler.volumes.members import group_of
 from orchestrator.core.services.databases import endangers_data
 from orchestrator.core.services.update_defaults import DATABASE_PORTS, serving_task
 from orchestrator.core.store import Snapshot
+from orchestrator.core.volumes.contents import nodes_with
+from orchestrator.core.volumes.members import group_of
 from orchestrator.features.findings.finding import NOTE, WARNING, finding
 from orchestrator.stacks.states import has_served
 

@@ -12,13 +12,13 @@ from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import NODE_STATE_READY, Node, Service, Volume
 
 from orchestrator.core.queries.advice import origin_of, reference
-from orchestrator.core.scheduler.volumes.contents import ignored_nodes, nodes_with, reported_by
-from orchestrator.core.scheduler.volumes.members import MAY_REPLICATE, group_of
-from orchestrator.core.scheduler.volumes.placement import users_of
-from orchestrator.core.scheduler.volumes.primaries import command_to_move
-from orchestrator.core.scheduler.volumes.remedies import volume_named
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name, reported_volumes
+from orchestrator.core.volumes.contents import ignored_nodes, nodes_with, reported_by
+from orchestrator.core.volumes.homes import users_of
+from orchestrator.core.volumes.members import MAY_REPLICATE, group_of
+from orchestrator.core.volumes.remedies import volume_named
+from orchestrator.core.volumes.slots import command_to_move
 from orchestrator.features.findings.finding import NOTE, finding
 
 

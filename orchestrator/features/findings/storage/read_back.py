@@ -10,11 +10,11 @@ from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import ReadBack, Volume
 
-from orchestrator.core.controllers.volumes.backups import Subject, subjects
-from orchestrator.core.controllers.volumes.read_back import can_read, interval_of, progress_of
 from orchestrator.core.queries.advice import origin_of
 from orchestrator.core.queries.standby import is_on_standby
 from orchestrator.core.store import Snapshot
+from orchestrator.core.volumes.backups.read_back import can_read, interval_of, progress_of
+from orchestrator.core.volumes.backups.schedule import Subject, subjects
 from orchestrator.features.findings.finding import Kind, finding
 from orchestrator.features.findings.storage.backups import LATE
 

@@ -19,12 +19,14 @@ from swarm.text.advice import swarmctl
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.core.controllers.volumes.copies import awaited_until, can_receive
 from orchestrator.core.controllers.volumes.primaries import successor_copy
 from orchestrator.core.queries.advice import origin_of, reference, references
-from orchestrator.core.scheduler.volumes.contents import candidates, conflict_on, nodes_with, on_node
-from orchestrator.core.scheduler.volumes.members import quorum_using
-from orchestrator.core.scheduler.volumes.placement import (
+from orchestrator.core.store import Snapshot, kinds
+from orchestrator.core.store.faults import STRICT, Faults
+from orchestrator.core.store.tables import node_name
+from orchestrator.core.volumes.contents import candidates, conflict_on, nodes_with, on_node
+from orchestrator.core.volumes.copies import awaited_until, can_receive
+from orchestrator.core.volumes.homes import (
     Copy,
     copies_of,
     default_copy,
@@ -38,17 +40,15 @@ from orchestrator.core.scheduler.volumes.placement import (
     users_of,
     where_lost,
 )
-from orchestrator.core.scheduler.volumes.remedies import (
+from orchestrator.core.volumes.members import quorum_using
+from orchestrator.core.volumes.remedies import (
     remedy_commands,
     runs_despite_backup,
     to_set_copies,
     undecided,
     volume_named,
 )
-from orchestrator.core.scheduler.volumes.sets import ahead_of, failover_time
-from orchestrator.core.store import Snapshot, kinds
-from orchestrator.core.store.faults import STRICT, Faults
-from orchestrator.core.store.tables import node_name
+from orchestrator.core.volumes.sets import ahead_of, failover_time
 from orchestrator.features.findings.finding import CRITICAL, NOTE, STEP, WARNING, Kind, finding
 from orchestrator.features.findings.storage.comparisons import has_only_differing_files
 from orchestrator.features.findings.storage.data import return_to_snapshots

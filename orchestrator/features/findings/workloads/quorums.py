@@ -11,16 +11,16 @@ from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.core.controllers.separation import separations
-from orchestrator.core.controllers.volumes.copies import can_receive
 from orchestrator.core.queries.advice import origin_of
 from orchestrator.core.queries.clones import clone_owning
+from orchestrator.core.queries.node_filters import demand_of
 from orchestrator.core.queries.quorums import Member, all_quorums, majority_of, members_of
-from orchestrator.core.scheduler.filters import demand_of
 from orchestrator.core.scheduler.members import destination_of
-from orchestrator.core.scheduler.volumes.placement import to_allow
-from orchestrator.core.scheduler.volumes.primaries import is_excluded_by_name
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
+from orchestrator.core.volumes.copies import can_receive
+from orchestrator.core.volumes.homes import to_allow
+from orchestrator.core.volumes.slots import is_excluded_by_name
 from orchestrator.features.findings.finding import NOTE, WARNING, finding
 
 

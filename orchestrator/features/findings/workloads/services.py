@@ -24,15 +24,15 @@ from orchestrator.core.controllers.stall_reason import is_of_earlier_run, stall_
 from orchestrator.core.queries.advice import origin_of, reference
 from orchestrator.core.queries.quorums import is_member
 from orchestrator.core.queries.update_status import IN_PROGRESS, is_paused, was_rolled_back
-from orchestrator.core.scheduler.volumes import placement
-from orchestrator.core.scheduler.volumes.members import MAY_REPLICATE, group_of
-from orchestrator.core.scheduler.volumes.primaries import local_volumes
-from orchestrator.core.scheduler.volumes.waits import remedy_of
 from orchestrator.core.services.crashes import crash_loop, has_steady_task, late_crashes, newest_failed
 from orchestrator.core.services.verdicts import crashing_release
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.faults import STRICT, Faults
 from orchestrator.core.store.states import has_run, is_live
+from orchestrator.core.volumes import homes
+from orchestrator.core.volumes.members import MAY_REPLICATE, group_of
+from orchestrator.core.volumes.slots import local_volumes
+from orchestrator.core.volumes.waits import remedy_of
 from orchestrator.features.findings.finding import CRITICAL, NOTE, STEP, WARNING, finding
 from orchestrator.features.findings.stacks.releases import crashing_finding, paused_advice
 from orchestrator.features.findings.storage.majorities import of_member
@@ -82,7 +82,7 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
     elif waiting := [(task, remedy) for task in filter(is_live, tasks) if (remedy := remedy_of(task))]:
         first, remedy = waiting[0]
         where, advice = remedy.problem, remedy.advice
-        volumes = list(placement.volumes_with_primary(snapshot, service.spec.task, name, first.slot))
+        volumes = list(homes.volumes_with_primary(snapshot, service.spec.task, name, first.slot))
         if volumes and all(copy_that_takes_over(snapshot, each) for each in volumes):
             advice = "wait, because a copy takes over by itself; the volume's finding says when"
         if volume := next((each for each in volumes if has_conflict(snapshot, each)), None):
@@ -243,7 +243,7 @@ def _left_data(
     named = [name for name in local_volumes(snapshot, service.spec.task, with_fresh=False) if "{{" not in name]
     if (
         not named
-        or any(placement.volumes_with_primary(snapshot, service.spec.task))
+        or any(homes.volumes_with_primary(snapshot, service.spec.task))
         or most_replicas(service.spec) != 1
         or is_job(service.spec)
     ):

@@ -18,8 +18,8 @@ from swarm.v1.control_pb2 import BackupRepository
 
 from orchestrator.backups.read_back import BackupReader
 from orchestrator.backups.scheduled import ScheduledBackups
-from orchestrator.core.controllers.volumes.read_back import PARTS, interval_of, progress_of
 from orchestrator.core.store import Create, Update, copy_of
+from orchestrator.core.volumes.backups.read_back import PARTS, interval_of, progress_of
 from orchestrator.features.findings.storage.read_back import read_back_findings
 from tests.integration.orchestrator.backups.test_scheduled import served
 from tests.integration.swarm.host.test_restic import version

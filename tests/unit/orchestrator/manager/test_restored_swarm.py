@@ -13,11 +13,11 @@ from swarm.v1.site_certificates_pb2 import SiteCertificate
 
 from orchestrator.api.images.saving import ImageArchive
 from orchestrator.backups.scheduled import ScheduledBackups
-from orchestrator.core.controllers.volumes.backups import due_at, obstacle, subjects
 from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.objects.backups import request_backup
 from orchestrator.core.queries.standby import may_serve_original
 from orchestrator.core.store import Create, Snapshot, Update, copy_of, kinds
+from orchestrator.core.volumes.backups.schedule import due_at, obstacle, subjects
 from orchestrator.features.findings.workloads.images import image_findings
 from orchestrator.features.https import orders
 from orchestrator.manager.offline import cut_changes

@@ -11,13 +11,13 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.api.volumes import moves
-from orchestrator.core.controllers.volumes.copies import choose_copies
 from orchestrator.core.controllers.volumes.primaries import decide_primary
 from orchestrator.core.objects import volumes as declarations
-from orchestrator.core.scheduler.volumes.admission import admit
-from orchestrator.core.scheduler.volumes.primaries import primary_of
-from orchestrator.core.scheduler.volumes.remedies import remedy_commands, why_not_on_primary
 from orchestrator.core.store import Change, Create, Snapshot, Update, kinds
+from orchestrator.core.volumes.admission import admit
+from orchestrator.core.volumes.copies import choose_copies
+from orchestrator.core.volumes.remedies import remedy_commands, why_not_on_primary
+from orchestrator.core.volumes.slots import primary_of
 from orchestrator.features.findings.storage.volumes import volume_findings
 
 

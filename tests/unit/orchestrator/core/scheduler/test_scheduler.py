@@ -40,7 +40,8 @@ from swarm.v1.types_pb2 import (
     TaskStatus,
 )
 
-from orchestrator.core.scheduler import filters, step
+from orchestrator.core.queries import node_filters as filters
+from orchestrator.core.scheduler import step
 from orchestrator.core.store import Change, Create, SetTaskStatus, Snapshot, Update, merge_changes
 
 GIB = 1 << 30

@@ -10,8 +10,8 @@ from swarm.basics.names import DATABASE_LABEL, STACK_LABEL
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.services.databases import is_other_version, may_have_written, opened_revision
-from orchestrator.core.services.single_writers import check_regained_volumes
 from orchestrator.core.store import Create, Snapshot, copy_of
+from orchestrator.core.volumes.single_writers import check_regained_volumes
 from orchestrator.features.delivery.releases.left_data import left_data
 from orchestrator.stacks.model import Stack
 from tests.unit.orchestrator.api.volumes.test_moves import service, world

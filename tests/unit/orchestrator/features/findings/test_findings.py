@@ -13,12 +13,12 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.core.consensus import ConsensusStatus, Member, MemberStatus
-from orchestrator.core.scheduler.volumes.primaries import waits_for, why_missing
-from orchestrator.core.scheduler.volumes.remedies import why_undecided
 from orchestrator.core.store import Create, Snapshot
 from orchestrator.core.store.decisions import Waiting
 from orchestrator.core.store.history import History
 from orchestrator.core.store.objects import StoreObject
+from orchestrator.core.volumes.remedies import why_undecided
+from orchestrator.core.volumes.slots import waits_for, why_missing
 from orchestrator.features.findings import Observed, all_findings
 from orchestrator.features.findings.cluster.nodes import losses
 from orchestrator.features.findings.storage.volumes import volume_findings

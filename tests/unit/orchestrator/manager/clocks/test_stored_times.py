@@ -12,13 +12,13 @@ from swarm.v1.site_certificates_pb2 import SiteCertificate
 from swarm.v1.stacks_pb2 import Stack
 
 from orchestrator.core.controllers.planned_times import MAX_PERIODS, next_planned, note_run
-from orchestrator.core.controllers.volumes.backup_dates import backed_up_at, next_date
-from orchestrator.core.controllers.volumes.backup_sets import last_complete
-from orchestrator.core.controllers.volumes.backups import due_at
 from orchestrator.core.store import Create, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.objects import StoreObject
 from orchestrator.core.store.snapshot import Stamp, apply_changes
 from orchestrator.core.store.states import running_since
+from orchestrator.core.volumes.backups.dates import backed_up_at, next_date
+from orchestrator.core.volumes.backups.schedule import due_at
+from orchestrator.core.volumes.backups.sets import last_complete
 from orchestrator.features.findings.cluster.clocks import future_findings
 from orchestrator.manager.clocks.stored_times import EVENTS, PROOFS, RETRIES, corrections
 

@@ -11,8 +11,8 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli import main
 from orchestrator.cli.commands.service import move
-from orchestrator.core.scheduler.volumes.placement import set_primary
 from orchestrator.core.store import Create, Update, copy_of, kinds
+from orchestrator.core.volumes.homes import set_primary
 from tests.unit.orchestrator.api.support import ServedApi
 from tests.unit.orchestrator.api.volumes.test_moves import node, service, volume
 

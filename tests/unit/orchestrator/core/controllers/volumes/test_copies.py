@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from swarm.basics.clock import timestamp
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.controllers.volumes.copies import DOWN_GRACE_PERIOD, choose_copies
 from orchestrator.core.store import Create, Snapshot
+from orchestrator.core.volumes.copies import DOWN_GRACE_PERIOD, choose_copies
 
 NOW = 1_000_000.0
 

@@ -7,12 +7,12 @@ from swarm.basics.clock import timestamp
 from swarm.rules import volume_versions as versions
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.controllers.volumes.copies import choose_copies
 from orchestrator.core.controllers.volumes.primaries import decide_primary, drain_target, successor_copy
-from orchestrator.core.scheduler.volumes.contents import conflict_on
-from orchestrator.core.scheduler.volumes.placement import default_copy
-from orchestrator.core.scheduler.volumes.remedies import remedy_commands
 from orchestrator.core.store import Create, Store, Update
+from orchestrator.core.volumes.contents import conflict_on
+from orchestrator.core.volumes.copies import choose_copies
+from orchestrator.core.volumes.homes import default_copy
+from orchestrator.core.volumes.remedies import remedy_commands
 from tests.unit.orchestrator.api.volumes import test_moves as make
 
 NOW = 1_800_000_000.0

@@ -6,8 +6,8 @@ import pytest
 from swarm.basics.clock import timestamp
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.scheduler.volumes.placement import set_primary
 from orchestrator.core.store import Create, Snapshot
+from orchestrator.core.volumes.homes import set_primary
 from orchestrator.features.findings.storage.comparisons import comparison_findings
 from orchestrator.features.findings.storage.volumes import volume_findings
 from tests.unit.orchestrator.features.findings.storage.test_volume_findings import NOW, node, volume

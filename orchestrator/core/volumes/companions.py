@@ -20,11 +20,11 @@ from swarm.specs.storage.volumes import asks_to_spread
 from swarm.v1.stacks_pb2 import RELEASE_STATE_PENDING
 from swarm.v1.types_pb2 import Service, ServiceRevision, ServiceSpec
 
+from orchestrator.core.queries.tallies import NodeTally
 from orchestrator.core.queries.team_rules import constraints_of
-from orchestrator.core.scheduler.nodes import NodeTally
-from orchestrator.core.scheduler.volumes.primaries import local_volumes
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
+from orchestrator.core.volumes.slots import local_volumes
 
 
 class Services(NamedTuple):

@@ -16,10 +16,10 @@ from swarm.basics.clock import seconds_of
 from swarm.basics.names import DISK_FULL
 from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, NODE_STATE_READY, Node, Volume
 
-from orchestrator.core.scheduler.filters import Demand, Refusals, whole_demand
-from orchestrator.core.scheduler.volumes.placement import copies_of, others_in_set, users_of, volume_sets
+from orchestrator.core.queries.node_filters import Demand, Refusals, whole_demand
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.tables import zone_of
+from orchestrator.core.volumes.homes import copies_of, others_in_set, users_of, volume_sets
 
 DOWN_GRACE_PERIOD = 600.0  # seconds that a node with a copy may be down before another node gets one
 

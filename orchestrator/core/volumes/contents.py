@@ -25,9 +25,9 @@ from swarm.specs.scheduling.schedules import show_time
 from swarm.specs.storage.volumes import copy_holders
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, NODE_STATE_READY, Contents, Node, Term, UsedVolume, Volume
 
-from orchestrator.core.scheduler.volumes.writers import volume_names
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.tables import node_name
+from orchestrator.core.volumes.writers import volume_names
 
 
 @dataclass(frozen=True)

@@ -10,7 +10,7 @@ from swarm.specs.containers.cdi import ANY_GPU, GPU_DRIVERS, is_gpu
 from swarm.specs.networking.ports import PortKey, port_key
 from swarm.v1.types_pb2 import Avoidance, GenericResource, Node, Resources, Task
 
-from orchestrator.core.scheduler.priority import has_low_priority
+from orchestrator.core.queries.priority import has_low_priority
 from orchestrator.core.store import Snapshot
 
 

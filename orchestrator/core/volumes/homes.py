@@ -33,7 +33,8 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.core.queries.advice import origin_of
-from orchestrator.core.scheduler.volumes.contents import (
+from orchestrator.core.store import Snapshot, kinds
+from orchestrator.core.volumes.contents import (
     Candidate,
     best_first,
     candidates,
@@ -43,8 +44,7 @@ from orchestrator.core.scheduler.volumes.contents import (
     reported_by,
     terms_of,
 )
-from orchestrator.core.scheduler.volumes.writers import volume_names
-from orchestrator.core.store import Snapshot, kinds
+from orchestrator.core.volumes.writers import volume_names
 
 RECENT = 300.0  # seconds
 MISSING = "is missing on"  # between a volume and a node that is up

@@ -19,7 +19,10 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.core.queries.advice import origin_of, reference
-from orchestrator.core.scheduler.volumes.contents import (
+from orchestrator.core.store import Snapshot, kinds
+from orchestrator.core.store.decisions import Waiting
+from orchestrator.core.store.states import is_serving
+from orchestrator.core.volumes.contents import (
     Candidate,
     Conflict,
     best_first,
@@ -28,8 +31,7 @@ from orchestrator.core.scheduler.volumes.contents import (
     has_unknown_backups,
     on_node,
 )
-from orchestrator.core.scheduler.volumes.members import MAY_REPLICATE, STARTS_EMPTY, quorum_using, seat_of
-from orchestrator.core.scheduler.volumes.placement import (
+from orchestrator.core.volumes.homes import (
     avoided_for,
     copies_of,
     default_copy,
@@ -44,10 +46,8 @@ from orchestrator.core.scheduler.volumes.placement import (
     users_of,
     where_lost,
 )
-from orchestrator.core.scheduler.volumes.waits import Way, awaits_data
-from orchestrator.core.store import Snapshot, kinds
-from orchestrator.core.store.decisions import Waiting
-from orchestrator.core.store.states import is_serving
+from orchestrator.core.volumes.members import MAY_REPLICATE, STARTS_EMPTY, quorum_using, seat_of
+from orchestrator.core.volumes.waits import Way, awaits_data
 
 MAX_REMEDIES = 6
 

@@ -26,9 +26,9 @@ from swarm.v1.types_pb2 import BackupPlan, BackupStatus, Cluster, Config, Secret
 from orchestrator.core.images import catalog
 from orchestrator.core.queries.restores import are_backups_read
 from orchestrator.core.queries.standby import ON_STANDBY, is_on_standby
-from orchestrator.core.scheduler.volumes.contents import awaited_node
-from orchestrator.core.scheduler.volumes.placement import is_lost, report_of, where_lost
 from orchestrator.core.store import Snapshot, kinds
+from orchestrator.core.volumes.contents import awaited_node
+from orchestrator.core.volumes.homes import is_lost, report_of, where_lost
 from orchestrator.stacks.states import has_served
 
 RETRY = 300.0  # seconds after a failed backup

@@ -13,22 +13,22 @@ from swarm.specs.storage.volumes import has_primary, plugin_of
 from swarm.specs.templates import in_slot
 from swarm.v1.types_pb2 import Contents, ContentsVersion, Node, Task, TaskSpec
 
+from orchestrator.core.queries.node_filters import demand_of
 from orchestrator.core.queries.standby import ON_STANDBY, is_on_standby
-from orchestrator.core.scheduler.filters import demand_of
-from orchestrator.core.scheduler.volumes.contents import Candidate, candidates, conflict_on, on_node
-from orchestrator.core.scheduler.volumes.members import is_own_volume
-from orchestrator.core.scheduler.volumes.primaries import (
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.decisions import Waiting
+from orchestrator.core.store.states import has_run
+from orchestrator.core.store.task_table import slot_key
+from orchestrator.core.volumes.contents import Candidate, candidates, conflict_on, on_node
+from orchestrator.core.volumes.members import is_own_volume
+from orchestrator.core.volumes.remedies import stayed_behind, volume_named, waits_for_choice
+from orchestrator.core.volumes.slots import (
     has_single_slot,
     is_excluded_by_name,
     is_taken,
     local_volumes,
     primary_of,
 )
-from orchestrator.core.scheduler.volumes.remedies import stayed_behind, volume_named, waits_for_choice
-from orchestrator.core.store import Snapshot
-from orchestrator.core.store.decisions import Waiting
-from orchestrator.core.store.states import has_run
-from orchestrator.core.store.task_table import slot_key
 
 
 @dataclass(frozen=True)

@@ -13,8 +13,8 @@ from swarm.basics.clock import seconds_of, timestamp
 from swarm.specs.storage.backups import left_behind, read_back_of
 from swarm.v1.types_pb2 import NODE_STATE_READY, BackupStatus, Cluster, ReadBack
 
-from orchestrator.core.controllers.volumes.backups import Subject, obstacle
 from orchestrator.core.store import Snapshot
+from orchestrator.core.volumes.backups.schedule import Subject, obstacle
 
 PARTS = 30
 DEFAULT_PERIOD = 30 * 24 * 3600.0  # seconds

@@ -23,17 +23,17 @@ from swarm.v1.types_pb2 import Node, NodeDescription, Service, ServiceSpec, Task
 
 from orchestrator.core.queries.advice import origin_of, reference
 from orchestrator.core.queries.clones import clone_owning
+from orchestrator.core.queries.node_filters import Demand, demand_of
 from orchestrator.core.queries.pods import pod_of_task
-from orchestrator.core.scheduler.filters import Demand, demand_of
-from orchestrator.core.scheduler.volumes.contents import conflict_on, ignored_nodes, nodes_with
-from orchestrator.core.scheduler.volumes.members import caution, is_own_volume
-from orchestrator.core.scheduler.volumes.placement import MISSING, copies_of, volume_sets, volumes_with_primary
-from orchestrator.core.scheduler.volumes.waits import Way, awaits_data
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.decisions import Waiting
 from orchestrator.core.store.states import has_run
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.store.task_table import SlotKey, slot_key
+from orchestrator.core.volumes.contents import conflict_on, ignored_nodes, nodes_with
+from orchestrator.core.volumes.homes import MISSING, copies_of, volume_sets, volumes_with_primary
+from orchestrator.core.volumes.members import caution, is_own_volume
+from orchestrator.core.volumes.waits import Way, awaits_data
 
 _NAMES_ONE = ("node.hostname==", "node.id==")
 

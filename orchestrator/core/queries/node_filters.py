@@ -31,8 +31,8 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.core.queries.mesh_keys import KeyNeed, key_for_tasks
 from orchestrator.core.queries.plugins import driver_on, plugins_of
-from orchestrator.core.scheduler.nodes import NodeTally
-from orchestrator.core.scheduler.priority import has_low_priority
+from orchestrator.core.queries.priority import has_low_priority
+from orchestrator.core.queries.tallies import NodeTally
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 

@@ -17,13 +17,13 @@ from swarm.basics.names import STACK_LABEL
 from swarm.specs.storage.backups import SCHEDULE
 from swarm.v1.types_pb2 import Volume
 
-from orchestrator.core.controllers.volumes.backup_dates import backed_up_at
-from orchestrator.core.controllers.volumes.backups import due_at, obstacle, planned_at
 from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.queries.restores import is_half_restored
-from orchestrator.core.scheduler.volumes.members import volumes_by_quorum
-from orchestrator.core.scheduler.volumes.placement import users_of
 from orchestrator.core.store import Snapshot, kinds
+from orchestrator.core.volumes.backups.dates import backed_up_at
+from orchestrator.core.volumes.backups.schedule import due_at, obstacle, planned_at
+from orchestrator.core.volumes.homes import users_of
+from orchestrator.core.volumes.members import volumes_by_quorum
 from orchestrator.stacks.states import has_outcome
 
 RELEASE_WAIT = 600.0  # seconds for which a release delays backups; its data may fit neither it nor the one before

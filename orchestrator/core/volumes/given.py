@@ -18,11 +18,11 @@ from swarm.specs.templates import expanded, values_of
 from swarm.v1.types_pb2 import NODE_STATE_READY, GivenVolumes, Node, Task
 
 from orchestrator.core.queries.clones import clone_owning
-from orchestrator.core.scheduler.volumes.primaries import local_volumes
-from orchestrator.core.scheduler.volumes.remedies import volume_named
 from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.states import has_run
 from orchestrator.core.store.tables import reported_volumes
+from orchestrator.core.volumes.remedies import volume_named
+from orchestrator.core.volumes.slots import local_volumes
 
 MAX_UNREPORTED = 64  # names in a record that the node does not report; the oldest go first
 

@@ -14,12 +14,12 @@ from swarm.rules import volume_versions as versions
 from swarm.specs.storage.volumes import DRIVER, has_primary
 from swarm.v1.types_pb2 import Node, RemovedHome, Volume
 
-from orchestrator.core.scheduler.volumes.contents import Candidate, candidates, is_current, on_node
-from orchestrator.core.scheduler.volumes.members import quorum_using
-from orchestrator.core.scheduler.volumes.placement import set_primary, users_of
-from orchestrator.core.scheduler.volumes.primaries import has_single_slot, primaries_of
-from orchestrator.core.scheduler.volumes.remedies import volume_named
 from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of, kinds
+from orchestrator.core.volumes.contents import Candidate, candidates, is_current, on_node
+from orchestrator.core.volumes.homes import set_primary, users_of
+from orchestrator.core.volumes.members import quorum_using
+from orchestrator.core.volumes.remedies import volume_named
+from orchestrator.core.volumes.slots import has_single_slot, primaries_of
 
 
 def remember_volumes(snapshot: Snapshot, node: Node, now: float, *, given_up: bool) -> Iterator[tuple[str, Change]]:

@@ -17,8 +17,8 @@ from swarm.specs.templates import in_slot
 from swarm.v1.types_pb2 import ServiceSpec, Volume
 
 from orchestrator.core.queries.quorums import all_quorums, has_majority, members_of, services_of
-from orchestrator.core.scheduler.volumes.placement import slots_of, users_of
 from orchestrator.core.store import Snapshot
+from orchestrator.core.volumes.homes import slots_of, users_of
 
 STARTS_EMPTY = (
     "this member then loses its data, and starts empty. The other members must have a majority, and you must first "

@@ -1,0 +1,1 @@
+"""Decides when backups are made and read back. Pure. Begin with `schedule`."""
