@@ -31,7 +31,7 @@ from orchestrator.api.plugins.calls import PluginCalls
 from orchestrator.api.restores.calls import RestoreCalls
 from orchestrator.api.site_calls import SiteCalls
 from orchestrator.api.stacks.image_updates import ImageUpdates
-from orchestrator.api.volumes import moves
+from orchestrator.api.volumes import moves, promotion
 from orchestrator.core.objects import backups, networks, plain
 from orchestrator.core.queries.lookup import find, find_network, find_node, find_task
 from orchestrator.core.store import Change, Snapshot, kinds
@@ -243,7 +243,7 @@ class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUp
         written = await self._write(
             types_pb2.Volume,
             request.request_id,
-            lambda snapshot: moves.promote(snapshot, request, self.clock.wall(), ids=self.ids),
+            lambda snapshot: promotion.promote(snapshot, request, self.clock.wall(), ids=self.ids),
         )
         return control_pb2.ObjectResponse(object=packed(require_written(written)))
 

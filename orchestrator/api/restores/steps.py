@@ -16,7 +16,7 @@ from swarm.v1.stacks_pb2 import Release, Stack, StackRestore
 from swarm.v1.types_pb2 import Rewind, Service, Volume
 
 from orchestrator.api.restores.plan import differs, needs_promotion
-from orchestrator.api.volumes.moves import promote
+from orchestrator.api.volumes.promotion import promote
 from orchestrator.core.controllers.modes.stopped import starts_at, with_stopped
 from orchestrator.core.objects.backups import rewound
 from orchestrator.core.objects.volumes import services_using

@@ -1,4 +1,4 @@
-"""Moves services with their volumes to another node, and lets a copy become the volume.
+"""Moves services with their volumes to another node.
 
 These functions only write the operator's decision into `Volume.home`. `orchestrator.core.controllers.volumes.primaries`
 carries it out.
@@ -10,153 +10,34 @@ from collections.abc import Sequence
 
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarm.basics.ids import IdSource
-from swarm.basics.names import some_of
-from swarm.specs.scheduling.declarations import quorum_of
 from swarm.specs.scheduling.modes import mode_name
-from swarm.specs.storage.volumes import DRIVER, has_primary
+from swarm.specs.storage.volumes import DRIVER
 from swarm.specs.templates import in_slot, is_for_slot
-from swarm.text.advice import swarmctl
 from swarm.v1 import control_pb2, types_pb2
 
+from orchestrator.api.volumes.checks import check_not_global, check_ready, written
+from orchestrator.api.volumes.promotion import advice_without_primary, is_managed
 from orchestrator.core.controllers.moves import begin_moves
 from orchestrator.core.controllers.rebalancing import Move
-from orchestrator.core.controllers.volumes.primaries import drain_target, take_promoted
-from orchestrator.core.objects.volumes import check_idle, check_one_primary, mounts_volume
-from orchestrator.core.queries.advice import reference
-from orchestrator.core.queries.lookup import find, find_node, find_service, find_task, name_of_task
+from orchestrator.core.controllers.volumes.primaries import drain_target
+from orchestrator.core.objects.volumes import check_one_primary
+from orchestrator.core.queries.lookup import find_node, find_service, find_task, name_of_task
 from orchestrator.core.queries.node_filters import Refusals, explain_one, whole_demand
 from orchestrator.core.queries.tallies import tally
-from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of, kinds
+from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.states import is_live, is_wanted
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.companions import linked_services
-from orchestrator.core.volumes.contents import candidates, conflict_on, on_node
-from orchestrator.core.volumes.copies import siblings
+from orchestrator.core.volumes.contents import conflict_on
 from orchestrator.core.volumes.homes import (
-    copies_of,
-    default_copy,
-    is_gone,
     is_lost,
-    left_behind,
-    newest_copy,
     set_primary,
     to_allow,
-    to_allow_users,
     where_lost,
 )
-from orchestrator.core.volumes.members import caution, is_own_volume
 from orchestrator.core.volumes.remedies import remedy_commands, volume_named
-from orchestrator.core.volumes.sets import promoted_with
-from orchestrator.core.volumes.slots import command_to_empty, command_to_move, local_volumes, primaries_of
+from orchestrator.core.volumes.slots import local_volumes, primaries_of
 from orchestrator.core.volumes.waits import Way
-
-
-def promote(
-    snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest, now: float, *, ids: IdSource
-) -> list[Change]:
-    """Chooses the contents of a volume whose primary node is lost, or whose contents conflict.
-
-    Raises NotFound, FailedPrecondition, InUse, InvalidArgument."""
-    volume = _to_promote(snapshot, request)
-    name, primary = volume.spec.name, volume.home
-    if primary.node_id and not (is_lost(snapshot, volume) or primary.conflict):
-        raise FailedPrecondition(
-            f'volume "{name}" is on node "{snapshot.nodes.name_of(primary.node_id)}", which is up; to move it with all its '
-            "data: swarmctl service move SERVICE NODE"
-        )
-    if is_gone(snapshot, volume):  # its tasks may still have the files open
-        check_idle(snapshot, snapshot.nodes[primary.node_id], name)
-    node = _node_to_promote(snapshot, volume, request)
-    _check_ready(node)
-    found = candidates(snapshot, name, also=node.id)
-    copies, has_copy = copies_of(snapshot, volume), on_node(found, node.id, own=False) is not None
-    is_own = not request.empty and (request.own or not has_copy)
-    is_kept_copy = any(copy.node.id == node.id for copy in copies)
-    if (request.empty and (request.own or is_kept_copy)) or (is_own and not on_node(found, node.id, own=True)):
-        having = some_of([node_name(copy.node) for copy in copies]) or "no node"
-        raise FailedPrecondition(f'copies of volume "{name}" are on: {having}; --empty is for a node without one')
-    if not primary.node_id:
-        _check_can_be_primary(snapshot, volume, node)
-    together = _promoted_together(snapshot, volume, node)
-    together[0].home.promoted_own, together[0].home.promoted_empty = is_own, request.empty
-    if not primary.node_id:
-        together[0].id = volume.id or ids()
-        take_promoted(snapshot, together[0], now)
-    return [_written(snapshot, each) for each in together]
-
-
-def _to_promote(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest) -> types_pb2.Volume:
-    """The volume's object, or a new one. Raises NotFound, and FailedPrecondition if there is nothing to choose from."""
-    name = request.reference
-    if not _has_primary(snapshot, name):
-        volume = volume_named(snapshot, name)
-        if request.node and (candidates(snapshot, name) or (request.empty and _is_of_member(snapshot, name))):
-            return volume if volume.id else types_pb2.Volume(spec=types_pb2.VolumeSpec(name=name, driver=DRIVER))
-        for service in snapshot.services:
-            if mounts_volume(service.spec.task, name):
-                remedy = _advice_without_primary(snapshot, service, name)
-                raise FailedPrecondition(f'volume "{name}" has no copies; to continue elsewhere: {remedy}')
-    volume = find(snapshot, kinds.VOLUME, name)
-    if not volume.home.node_id and not candidates(snapshot, volume.spec.name):
-        raise FailedPrecondition(f'volume "{volume.spec.name}" has no primary node yet, because no task has used it')
-    return volume
-
-
-def _node_to_promote(
-    snapshot: Snapshot, volume: types_pb2.Volume, request: control_pb2.PromoteVolumeRequest
-) -> types_pb2.Node:
-    """Without a choice of the operator, it is the node with the newest copy, unless better contents are known."""
-    if request.node:
-        return find_node(snapshot, request.node)
-    if request.empty or request.own:
-        raise InvalidArgument(
-            f"node: say where the {'empty ' * request.empty}volume {'should be' if request.empty else 'is'}"
-        )
-    if (copy := default_copy(snapshot, volume)) is None:
-        problem = (
-            "has other contents than its copies" if newest_copy(snapshot, volume) else "has no copy that can take over"
-        )
-        raise FailedPrecondition(
-            f'volume "{volume.spec.name}" {problem}; to continue: {remedy_commands(snapshot, volume)}'
-        )
-    return copy.node
-
-
-def _check_can_be_primary(snapshot: Snapshot, volume: types_pb2.Volume, node: types_pb2.Node) -> None:
-    """From now on, all tasks that use the volume run on `node`. Raises FailedPrecondition, InUse."""
-    name = volume.spec.name
-    _check_not_global(snapshot, name)
-    is_of_member = _is_of_member(snapshot, name)  # its task on a lost node can never confirm that it has stopped
-    for other in snapshot.nodes.with_volume(name):
-        if other.id != node.id and not (is_of_member and other.status.state == types_pb2.NODE_STATE_DOWN):
-            check_idle(snapshot, other, name)
-
-
-def _promoted_together(snapshot: Snapshot, volume: types_pb2.Volume, node: types_pb2.Node) -> list[types_pb2.Volume]:
-    """The volume, its siblings and its set, promoted to the node. Raises FailedPrecondition if its tasks cannot run there."""
-    name = volume.spec.name
-    if allow := to_allow_users(snapshot, volume, node):
-        raise FailedPrecondition(
-            f'constraints keep the tasks of volume "{name}" off "{node_name(node)}"; first: {allow}'
-        )
-    if is_lost(snapshot, volume) and (other := left_behind(snapshot, volume, node)):
-        primary = snapshot.nodes.get(volume.home.node_id)
-        restore = swarmctl("volume restore --node {} {}", reference(snapshot, node), other)
-        remove = swarmctl("node rm {}", reference(snapshot, primary) if primary else volume.home.node_id)
-        raise FailedPrecondition(
-            f'the tasks of volume "{name}" also need "{other}", which has no copy; '
-            f"first restore it: {restore} < ARCHIVE, or give it up with its node: {remove}"
-        )
-    together = [copy_of(volume)]
-    of_set = [each for each in promoted_with(snapshot, volume) if not to_allow_users(snapshot, each, node)]
-    # A task needs all its volumes on one node.
-    for sibling in {each.id: each for each in (*siblings(snapshot, volume), *of_set)}.values():
-        copy = default_copy(snapshot, sibling, node.id) if sibling.home.node_id == volume.home.node_id else None
-        if copy is not None:
-            together.append(copy_of(sibling))
-    for each in together:
-        each.home.promoted_node_id, each.home.promoted_own, each.home.promoted_empty = node.id, False, False
-    return together
 
 
 def move(
@@ -184,7 +65,7 @@ def move(
         moves = [Move(task, node.id) for task in tasks if task.node_id != node.id]
         response.tasks.extend(each.task for each in moves)
         return [*begin_moves(snapshot, moves, now, ids)], response
-    _check_ready(node)
+    check_ready(node)
     changes: list[Change] = []
     for name, (user, source) in volumes.items():
         if allow := to_allow(user, node):
@@ -198,15 +79,15 @@ def move(
         if is_lost(snapshot, changed):
             remedy = (
                 remedy_commands(snapshot, changed)
-                if _has_primary(snapshot, name)
-                else _advice_without_primary(snapshot, user, name)
+                if is_managed(snapshot, name)
+                else advice_without_primary(snapshot, user, name)
             )
             raise FailedPrecondition(f'volume "{name}" {where_lost(snapshot, changed)}; wait for it, or: {remedy}')
-        _check_ready(snapshot.nodes[changed.home.node_id])
+        check_ready(snapshot.nodes[changed.home.node_id])
         changed.home.next_node_id, changed.home.rate = node.id, request.rate
         changed.home.ClearField("leaving_since")
         response.volumes.append(changed)
-        changes.append(_written(snapshot, changed))
+        changes.append(written(snapshot, changed))
     return changes, response
 
 
@@ -219,9 +100,9 @@ def begin(
     for each in moves:
         if each.has_volumes:
             request = control_pb2.MoveServiceRequest(reference=name_of_task(each.task), node=each.node_id)
-            written, response = move(snapshot, request, now, ids=ids)
-            snapshot = snapshot.with_changes(written)
-            changes += written
+            made, response = move(snapshot, request, now, ids=ids)
+            snapshot = snapshot.with_changes(made)
+            changes += made
             volumes += response.volumes
     return changes, volumes
 
@@ -249,34 +130,14 @@ def follow_drain(
         )
         if not volumes:
             continue
-        target = drain_target(snapshot.with_changes([_written(snapshot, volume) for volume in volumes]), volumes[0])
+        target = drain_target(snapshot.with_changes([written(snapshot, volume) for volume in volumes]), volumes[0])
         if not target:
             continue
         for volume in volumes:
             volume.home.next_node_id = target
-            changes.append(_written(snapshot, volume))
+            changes.append(written(snapshot, volume))
             snapshot = snapshot.with_changes(changes[-1:])
     return changes
-
-
-def _has_primary(snapshot: Snapshot, name: str) -> bool:
-    return has_primary(snapshot.table(kinds.VOLUME).by_name(name) or types_pb2.Volume())
-
-
-def _is_of_member(snapshot: Snapshot, name: str) -> bool:
-    return any(is_own_volume(snapshot, service.spec, name) for service in snapshot.services)
-
-
-def _advice_without_primary(snapshot: Snapshot, service: types_pb2.Service, name: str) -> str:
-    """Like `remedy_commands`, for a volume that has no copies or backups and was never moved."""
-    down = (node for node in snapshot.nodes.with_volume(name) if node.status.state == types_pb2.NODE_STATE_DOWN)
-    source = next(down, types_pb2.Node())
-    if is_own_volume(snapshot, service.spec, name):
-        return caution(snapshot, service.spec) + command_to_empty(snapshot, service.spec, source, name)
-    move = command_to_move(snapshot, service.spec, source)
-    restore = swarmctl("volume restore --node NODE {} < ARCHIVE", name)
-    backup = "" if quorum_of(service.spec) else f" (if you have a backup, first: {restore})"
-    return f"{caution(snapshot, service.spec) or 'without the data: '}{move}{backup}"
 
 
 def _moving(snapshot: Snapshot, service: types_pb2.Service, slot: int) -> dict[str, tuple[types_pb2.Service, str]]:
@@ -339,10 +200,6 @@ def _with_primary(
     return volume
 
 
-def _written(snapshot: Snapshot, volume: types_pb2.Volume) -> Change:
-    return Update(volume) if volume.id in snapshot.table(kinds.VOLUME) else Create(volume)
-
-
 def _stay(volume: types_pb2.Volume) -> list[Change]:
     """Gives up the volume's move, if there is one."""
     if not volume.home.next_node_id:
@@ -358,7 +215,7 @@ def _only_primary(snapshot: Snapshot, service: types_pb2.Service, name: str) -> 
             f"volume {name} cannot move: only .Task.Slot and .Service.Name may be placeholders in its name"
         )
     check_one_primary(snapshot, name)
-    _check_not_global(snapshot, name)
+    check_not_global(snapshot, name)
     primaries = primaries_of(snapshot, service, name)
     if not primaries:
         raise FailedPrecondition(
@@ -366,12 +223,6 @@ def _only_primary(snapshot: Snapshot, service: types_pb2.Service, name: str) -> 
             f"`swarmctl service update --constraint-add node.hostname==NODE {service.spec.name}`"
         )
     return primaries.pop()
-
-
-def _check_not_global(snapshot: Snapshot, name: str) -> None:
-    for other in snapshot.services:
-        if mode_name(other.spec).startswith("global") and mounts_volume(other.spec.task, name):
-            raise FailedPrecondition(f'volume "{name}" cannot move: service "{other.spec.name}" needs it on every node')
 
 
 def _tasks_of(snapshot: Snapshot, reference: str) -> tuple[types_pb2.Service, int, Sequence[types_pb2.Task]]:
@@ -384,8 +235,3 @@ def _tasks_of(snapshot: Snapshot, reference: str) -> tuple[types_pb2.Service, in
         task = find_task(snapshot, reference)
         return snapshot.services[task.service_id], task.slot, [task]
     return service, 0, [task for task in snapshot.tasks.of_service(service.id) if is_live(task)]
-
-
-def _check_ready(node: types_pb2.Node) -> None:
-    if node.status.state != types_pb2.NODE_STATE_READY:
-        raise FailedPrecondition(f'node "{node_name(node)}" is down')

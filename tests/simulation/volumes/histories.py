@@ -12,7 +12,7 @@ from swarm.v1.control_pb2 import MoveServiceRequest, PromoteVolumeRequest
 from swarm.v1.types_pb2 import AVAILABILITY_ACTIVE, AVAILABILITY_DRAIN, NODE_STATE_DOWN
 
 from orchestrator.api.nodes import changes as nodes
-from orchestrator.api.volumes import moves
+from orchestrator.api.volumes import moves, promotion
 from orchestrator.core.objects import volumes as declarations
 from orchestrator.core.queries.lookup import find_node
 from orchestrator.core.store import Update, copy_of, kinds
@@ -197,7 +197,7 @@ class Operator:
             is_restore = command != "volume promote"
             empty = "--empty" in words or (is_restore and name not in world.hosts[node].disk.copies)
             request = PromoteVolumeRequest(reference=name, node=node, empty=empty, own="--own" in words)
-            self._commit(moves.promote(world.snapshot, request, world.now, ids=world.new_id), "operator")
+            self._commit(promotion.promote(world.snapshot, request, world.now, ids=world.new_id), "operator")
             if is_restore:
                 self._restore_backup(name, node)
 

@@ -13,7 +13,7 @@ from swarm.v1.control_pb2 import PromoteVolumeRequest
 from swarm.v1.stacks_pb2 import Stack
 
 from agent.volumes.copies import About
-from orchestrator.api.volumes.moves import promote
+from orchestrator.api.volumes.promotion import promote
 from orchestrator.core.dispatcher.leader.nodes import Down, NodeIntent, NodeIntents, Ready
 from orchestrator.core.objects.volumes import check_dispensable, holders_of, volume_users
 from orchestrator.core.store import Create, Remove, Update, copy_of, kinds

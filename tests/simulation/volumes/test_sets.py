@@ -13,7 +13,7 @@ from swarm.v1.overview_pb2 import ForecastRequest
 from swarm.v1.types_pb2 import MOUNT_TYPE_VOLUME, Volume, VolumeCopy
 
 from orchestrator.api.forecasts import scenarios
-from orchestrator.api.volumes import moves
+from orchestrator.api.volumes import moves, promotion
 from orchestrator.core.store import Update, copy_of
 from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.features.findings.storage.volumes import MENTIONED_FOR, volume_findings
@@ -145,7 +145,7 @@ def test_a_promotion_takes_the_set_along_unless_the_lost_node_may_still_write(
     world.crash("n3")
     world.run(10)
     request = PromoteVolumeRequest(reference="rows")
-    world.commit("operator", moves.promote(world.snapshot, request, world.now, ids=world.new_id))
+    world.commit("operator", promotion.promote(world.snapshot, request, world.now, ids=world.new_id))
     world.run(40)
     assert world.in_use().keys() == ({"files", "rows"} if are_promoted else {"rows"})
     assert list(world.ahead()) == ([] if are_promoted else ["rows"])
@@ -179,7 +179,7 @@ def test_status_names_the_volume_that_is_ahead_of_what_a_move_left_behind() -> N
     world.crash("n4")
     world.run(20)
     promote = PromoteVolumeRequest(reference="files", node="n3", own=True)
-    world.commit("operator", moves.promote(world.snapshot, promote, world.now, ids=world.new_id))
+    world.commit("operator", promotion.promote(world.snapshot, promote, world.now, ids=world.new_id))
     world.run(20)
     assert world.rows_without_file()
     assert "later writes remain in rows" in world.ahead()["files"]

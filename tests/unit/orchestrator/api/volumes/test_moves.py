@@ -10,7 +10,7 @@ from swarm.rules.feature_levels import SUPPORTED
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.api.volumes import moves
+from orchestrator.api.volumes import moves, promotion
 from orchestrator.core.controllers.volumes.primaries import decide_primary
 from orchestrator.core.objects import volumes as declarations
 from orchestrator.core.store import Change, Create, Snapshot, Update, kinds
@@ -71,7 +71,7 @@ def move(snapshot: Snapshot, what: str = "db", where: str = "w2") -> tuple[list[
 
 def promote(snapshot: Snapshot, where: str = "", *, empty: bool = False) -> str:
     request = control.PromoteVolumeRequest(reference="data", node=where, empty=empty)
-    (change,) = moves.promote(snapshot, request, 2000.0, ids=lambda: "new")
+    (change,) = promotion.promote(snapshot, request, 2000.0, ids=lambda: "new")
     assert isinstance(change, Update) and isinstance(change.object, types.Volume)
     return change.object.home.promoted_node_id
 
@@ -292,7 +292,7 @@ def test_the_volumes_of_a_service_are_promoted_together_or_not_at_all() -> None:
         promote(world(primary, other, db, volume()))
     log.id = log.spec.name = "log"
     other.description.volumes.add(name="log", generation=1, contents_at=timestamp(1000))
-    changes = moves.promote(
+    changes = promotion.promote(
         world(primary, other, db, volume(), log),
         control.PromoteVolumeRequest(reference="data"),
         2000.0,
@@ -321,7 +321,7 @@ def test_a_promotion_takes_the_set_along_if_no_volume_has_a_lease() -> None:
     files.id = files.spec.name = rows.copy_set = files.copy_set = "files"
     other.description.volumes.add(name="files", generation=1, contents_at=timestamp(1000))
     snapshot = world(node(1, down=True), other, rows, files)
-    changes = moves.promote(snapshot, control.PromoteVolumeRequest(reference="data"), 2000.0, ids=str)
+    changes = promotion.promote(snapshot, control.PromoteVolumeRequest(reference="data"), 2000.0, ids=str)
     assert [(each.object.id, each.object.home.promoted_node_id) for each in changes] == [("v", "n2"), ("files", "n2")]
 
 

@@ -1,0 +1,26 @@
+"""What moves and promotions both check and write."""
+
+from __future__ import annotations
+
+from swarm.basics.errors import FailedPrecondition
+from swarm.specs.scheduling.modes import mode_name
+from swarm.v1 import types_pb2
+
+from orchestrator.core.objects.volumes import mounts_volume
+from orchestrator.core.store import Change, Create, Snapshot, Update, kinds
+from orchestrator.core.store.tables import node_name
+
+
+def written(snapshot: Snapshot, volume: types_pb2.Volume) -> Change:
+    return Update(volume) if volume.id in snapshot.table(kinds.VOLUME) else Create(volume)
+
+
+def check_not_global(snapshot: Snapshot, name: str) -> None:
+    for other in snapshot.services:
+        if mode_name(other.spec).startswith("global") and mounts_volume(other.spec.task, name):
+            raise FailedPrecondition(f'volume "{name}" cannot move: service "{other.spec.name}" needs it on every node')
+
+
+def check_ready(node: types_pb2.Node) -> None:
+    if node.status.state != types_pb2.NODE_STATE_READY:
+        raise FailedPrecondition(f'node "{node_name(node)}" is down')
