@@ -87,7 +87,7 @@ def check_volume_spec(spec: types.VolumeSpec, prefix: str = "") -> None:
             raise refuse(f"{prefix}backups", f"declare the volume: {command}")
         if spec.options:
             raise refuse("backups", "a volume with options stores its data elsewhere; back it up there")
-        if _is_fresh(spec):
+        if is_cache(spec):
             raise _refusal_for_cache("backups", "--backup-to none")
         if spec.backups.images:
             raise refuse("backups.images", "only the backups of the swarm's state can include images")
@@ -131,7 +131,7 @@ def _check_copies(spec: types.VolumeSpec, prefix: str) -> None:
         raise refuse(f"{prefix}copies", "declare the volume: swarmctl volume create --copies 1 NAME")
     if spec.options:
         raise refuse("copies", "a volume with options stores its data elsewhere; replicate it there")
-    if _is_fresh(spec):
+    if is_cache(spec):
         raise _refusal_for_cache("copies", "--copies 0")
     if copies.count > MAX_COPIES:
         raise refuse("copies.count", f"{copies.count} is too many; at most {MAX_COPIES} are allowed")
@@ -238,7 +238,7 @@ def is_directory(*specs: types.VolumeSpec) -> bool:
 
 def binds(*specs: types.VolumeSpec) -> bool:
     """Whether tasks wait for the node that has the volume. Caches do not."""
-    return is_directory(*specs) and not any(map(_is_fresh, specs))
+    return is_directory(*specs) and not is_cache(*specs)
 
 
 def is_single_writer(*specs: types.VolumeSpec) -> bool:
@@ -246,8 +246,9 @@ def is_single_writer(*specs: types.VolumeSpec) -> bool:
     return any(_says(spec, SINGLE_WRITER_LABEL) for spec in specs)
 
 
-def _is_fresh(spec: types.VolumeSpec) -> bool:
-    return _says(spec, FRESH_LABEL)
+def is_cache(*specs: types.VolumeSpec) -> bool:
+    """Whether an empty volume will do in place of this one."""
+    return any(_says(spec, FRESH_LABEL) for spec in specs)
 
 
 def _says(spec: types.VolumeSpec, label: str) -> bool:

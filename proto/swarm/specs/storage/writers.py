@@ -1,15 +1,39 @@
-"""The volumes and host paths that the tasks of a service write to. Pure."""
+"""Which mounts hold data, and the volumes and host paths that the tasks of a service write to. Pure."""
 
 from __future__ import annotations
 
 import re
+from posixpath import normpath
 
-from swarm.specs.storage.volumes import volume_mounts
+from swarm.specs.storage.volumes import is_cache, volume_mounts
 from swarm.specs.templates import in_service
-from swarm.v1.types_pb2 import MOUNT_TYPE_BIND, Mount, ServiceSpec
+from swarm.v1.types_pb2 import MOUNT_TYPE_BIND, MOUNT_TYPE_TMPFS, MOUNT_TYPE_VOLUME, Mount, ServiceSpec, VolumeSpec
 
 _PER_TASK = (".Task.ID", ".Task.Name", ".Service.ID")  # no other service gets a volume with these in its name
-_NO_DATA = re.compile(r"/|/(dev|etc|proc|run|sys|var/log|var/run)(/.*)?|.*\.sock")
+_OF_THE_HOST = re.compile(r"/|/(dev|etc|proc|run|sys|var/log|var/run)(/.*)?|.*\.sock")
+_DISPOSABLE = re.compile(  # in a container
+    r"/(dev|run|tmp|var/(cache|log|run|tmp))(/.*)?|.*/\.cache(/.*)?|.*/(cache|logs?|te?mp)|.*\.(log|sock)"
+)
+
+
+def holds_data(mount: Mount, *declared: VolumeSpec) -> bool:
+    """Whether a mount holds data, which a task must not lose. It may be read-only.
+
+    A named volume does, unless it is a cache. Other mounts do, except the host's system paths, and the container's logs,
+    caches, sockets and temporary directories. `declared` is the declaration of the volume, if it has one."""
+    is_volume = mount.type == MOUNT_TYPE_VOLUME
+    if mount.type == MOUNT_TYPE_TMPFS or is_cache(mount.volume.spec, *declared):
+        return False
+    if is_volume and mount.source:
+        return True
+    return not _DISPOSABLE.fullmatch(normpath(mount.target)) and (
+        is_volume or not _OF_THE_HOST.fullmatch(normpath(mount.source))
+    )
+
+
+def image_volume(path: str) -> Mount:
+    """The mount that a container gets for a `VOLUME` of its image."""
+    return Mount(type=MOUNT_TYPE_VOLUME, target=path)
 
 
 def written_volumes(spec: ServiceSpec) -> set[str]:
@@ -28,7 +52,7 @@ def data_paths(spec: ServiceSpec) -> set[str]:
 
 
 def may_hold_data(path: str) -> bool:
-    return not _NO_DATA.fullmatch(path)
+    return not _OF_THE_HOST.fullmatch(path)
 
 
 def written_data(spec: ServiceSpec) -> set[str]:
