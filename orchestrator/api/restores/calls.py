@@ -18,12 +18,12 @@ from orchestrator.api.restores.starting import start_warnings
 from orchestrator.api.restores.trial import try_restore
 from orchestrator.api.stacks.calls import StackCalls
 from orchestrator.core.images.trust import added_by_specs
-from orchestrator.core.objects.volumes import services_using
 from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.store import Change, Snapshot, copy_of
 from orchestrator.core.store.threads import in_thread
 from orchestrator.core.teams.admission import owning_team
+from orchestrator.core.volumes.usage import services_using
 from orchestrator.features.delivery.releases.history import stack_changes
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.requests.rollbacks import roll_back

@@ -14,7 +14,6 @@ from swarm.v1.control_pb2 import Backup, RestoreStackRequest
 from swarm.v1.stacks_pb2 import RELEASE_SOURCE_ADOPTED, Release, StackRestore
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, BackupSet, Node, Volume
 
-from orchestrator.core.objects.volumes import holders_of, services_using
 from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.queries.lookup import find_node
 from orchestrator.core.queries.restores import is_half_restored
@@ -28,6 +27,7 @@ from orchestrator.core.volumes.homes import copies_of, is_lost, report_of, to_al
 from orchestrator.core.volumes.members import Seat, seat_of, volumes_by_quorum
 from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.core.volumes.slots import has_single_slot
+from orchestrator.core.volumes.usage import holders_of, services_using
 from orchestrator.features.delivery.releases.contents import captured, drift, stack_of
 from orchestrator.stacks.states import has_served
 

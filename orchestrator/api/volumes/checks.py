@@ -6,9 +6,9 @@ from swarm.basics.errors import FailedPrecondition
 from swarm.specs.scheduling.modes import mode_name
 from swarm.v1 import types_pb2
 
-from orchestrator.core.objects.volumes import mounts_volume
 from orchestrator.core.store import Change, Create, Snapshot, Update, kinds
 from orchestrator.core.store.tables import node_name
+from orchestrator.core.volumes.usage import mounts_volume
 
 
 def written(snapshot: Snapshot, volume: types_pb2.Volume) -> Change:

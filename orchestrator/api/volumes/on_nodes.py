@@ -29,7 +29,6 @@ from orchestrator.api.nodes.agents import call_agent
 from orchestrator.api.nodes.reads import AgentReader
 from orchestrator.core.objects.backups import backed_up
 from orchestrator.core.objects.in_use import check_removable
-from orchestrator.core.objects.volumes import check_dispensable, check_idle, mounts_volume, services_using, tasks_using
 from orchestrator.core.queries.lookup import find_node, name_of_task
 from orchestrator.core.queries.standby import may_serve_original
 from orchestrator.core.store import Snapshot, kinds
@@ -38,6 +37,8 @@ from orchestrator.core.teams.sight import Sight
 from orchestrator.core.volumes.backups.schedule import repository
 from orchestrator.core.volumes.contents import candidates, on_node
 from orchestrator.core.volumes.homes import copies_of, is_gone, is_lost, report_of
+from orchestrator.core.volumes.removal import check_dispensable, check_idle
+from orchestrator.core.volumes.usage import mounts_volume, services_using, tasks_using
 
 if TYPE_CHECKING:
     from swarm.v1.node_pb2_grpc import NodeVolumesAsyncStub

@@ -16,7 +16,6 @@ from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.api.volumes.checks import check_not_global, check_ready, written
 from orchestrator.core.controllers.volumes.primaries import take_promoted
-from orchestrator.core.objects.volumes import check_idle, mounts_volume
 from orchestrator.core.queries.advice import reference
 from orchestrator.core.queries.lookup import find, find_node
 from orchestrator.core.store import Change, Snapshot, copy_of, kinds
@@ -34,8 +33,10 @@ from orchestrator.core.volumes.homes import (
 )
 from orchestrator.core.volumes.members import caution, is_own_volume
 from orchestrator.core.volumes.remedies import remedy_commands, volume_named
+from orchestrator.core.volumes.removal import check_idle
 from orchestrator.core.volumes.sets import promoted_with
 from orchestrator.core.volumes.slots import command_to_empty, command_to_move
+from orchestrator.core.volumes.usage import mounts_volume
 
 
 def promote(

@@ -36,8 +36,8 @@ from orchestrator.core.dispatcher.dispatcher import Dispatcher
 from orchestrator.core.dispatcher.sessions.reports import check_description, check_hello
 from orchestrator.core.dispatcher.sessions.session import NO_MANAGER, Session
 from orchestrator.core.identity.membership import check_move
-from orchestrator.core.objects.volumes import volume_users
 from orchestrator.core.store.threads import in_thread
+from orchestrator.core.volumes.removal import volume_users
 
 log = logging.getLogger(__name__)
 

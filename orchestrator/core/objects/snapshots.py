@@ -18,10 +18,10 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.node_pb2 import CloneVolumesRequest
 from swarm.v1.stacks_pb2 import RELEASE_STATE_PENDING, Release
 
-from orchestrator.core.objects.volumes import holders_of, tasks_using
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.states import is_wanted
 from orchestrator.core.store.tables import node_name
+from orchestrator.core.volumes.usage import holders_of, tasks_using
 
 
 class SnapshotPlan(NamedTuple):

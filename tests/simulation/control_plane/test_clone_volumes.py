@@ -16,9 +16,9 @@ from swarm.v1.node_pb2 import CloneVolumesRequest, CloneVolumesResponse
 from swarm.v1.types_pb2 import Node, VolumeSpec
 
 from orchestrator.cli.commands.stack.files import reported_problems, stack_of_text, user_files
-from orchestrator.core.objects.volumes import tasks_using
 from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.queries.stacks import services_of
+from orchestrator.core.volumes.usage import tasks_using
 from orchestrator.features.delivery.clones.keeping import OnProgress
 from orchestrator.features.delivery.clones.removal import next_changes, owns_volume
 from orchestrator.features.delivery.releases.history import forget_stack

@@ -13,9 +13,10 @@ from swarm.v1.types_pb2 import AVAILABILITY_ACTIVE, AVAILABILITY_DRAIN, NODE_STA
 
 from orchestrator.api.nodes import changes as nodes
 from orchestrator.api.volumes import moves, promotion
-from orchestrator.core.objects import volumes as declarations
 from orchestrator.core.queries.lookup import find_node
 from orchestrator.core.store import Update, copy_of, kinds
+from orchestrator.core.volumes.removal import check_dispensable, check_idle
+from orchestrator.core.volumes.usage import services_using
 from tests.simulation.volumes.hosts import Disk
 from tests.simulation.volumes.world import VolumeWorld
 
@@ -109,8 +110,8 @@ class Operator:
         world, name, node_id = self.world, self.rng.choice(self.world.names), self._target()
         if node_id and world.db is not None and not world.agents[node_id].running:
             with suppress(InUse):
-                declarations.check_idle(world.snapshot, world.snapshot.nodes[node_id], name)
-                declarations.check_dispensable(world.snapshot, world.snapshot.nodes[node_id], name)
+                check_idle(world.snapshot, world.snapshot.nodes[node_id], name)
+                check_dispensable(world.snapshot, world.snapshot.nodes[node_id], name)
                 kept = world.hosts[node_id].disk.copies.get(name, (None, frozenset()))[1]
                 lost = (world.files(node_id, name) & world.needed(name)) - world.needed(name, but=node_id) - kept
                 is_chosen = any(
@@ -127,9 +128,7 @@ class Operator:
         if world.db is not None:
             world.set_stopped(world.db.id, True)
             world.run(15)
-            assert declarations.services_using(world.snapshot).keys() >= set(world.names), (
-                "a prune would remove the volume"
-            )
+            assert services_using(world.snapshot).keys() >= set(world.names), "a prune would remove the volume"
             self.remove_leftover()
             world.set_stopped(world.db.id, False)
 

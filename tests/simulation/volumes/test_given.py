@@ -15,9 +15,10 @@ from swarm.v1.stacks_pb2 import Stack
 from agent.volumes.copies import About
 from orchestrator.api.volumes.promotion import promote
 from orchestrator.core.dispatcher.leader.nodes import Down, NodeIntent, NodeIntents, Ready
-from orchestrator.core.objects.volumes import check_dispensable, holders_of, volume_users
 from orchestrator.core.store import Create, Remove, Update, copy_of, kinds
 from orchestrator.core.volumes.given import MAX_UNREPORTED, after_report, before_forgetting, give
+from orchestrator.core.volumes.removal import check_dispensable, volume_users
+from orchestrator.core.volumes.usage import holders_of
 from tests.simulation.control_plane.world import World
 from tests.simulation.volumes.histories import Operator
 from tests.simulation.volumes.hosts import Disk

@@ -9,9 +9,9 @@ from swarm.rules import volume_versions
 from swarm.rules import volume_versions as versions
 from swarm.v1.types_pb2 import Term
 
-from orchestrator.core.objects.volumes import volume_users
 from orchestrator.core.volumes import contents as known_contents
 from orchestrator.core.volumes.admission import Admission
+from orchestrator.core.volumes.removal import volume_users
 from orchestrator.core.volumes.writers import OldWriters
 from tests.simulation.volumes.histories import Operator, live
 from tests.simulation.volumes.world import VolumeWorld

@@ -17,6 +17,7 @@ from orchestrator.core.store import Change, Create, Snapshot, Update, kinds
 from orchestrator.core.volumes.admission import admit
 from orchestrator.core.volumes.copies import choose_copies
 from orchestrator.core.volumes.remedies import remedy_commands, why_not_on_primary
+from orchestrator.core.volumes.removal import check_dispensable
 from orchestrator.core.volumes.slots import primary_of
 from orchestrator.features.findings.storage.volumes import volume_findings
 
@@ -369,9 +370,9 @@ def test_the_volume_of_a_slot_can_be_removed_only_if_the_service_has_given_up_th
     gone.desired_state = types.TASK_STATE_SHUTDOWN
     holder.description.used_volumes.extend(types.UsedVolume(name=f"data-{slot}") for slot in (1, 2))
     snapshot = world(holder, db, task(1, "n1"), gone)
-    declarations.check_dispensable(snapshot, holder, "data-2")
+    check_dispensable(snapshot, holder, "data-2")
     with pytest.raises(InUse, match='has the data of service "db"'):
-        declarations.check_dispensable(snapshot, holder, "data-1")
+        check_dispensable(snapshot, holder, "data-1")
 
 
 def test_the_volume_of_a_new_primary_cannot_be_removed_before_its_first_task() -> None:
@@ -379,7 +380,7 @@ def test_the_volume_of_a_new_primary_cannot_be_removed_before_its_first_task() -
     for each in (old, new):
         each.description.used_volumes.add(name="data")
     with pytest.raises(InUse, match='has the data of service "db"'):
-        declarations.check_dispensable(world(old, new, service(), task(1, "n1"), volume("n2")), new, "data")
+        check_dispensable(world(old, new, service(), task(1, "n1"), volume("n2")), new, "data")
 
 
 def test_a_move_takes_the_volumes_of_linked_services_along() -> None:

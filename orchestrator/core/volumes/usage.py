@@ -1,0 +1,78 @@
+"""Which services and tasks use a volume, and on which nodes."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping
+from functools import cache
+
+from swarm.specs.storage.volumes import volume_mounts
+from swarm.specs.templates import expanded, values_of
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.core.store import Snapshot, kinds
+from orchestrator.core.store.states import is_ended
+from orchestrator.core.volumes.contents import (
+    nodes_with,
+)
+
+
+def mounts_volume(task: types.TaskSpec, name: str) -> bool:
+    return any(mount.source == name for mount in volume_mounts(task))
+
+
+def _volumes_of(task: types.Task, spec: types.ServiceSpec, snapshot: Snapshot) -> set[str]:
+    """The names of the volumes that a task mounts. Unlike `volume_names`, it needs a node and fills in all placeholders."""
+    node = snapshot.nodes.get(task.node_id)
+    if node is None or not (mounts := volume_mounts(spec.task)):
+        return set()
+    values = values_of(task, spec, node.description)
+    return {expanded(mount.source, values) for mount in mounts}
+
+
+def tasks_using(snapshot: Snapshot, node_id: str = "") -> Mapping[tuple[str, str], list[types.Task]]:
+    """Maps (node id, volume name) to the tasks that mount the volume and have not ended, on one node or on all."""
+
+    @cache
+    def spec_with_volumes(revision_id: str) -> types.ServiceSpec | None:
+        revision = snapshot.revisions.get(revision_id)
+        return revision.spec if revision is not None and volume_mounts(revision.spec.task) else None
+
+    found: dict[tuple[str, str], list[types.Task]] = {}
+    for task in snapshot.tasks.on_node(node_id) if node_id else snapshot.tasks:
+        spec = spec_with_volumes(task.revision_id)
+        if spec is not None and not is_ended(task):
+            for name in _volumes_of(task, spec, snapshot):
+                found.setdefault((task.node_id, name), []).append(task)
+    return found
+
+
+def services_using(snapshot: Snapshot) -> Mapping[str, set[str]]:
+    """Maps the name of each volume to the names of the services that use it.
+
+    A stopped service uses the volumes of its last tasks. Only these tasks show which names had placeholders."""
+    found: defaultdict[str, set[str]] = defaultdict(set)
+    for service in snapshot.services:
+        sources = {mount.source for mount in volume_mounts(service.spec.task)}
+        if any("{{" in source for source in sources):
+            sources.update(
+                *(_volumes_of(task, service.spec, snapshot) for task in snapshot.tasks.of_service(service.id))
+            )
+        for name in sources:
+            found[name].add(service.spec.name)
+    for (_, name), tasks in tasks_using(snapshot).items():
+        found[name].update(task.service_name for task in tasks)
+    return found
+
+
+def holders_of(snapshot: Snapshot, volume: str) -> list[types.Node]:
+    """The nodes whose contents count: the primary node, those with tasks, or else the one that used it last."""
+    declared = snapshot.table(kinds.VOLUME).by_name(volume) or types.Volume()
+    if primary := snapshot.nodes.get(declared.home.node_id):
+        return [primary]
+    holders, using = nodes_with(snapshot, volume), tasks_using(snapshot)
+
+    def used_at(node: types.Node) -> int:
+        return max((each.used_at.seconds for each in node.description.used_volumes if each.name == volume), default=0)
+
+    return [node for node in holders if (node.id, volume) in using] or sorted(holders, key=used_at)[-1:]
