@@ -37,6 +37,7 @@ from orchestrator.core.teams.sight import Sight
 from orchestrator.core.volumes.backups.schedule import repository
 from orchestrator.core.volumes.contents import candidates, on_node
 from orchestrator.core.volumes.homes import copies_of, is_gone, is_lost, report_of
+from orchestrator.core.volumes.leftovers import removable_on
 from orchestrator.core.volumes.removal import check_dispensable, check_idle
 from orchestrator.core.volumes.usage import mounts_volume, services_using, tasks_using
 
@@ -53,7 +54,8 @@ _FILTERS: Mapping[str, Predicate[control_pb2.VolumeSummary]] = {
     "label": lambda volume, value: label_matches(volume.spec.labels, value),
     "driver": lambda volume, value: driver_name(volume.spec.driver) == driver_name(value),
     "node": lambda volume, value: any(value in (node.node_id, node.node_name) for node in volume.nodes),
-    "dangling": lambda volume, value: _truth(value) != _is_used(volume),
+    "dangling": lambda volume, value: _truth(value, "dangling") != _is_used(volume),
+    "leftover": lambda volume, value: _truth(value, "leftover") == any(node.leftover for node in volume.nodes),
 }
 
 
@@ -83,6 +85,8 @@ class NodeVolumes:
     ) -> control_pb2.RemoveVolumeResponse:
         """Removes the volume from one node or from all nodes. Raises NotFound, InUse."""
         name = request.name
+        if request.leftover and find_node(snapshot, request.node).id not in removable_on(snapshot, name):
+            raise FailedPrecondition(f'volume "{name}" is no longer a leftover on that node, so it stays')
         if request.node:
             nodes: Iterable[types_pb2.Node] = [find_node(snapshot, request.node)]
             await self._check_unshared(snapshot, find_node(snapshot, request.node), name)
@@ -276,6 +280,7 @@ class NodeVolumes:
             holders = snapshot.nodes.with_volume(summary.spec.name)
             down = (node for node in holders if node.status.state == types_pb2.NODE_STATE_DOWN)
             summary.down_nodes.extend(sorted(map(node_name, down)))
+            _mark_leftovers(snapshot, summary)
             summary.spec.driver = summary.spec.driver or DRIVER
             summary.services.extend(sorted(services.get(summary.spec.name, ())))
         return list(found.values()), missing
@@ -313,6 +318,12 @@ def _summary(snapshot: Snapshot, volume: types_pb2.Volume) -> control_pb2.Volume
 def _entry(found: dict[str, control_pb2.VolumeSummary], name: str) -> control_pb2.VolumeSummary:
     """The volume's summary. Adds one if only traces of the volume are left, so that users can remove them."""
     return found.setdefault(name, control_pb2.VolumeSummary(spec=types_pb2.VolumeSpec(name=name)))
+
+
+def _mark_leftovers(snapshot: Snapshot, summary: control_pb2.VolumeSummary) -> None:
+    removable = removable_on(snapshot, summary.spec.name)
+    for each in summary.nodes:
+        each.leftover = each.node_id in removable
 
 
 def _add_missing(snapshot: Snapshot, found: dict[str, control_pb2.VolumeSummary]) -> None:
@@ -368,9 +379,9 @@ def _is_used(volume: control_pb2.VolumeSummary) -> bool:
     return bool(volume.services) or any(node.tasks for node in volume.nodes)
 
 
-def _truth(value: str) -> bool:
+def _truth(value: str, key: str) -> bool:
     if value.lower() not in ("true", "1", "false", "0"):
-        raise InvalidArgument(f"filter dangling={value}: say true or false")
+        raise InvalidArgument(f"filter {key}={value}: say true or false")
     return value.lower() in ("true", "1")
 
 

@@ -50,9 +50,10 @@ class Copy(NamedTuple):
     volume: str
     node_id: str
     node_name: str
+    is_leftover: bool = False  # it was the volume until that moved
 
     def __str__(self) -> str:
-        return f"{self.volume} (only its unused copy on {self.node_name})"
+        return f"{self.volume} (only its {'older contents' if self.is_leftover else 'unused copy'} on {self.node_name})"
 
 
 def unused_copies(managers: Managers, wanted: Sequence[control.Filter]) -> list[Copy]:
@@ -67,10 +68,23 @@ def unused_copies(managers: Managers, wanted: Sequence[control.Filter]) -> list[
     ]
 
 
+def leftovers(managers: Managers, wanted: Sequence[control.Filter]) -> list[Copy]:
+    """What moves have left behind, and can go without any loss. The filter `node` means the node that has it."""
+    nodes = {each.value for each in wanted if each.key == "node"}
+    return [
+        Copy(volume.spec.name, node.node_id, node.node_name, is_leftover=True)
+        for volume in all_volumes(managers, list(wanted), sizes=False)
+        for node in volume.nodes
+        if node.leftover and (not nodes or nodes & {node.node_id, node.node_name})
+    ]
+
+
 def remove_copy(managers: Managers, copy: Copy) -> int:
     """Returns how many bytes the copy had. Raises FailedPrecondition if it is needed by now."""
-    request = control.RemoveVolumeRequest(name=copy.volume, node=copy.node_id)
-    return managers.call(lambda stub: stub.RemoveVolumeCopy, request, timeout=REMOVE_TIMEOUT).reclaimed_bytes
+    request = control.RemoveVolumeRequest(name=copy.volume, node=copy.node_id, leftover=copy.is_leftover)
+    return managers.call(
+        lambda stub: stub.RemoveVolume if copy.is_leftover else stub.RemoveVolumeCopy, request, timeout=REMOVE_TIMEOUT
+    ).reclaimed_bytes
 
 
 def all_volumes(

@@ -137,10 +137,10 @@ def _clients(snapshot: Snapshot, services: Sequence[types.Service], needed: type
 def _possible_clients(
     snapshot: Snapshot, services: Sequence[types.Service], needed: types.Service
 ) -> list[types.Service]:
-    """A service that listens only inside the swarm has some client there, whose image may hold its address."""
-    if needed.spec.routes or needed.spec.ports or not open_ports(snapshot, needed):
-        return []
+    """A service that listens only inside the swarm has some client in its stack, whose image may hold its address."""
     stack, networks = needed.spec.labels.get(STACK_LABEL), {each.network for each in needed.spec.task.networks}
+    if not stack or needed.spec.routes or needed.spec.ports or not open_ports(snapshot, needed):
+        return []
     neighbours = [each for each in services if each.spec.labels.get(STACK_LABEL) == stack]
     return [each for each in neighbours if any(one.network in networks for one in each.spec.task.networks)]
 

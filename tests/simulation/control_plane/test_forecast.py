@@ -195,15 +195,21 @@ def test_a_domain_needs_its_address_its_service_and_what_that_depends_on() -> No
 
 
 @pytest.mark.parametrize(
-    ("ports", "is_declared", "outcomes"),
-    [([80], False, ["unknown"] * 2), ([80], True, ["needs-person", "unaffected"]), ([], False, ["unaffected"] * 2)],
+    ("stack", "ports", "is_declared", "outcomes"),
+    [
+        ("shop", [80], False, ["unknown"] * 2),
+        ("shop", [80], True, ["needs-person", "unaffected"]),
+        ("shop", [], False, ["unaffected"] * 2),
+        ("", [80], False, ["unaffected"] * 2),
+    ],
 )
-def test_a_server_without_known_clients_may_be_needed_by_its_neighbours(ports, is_declared, outcomes) -> None:
+def test_a_server_without_known_clients_may_be_needed_only_by_its_stack(stack, ports, is_declared, outcomes) -> None:
     world = World(1, nodes=3)
     specs = {name: service_spec(3) for name in ("store", "web", "worker", "stranger")}
     network = world.create_network("shop")
     for name in ("store", "web", "worker"):
         specs[name].task.networks.add(network=network)
+        specs[name].labels.update({STACK_LABEL: stack} if stack else {})
     specs["store"].task.placement.constraints.append("node.hostname==n1")
     if is_declared:
         specs["web"].depends_on.add(service="store")

@@ -43,6 +43,7 @@ from orchestrator.core.store import Create, Store, Update, copy_of, kinds
 from orchestrator.core.store.changes import to_action
 from orchestrator.core.volumes.backups.schedule import obstacle
 from orchestrator.core.volumes.contents import has_unknown_backups
+from orchestrator.core.volumes.leftovers import removable_on
 from orchestrator.features.findings.storage.volumes import volume_findings
 from orchestrator.features.findings.workloads.services import service_findings
 from orchestrator.manager.offline import Cut, cut_changes
@@ -375,8 +376,12 @@ class VolumeWorld(World):
 
     def check_advice(self) -> None:
         """No finding advises to remove writes that are needed, and that the volume in use lacks."""
+        for volume in self.declared():
+            name, primary = volume.spec.name, volume.home.node_id
+            for node_id in removable_on(self.snapshot, name) & set(self.up()) if primary in self.up() else ():
+                assert self.files(node_id, name) <= self.files(primary, name), f"{node_id} has writes of its own"
         for finding in self.findings():
-            if finding.kind == "other-contents" and "volume rm" in finding.advice:
+            if finding.problem.startswith("is in use on") and "volume rm" in finding.advice:
                 primary = finding.problem.split()[4].rstrip(";")
                 holders = [
                     node

@@ -30,7 +30,14 @@ from orchestrator.cli.invocation import (
     session,
 )
 from orchestrator.cli.objects.generic import NewFlags, ObjectCommands
-from orchestrator.cli.objects.volumes import all_volumes, remove_copy, remove_everywhere, unused, unused_copies
+from orchestrator.cli.objects.volumes import (
+    all_volumes,
+    leftovers,
+    remove_copy,
+    remove_everywhere,
+    unused,
+    unused_copies,
+)
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.wording import words
 
@@ -119,10 +126,10 @@ def _row(volume: control.VolumeSummary, options: VolumeListOptions) -> list[str 
 
 
 def _nodes(volume: control.VolumeSummary) -> Cell:
-    """The nodes that have the volume. First those where it is in use, then the copies and the others, with their age."""
+    """The nodes that have the volume. First those with its current contents, then the copies and the others, with their age."""
     names = [node.node_name for node in volume.nodes]
     used = [node for node in volume.nodes if node.tasks]
-    ordered = sorted(volume.nodes, key=lambda node: not _is_in_use(node, volume))
+    ordered = sorted(volume.nodes, key=lambda node: not _is_current(node, volume))
     lost = [(name, "missing") for name in volume.missing_nodes]
     lost += [(name, "down") for name in volume.down_nodes if name not in names]
     copies = [(copy.node_name, f"copy, {words.ago(output.since(copy.contents_at))}") for copy in volume.copies]
@@ -131,7 +138,7 @@ def _nodes(volume: control.VolumeSummary) -> Cell:
     has_both = any(name in names for name, _ in copies + spare)
     is_marked = lost or lacks_primary or has_both or len(used) < len(names) > 1
     shown = [(node.node_name, _use(node, volume) if is_marked else "") for node in ordered]
-    first = sum(_is_in_use(node, volume) for node in ordered)  # narrow terminals cut off the end
+    first = sum(_is_current(node, volume) for node in ordered)  # narrow terminals cut off the end
     order = [*shown[:first], *copies, *lost, *shown[first:]] if first else [*lost, *copies, *shown]
     remarks: dict[str, list[str]] = {}  # a node may have both a copy and older contents
     for name, remark in order + spare:
@@ -140,13 +147,13 @@ def _nodes(volume: control.VolumeSummary) -> Cell:
     return Cell(", ".join(parts), value=", ".join(names))
 
 
-def _is_in_use(node: control.VolumeOnNode, volume: control.VolumeSummary) -> bool:
+def _is_current(node: control.VolumeOnNode, volume: control.VolumeSummary) -> bool:
     return bool(node.tasks) or node.node_id == volume.home.node_id
 
 
 def _use(node: control.VolumeOnNode, volume: control.VolumeSummary) -> str:
-    if _is_in_use(node, volume):
-        return "in conflict" if volume.home.conflict else "in use"
+    if _is_current(node, volume):
+        return "in conflict" if volume.home.conflict else "in use" if node.tasks else "current"
     return f"used {words.ago(output.since(node.used_at))}" if node.HasField("used_at") else ""
 
 
@@ -195,10 +202,15 @@ def prune(
     every: Annotated[bool, typer.Option("--all", "-a", help="Named volumes too, not only anonymous ones")] = False,
     force: Annotated[bool, typer.Option("--force", "-f", help="Do not ask")] = False,
 ) -> None:
-    """Remove the volumes that no task and no service uses, and unused copies of volumes."""
-    managers = session(context).control()
-    names = unused(managers, filters(filter_), every=every)
-    copies = {str(copy): copy for copy in unused_copies(managers, filters(filter_)) if copy.volume not in names}
+    """Remove the volumes that no task and no service uses, and unused copies of volumes.
+
+    With `--filter leftover=true`, remove only the older contents that moves have left behind."""
+    managers, wanted = session(context).control(), filters(filter_)
+    if any(each.key == "leftover" for each in wanted):
+        names, found = [], leftovers(managers, wanted)
+    else:
+        names, found = unused(managers, wanted, every=every), unused_copies(managers, wanted)
+    copies = {str(copy): copy for copy in found if copy.volume not in names}
     if (names or copies) and not force:
         output.note("These volumes will be removed with all data in them:")
         for name in (*names, *copies):

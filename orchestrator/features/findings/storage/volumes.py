@@ -40,6 +40,7 @@ from orchestrator.core.volumes.homes import (
     users_of,
     where_lost,
 )
+from orchestrator.core.volumes.leftovers import leftovers_of
 from orchestrator.core.volumes.members import quorum_using
 from orchestrator.core.volumes.remedies import (
     remedy_commands,
@@ -53,6 +54,7 @@ from orchestrator.features.findings.finding import CRITICAL, NOTE, STEP, WARNING
 from orchestrator.features.findings.storage.comparisons import has_only_differing_files
 from orchestrator.features.findings.storage.data import return_to_snapshots
 from orchestrator.features.findings.storage.ignored import ignored_contents
+from orchestrator.features.findings.storage.leftovers import leftover_findings
 from orchestrator.features.findings.storage.majorities import with_majority
 from orchestrator.features.findings.storage.room import lack_of_room
 
@@ -69,6 +71,7 @@ def volume_findings(snapshot: Snapshot, now: float, faults: Faults = STRICT) -> 
     for volume in sorted(snapshot.table(kinds.VOLUME), key=lambda volume: volume.spec.name):
         with faults.guard(STEP, kinds.VOLUME, volume.id):
             yield from _of_volume(snapshot, volume, now)
+    yield from leftover_findings(snapshot)
     yield from _set_aside(snapshot)
     yield from ignored_contents(snapshot)
 
@@ -288,7 +291,7 @@ def _to_read(node: str, volume: str) -> str:
 
 
 def other_contents(snapshot: Snapshot, name: str, node_id: str) -> Iterator[Finding]:
-    """Names the contents that other nodes have of a volume that is in use on this node.
+    """Names the contents that other nodes have of a volume that is in use on this node, except its `leftovers`.
 
     Older ones are safe to remove, once their node has compared them with the volume. So are those that the member of a quorum
     has given up, because it must never use them again."""
@@ -297,11 +300,12 @@ def other_contents(snapshot: Snapshot, name: str, node_id: str) -> Iterator[Find
     shown: list[str] = []
     older: list[str] = []
     unique: list[types.Node] = []
+    leftovers = {each.node.id for each in leftovers_of(snapshot, name)}
     for node, used in sorted(_elsewhere(snapshot, name, node_id), key=lambda pair: node_name(pair[0])):
         other = on_node(found, node.id, own=True)
         relation = None if ours is None or other is None else compare(ours.contents, other.contents)
         is_older = relation is Relation.OLDER
-        if not used.empty:
+        if not used.empty and node.id not in leftovers:
             what = "older" if is_older else "may have writes of its own"
             if is_older and other is not None and not other.contents.compared:
                 is_older, what = False, "older, but not compared with the volume"
