@@ -51,9 +51,10 @@ from orchestrator.core.store import (
     Update,
     copy_of,
     kinds,
+    merge_changes,
 )
 from orchestrator.core.store.persistence import load
-from orchestrator.core.volumes.removed_nodes import remember_volumes
+from orchestrator.core.volumes.removed_nodes import remember_data
 from orchestrator.manager.keys import ManagerKeys, has_log
 from orchestrator.manager.options import ManagerPaths, OfflineOptions
 from orchestrator.manager.pidfile import locked
@@ -272,15 +273,15 @@ def cut_changes(snapshot: Snapshot, cut: Cut, now: float) -> list[Change]:
         cluster.spec.labels[RESTORED_LABEL] = "true"
     is_elsewhere = is_new_host and all(node.manager.address != cut.address for node in snapshot.nodes)
     others: list[Change] = []
-    volumes: dict[str, Change] = {}  # by name: several of the removed nodes may have a volume
+    data: list[Change] = []
     for node in sorted(snapshot.nodes, key=lambda node: node.number):
         if node.id != cut.node_id and types.NODE_ROLE_MANAGER in (node.role, node.spec.desired_role):
             revoke(cluster, node.id, now, epoch=cluster.epoch)
             others.append(Remove(kinds.NODE, node.id))
-            volumes = dict(remember_volumes(snapshot, node, now, given_up=False)) | volumes
+            data += remember_data(snapshot.with_changes(data), node, now)
         elif is_elsewhere and node.status.state != types.NODE_STATE_DOWN:
             others.append(_down(node, now))
-    return [*_own_node(snapshot, cluster, cut), Update(cluster), *others, *volumes.values()]
+    return [*_own_node(snapshot, cluster, cut), Update(cluster), *others, *merge_changes(data)]
 
 
 def _down(worker: types.Node, now: float) -> Change:

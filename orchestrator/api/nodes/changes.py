@@ -23,11 +23,10 @@ from orchestrator.core.images import catalog
 from orchestrator.core.queries.advice import reference
 from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.contents import candidates
 from orchestrator.core.volumes.homes import copies_of
-from orchestrator.core.volumes.members import group_of, quorum_using, why_needed
+from orchestrator.core.volumes.members import quorum_using, why_needed
 from orchestrator.core.volumes.remedies import volume_named
-from orchestrator.core.volumes.removed_nodes import remember_volumes
+from orchestrator.core.volumes.removed_nodes import remember_data
 from orchestrator.core.volumes.slots import data_on
 
 _TO_REPLACE_MEMBER = "`swarmctl status` says how to replace that member"
@@ -78,8 +77,7 @@ def remove_node(
     cluster = copy_of(require_cluster(snapshot))
     revoke(cluster, node.id, now)
     note_removal(cluster, snapshot, node.id)
-    volumes = dict(remember_volumes(snapshot, node, now, given_up=True))
-    return [Remove(kinds.NODE, node.id), Update(cluster), *volumes.values()]
+    return [Remove(kinds.NODE, node.id), Update(cluster), *remember_data(snapshot, node, now)]
 
 
 def check_can_lead(snapshot: Snapshot, node: types_pb2.Node, status: ConsensusStatus) -> None:
@@ -104,24 +102,16 @@ def lost_with(snapshot: Snapshot, node: types_pb2.Node) -> Iterator[str]:
     """What is lost with a node: a warning for each service or volume that continues with other contents, or waits, and for
     each image that only the node keeps."""
     yield from _lost_images(snapshot, node)
-    waits = "only older contents are left; `swarmctl status` names the ways out"
+    ways = "`swarmctl status` names the ways out"
     for service, name in sorted(data_on(snapshot, node.id).items()):
-        left = (each for each in candidates(snapshot, name) if not each.is_empty and not each.is_standalone)
-        volume = snapshot.table(kinds.VOLUME).by_name(name) or types_pb2.Volume()
-        is_kept = volume.home.node_id or name in dict(remember_volumes(snapshot, node, 0.0, given_up=True))
-        if is_kept and quorum_using(snapshot, volume_named(snapshot, name)):
-            outlook = why_needed(snapshot, volume_named(snapshot, name))
-            yield f'service "{service}" loses its volume {name}; {outlook or _TO_REPLACE_MEMBER}'
-        elif is_kept and any(each.node_id != node.id for each in left):
-            yield f'service "{service}" waits for its volume {name}: {waits}'
+        if quorum_using(snapshot, volume := volume_named(snapshot, name)):
+            yield f'service "{service}" loses its volume {name}; {why_needed(snapshot, volume) or _TO_REPLACE_MEMBER}'
         else:
-            is_member = any(group_of(snapshot, each.spec) for each in snapshot.services.named(service))
-            danger = "; if its tasks replicate each other, an empty one can destroy the data of the others" * is_member
-            yield f'service "{service}" continues without its volume {name} of node "{node_name(node)}"{danger}'
+            yield f'service "{service}" waits for its volume {name}; {ways}'
     for volume in snapshot.table(kinds.VOLUME):
         if volume.home.node_id == node.id and copies_of(snapshot, volume):
-            if (copy := successor_copy(snapshot, volume)) is None:
-                yield f'the tasks of volume "{volume.spec.name}" wait: {waits}'
+            if not volume.spec.copies.HasField("failover") or (copy := successor_copy(snapshot, volume)) is None:
+                yield f'the tasks of volume "{volume.spec.name}" wait: only older contents are left; {ways}'
             else:
                 at = show_time(seconds_of(copy.held.contents_at), "")
                 yield f'volume "{volume.spec.name}" continues with its contents of {at}, on node "{node_name(copy.node)}"'

@@ -6,7 +6,7 @@ Their desired state is REMOVE until the node returns or is removed.
 
 A service that is stopped or has no replicas keeps its last tasks. So their logs can be read, and new tasks return to the nodes
 with their volumes. For the same reason each slot keeps the last task that ran, however many have failed to start since, and
-a service with volumes keeps the last task of the slots that it no longer has. Its slots also keep the last tasks that
+the tasks that show where its data is, even if the service no longer has that slot. Slots also keep the last tasks that
 were ready, wrote, and had a snapshot. They show whether it is a database, which version has opened its data, and the way back.
 """
 
@@ -24,7 +24,9 @@ from orchestrator.core.services.revisions import KEPT_REVISIONS
 from orchestrator.core.store import Change, Decision, Remove, SetDesiredState, Snapshot, kinds
 from orchestrator.core.store.states import has_run, is_confirmed_stopped, is_wanted
 from orchestrator.core.store.task_table import SlotKey
-from orchestrator.core.volumes.slots import local_volumes
+from orchestrator.core.volumes.directories import binds_slot
+from orchestrator.core.volumes.slot_data import data_of
+from orchestrator.core.volumes.slots import volumes_of
 
 DEFAULT_HISTORY = 5  # finished tasks kept for each slot
 
@@ -41,7 +43,9 @@ def reap_service(snapshot: Snapshot, service_id: str, keys: Iterable[SlotKey] | 
     is_idle = not snapshot.tasks.any_wanted(service_id)
     history = [tasks for tasks in slots if len(tasks) > 1 or not is_wanted(tasks[0])]
     for tasks in sorted(history, key=lambda tasks: tasks[0].id):
-        changes += [Remove(kinds.TASK, task.id) for task in _forgettable(snapshot, service, tasks, is_idle=is_idle)]
+        old = _forgettable(snapshot, service, tasks, is_idle=is_idle)
+        kept = _showing_data(snapshot, service, tasks[-1]) if old else ()
+        changes += [Remove(kinds.TASK, task.id) for task in old if task.id not in kept]
     referenced = {service.revision_id, service.previous_revision_id, *(run.revision_id for run in service.runs)}
     referenced.add(service.canary.revision_id)
     revisions = sorted(snapshot.revisions.of_service(service_id), key=lambda revision: revision.number)
@@ -76,10 +80,7 @@ def _forgettable(snapshot: Snapshot, service: Service, tasks: tuple[Task, ...], 
     finished = [task for task in tasks if not is_wanted(task) and may_forget(snapshot, task)]
     is_listed = any(run.number == tasks[0].run for run in service.runs) or (is_idle and not tasks[0].run)
     if not any(map(is_wanted, tasks)) and not is_listed:
-        # The service no longer has this slot. It may get it back, and then needs the slot's volume.
-        binds = not tasks[0].run and any(local_volumes(snapshot, service.spec.task, with_fresh=False))
-        primary = next((task for task in reversed(finished) if has_run(task)), None) if binds else None
-        return [task for task in finished if task is not primary or task.node_id not in snapshot.nodes]
+        return finished  # the service no longer has this slot
     keep = history_limit(snapshot)
     revision = snapshot.revisions.get(service.revision_id)
     if revision is not None:
@@ -96,6 +97,15 @@ def _forgettable(snapshot: Snapshot, service: Service, tasks: tuple[Task, ...], 
         last_upgrade = next((task for task in reversed(tasks) if task.upgrade.HasField("snapshot_at")), None)
         surplus = [task for task in surplus if task not in (last_ready, last_writer, last_upgrade)]
     return unconfirmed + unplaced + surplus
+
+
+def _showing_data(snapshot: Snapshot, service: Service, task: Task) -> set[str]:
+    """The ids of the tasks that show where the data of this task's slot is."""
+    if task.run:
+        return set()
+    others = (each for each in data_of(snapshot, task) if binds_slot(service, each))
+    found = (*volumes_of(snapshot, task, service.spec.task), *others)
+    return {each.task_id for each in found if not each.hostname}
 
 
 def _is_noise(service: Service, task: Task) -> bool:

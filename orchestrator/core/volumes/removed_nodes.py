@@ -1,7 +1,8 @@
-"""Remembers the volumes of a node that is removed from the swarm, because its reports go with it.
+"""Remembers what a node has when it is removed from the swarm, because its reports and its tasks go with it.
 
-Without this, tasks would start with the outdated contents of another node, or with an empty volume. So a volume that was in
-use there gets the removed node as its lost primary, and `primaries` handles it like any other.
+Without this, tasks would start with the outdated contents of another node, or with none. So a volume whose contents would be
+missed gets the removed node as its lost primary, and `primaries` handles it like any other. The slots that have other data
+there keep that node in their record. Their tasks wait until the host joins again, or a user chooses other contents.
 """
 
 from __future__ import annotations
@@ -11,49 +12,78 @@ from collections.abc import Iterator
 
 from swarm.basics.ids import id_source
 from swarm.rules import volume_versions as versions
+from swarm.specs.scheduling.modes import mode_name
 from swarm.specs.storage.volumes import DRIVER, has_primary
-from swarm.v1.types_pb2 import Node, RemovedHome, Volume
+from swarm.v1.types_pb2 import Node, RemovedHome, Service, SlotData, Volume, VolumeHome
 
 from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of, kinds
-from orchestrator.core.volumes.contents import Candidate, candidates, is_current, on_node
+from orchestrator.core.volumes.contents import Candidate, candidates, is_current, not_given, on_node
 from orchestrator.core.volumes.homes import set_primary, users_of
-from orchestrator.core.volumes.members import quorum_using
 from orchestrator.core.volumes.remedies import volume_named
-from orchestrator.core.volumes.slots import has_single_slot, primaries_of
+from orchestrator.core.volumes.slot_data import data_of_service, released, with_data
+from orchestrator.core.volumes.slots import has_no_files, has_single_slot, primaries_of
 
 
-def remember_volumes(snapshot: Snapshot, node: Node, now: float, *, given_up: bool) -> Iterator[tuple[str, Change]]:
-    """The changes that go with the removal of a node, by volume. `given_up`: the operator has agreed to lose them.
+def remember_data(snapshot: Snapshot, node: Node, now: float) -> list[Change]:
+    """The changes that go with the removal of a node."""
+    volumes = list(_remember_volumes(snapshot, node, now))
+    after = snapshot.with_changes(volumes) if volumes else snapshot
+    services = (each for each in snapshot.services if not each.removing)
+    return [*volumes, *(change for each in services for change in _remember_slots(after, each, node))]
 
-    The member of a quorum waits anyway, because the other members must be prepared before it starts empty."""
+
+def _remember_volumes(snapshot: Snapshot, node: Node, now: float) -> Iterator[Change]:
     primary_here = {volume.spec.name for volume in snapshot.table(kinds.VOLUME) if volume.home.node_id == node.id}
     for name in sorted(primary_here | {used.name for used in node.description.used_volumes}):
         volume, found = copy_of(volume_named(snapshot, name)), candidates(snapshot, name)
         own = on_node(found, node.id, own=True)
-        is_given_up = given_up and not quorum_using(snapshot, volume)
         if name not in primary_here:
-            if volume.home.node_id or own is None or not _is_missed(snapshot, volume, own, found, given_up=is_given_up):
+            if volume.home.node_id or own is None or not _is_missed(snapshot, volume, node, own, found):
                 continue
             set_primary(snapshot, volume, node.id, now, keeps_own=True)
-        hostname, contents = node.description.hostname, own.contents if own else None
-        volume.home.removed.CopyFrom(RemovedHome(hostname=hostname, contents=contents, given_up=is_given_up))
+        removed = RemovedHome(hostname=node.description.hostname, contents=own.contents if own else None)
+        volume.home.removed.CopyFrom(removed)
+        if has_no_files(snapshot, node, name) and all(each.is_empty for each in found):
+            _forget_primary(volume)
         if volume.id:
-            yield name, Update(volume)
+            yield Update(volume)
         else:
             volume.id, volume.spec.driver = id_source(random.Random(f"{node.id} {name}"))(), DRIVER
-            yield name, Create(volume)
+            yield Create(volume)
 
 
-def _is_missed(snapshot: Snapshot, volume: Volume, own: Candidate, found: list[Candidate], *, given_up: bool) -> bool:
-    """Whether tasks would otherwise run with other contents than those of the removed node, without the operator's consent."""
+def _is_missed(snapshot: Snapshot, volume: Volume, node: Node, own: Candidate, found: list[Candidate]) -> bool:
+    """Whether all tasks of the volume, also those of later services, would lack the contents of the removed node."""
     name, users = volume.spec.name, list(users_of(snapshot, volume))
-    others = [each for each in found if each is not own and not each.is_empty and not each.is_standalone]
-    if (
-        own.is_empty
-        or own.is_standalone
-        or not all(has_primary(volume) or has_single_slot(each, name) for each in users)
-    ):
+    if has_no_files(snapshot, node, name) or any(mode_name(each.spec).startswith("global") for each in users):
         return False
+    if not all(has_primary(volume) or has_single_slot(each, name) for each in users):
+        return False  # the slots of the other nodes continue
+    others = [each for each in found if each is not own and not each.is_empty and not each.is_standalone]
+    used_on = {id_ for service in users for id_ in primaries_of(snapshot, service, name)}
+    if own.is_standalone:  # a user may have restored it there
+        return not others and used_on <= {node.id} and node.id not in not_given(snapshot, name)
     is_newest = is_current(own, found) and any(versions.conflicts_with(each.contents, own.contents) for each in others)
-    is_in_use = {id_ for service in users for id_ in primaries_of(snapshot, service, name)} == {own.node_id}
-    return is_newest or (is_in_use and (bool(others) or not given_up))
+    return is_newest or used_on == {node.id} or not (used_on or others)
+
+
+def _forget_primary(volume: Volume) -> None:
+    """Lets the next task start on any node."""
+    generation, lost = volume.home.generation, volume.home.removed.contents.version.term
+    terms = versions.latest((*volume.home.supersedes, lost))
+    volume.ClearField("home")
+    if has_primary(volume):
+        volume.home.CopyFrom(VolumeHome(generation=generation, supersedes=terms))
+
+
+def _remember_slots(snapshot: Snapshot, service: Service, node: Node) -> Iterator[Change]:
+    """Stores what the node's tasks have shown. A volume with a primary node has a record of its own."""
+    entries = []
+    for each in data_of_service(snapshot, service):
+        is_volume = each.kind == SlotData.KIND_VOLUME
+        if each.node_id != node.id or (is_volume and volume_named(snapshot, each.name).home.node_id):
+            continue
+        each.hostname = node.description.hostname or node.id
+        entries.append(released(each) if is_volume and has_no_files(snapshot, node, each.name) else each)
+    if entries:
+        yield Update(with_data(snapshot, service, entries))

@@ -13,27 +13,38 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
+from swarm.basics.clock import seconds_of
 from swarm.specs.scheduling.constraints import parse_constraint
 from swarm.specs.scheduling.declarations import quorum_of
 from swarm.specs.scheduling.modes import most_replicas
 from swarm.specs.storage.volumes import binds, is_directory, volume_mounts
 from swarm.specs.templates import expanded, in_slot, is_for_slot, values_of
 from swarm.text.advice import node_constraint, swarmctl
-from swarm.v1.types_pb2 import Node, NodeDescription, Service, ServiceSpec, Task, TaskSpec
+from swarm.v1.types_pb2 import (
+    TASK_STATE_ASSIGNED,
+    Node,
+    NodeDescription,
+    Service,
+    ServiceSpec,
+    SlotData,
+    Task,
+    TaskSpec,
+)
 
 from orchestrator.core.queries.advice import origin_of, reference
 from orchestrator.core.queries.clones import clone_owning
 from orchestrator.core.queries.node_filters import Demand, demand_of
-from orchestrator.core.queries.pods import pod_of_task
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.decisions import Waiting
-from orchestrator.core.store.states import has_run
+from orchestrator.core.store.states import has_run, is_confirmed_stopped
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.store.task_table import SlotKey, slot_key
 from orchestrator.core.volumes.contents import conflict_on, ignored_nodes, nodes_with
+from orchestrator.core.volumes.directories import Directory, directories_of
 from orchestrator.core.volumes.homes import MISSING, copies_of, volume_sets, volumes_with_primary
 from orchestrator.core.volumes.members import caution, is_own_volume
+from orchestrator.core.volumes.slot_data import data_of, tasks_of_slot
 from orchestrator.core.volumes.waits import Way, awaits_data
+from orchestrator.core.volumes.writers import volume_names
 
 _NAMES_ONE = ("node.hostname==", "node.id==")
 
@@ -43,6 +54,11 @@ class Primary(NamedTuple):
 
     node_id: str
     volume: str = ""  # the volume that binds the slot to the node
+    directory: Directory | None = None  # or else the directory that does
+
+    @property
+    def binds(self) -> bool:
+        return bool(self.volume or self.directory)
 
 
 def local_volumes(snapshot: Snapshot, task: TaskSpec, *, with_fresh: bool = True) -> Iterator[str]:
@@ -56,24 +72,31 @@ def local_volumes(snapshot: Snapshot, task: TaskSpec, *, with_fresh: bool = True
             yield mount.source
 
 
+def volumes_of(snapshot: Snapshot, task: Task, spec: TaskSpec) -> list[SlotData]:
+    """Where the task's slot has the volumes of `spec`, the last used first. Some may be released, or on removed nodes."""
+    names = {in_slot(each, task.service_name, task.slot) for each in local_volumes(snapshot, spec, with_fresh=False)}
+    found = reversed(data_of(snapshot, task)) if names else ()
+    return [each for each in found if each.kind == SlotData.KIND_VOLUME and each.name in names]
+
+
 def primary_of(snapshot: Snapshot, task: Task, spec: TaskSpec) -> Primary | None:
-    """Where the slot of a task last used one of the volumes of `spec`, or else where it ran last. None if any node will do."""
-    earlier = _earlier(snapshot, task)
-    ran = [other for other in earlier if has_run(other) and other.node_id in snapshot.nodes]
-    volumes = list(local_volumes(snapshot, spec, with_fresh=False))
-    if volumes:
-        for other in reversed(ran):
-            revision = pod_of_task(snapshot, other)
-            used = volumes if revision is None else list(local_volumes(snapshot, revision.spec.task))
-            volume = next((name for name in volumes if name in used), "")
-            if volume:
-                return Primary(other.node_id, in_slot(volume, task.service_name, task.slot))
+    """The node of the swarm that has the data of a task's slot, or else where the slot ran last. None if any node will do."""
+    known = volumes_of(snapshot, task, spec)
+    if used := next((each for each in known if each.node_id in snapshot.nodes), None):
+        return Primary(used.node_id, used.name)
+    if directory := next(
+        (each for each in directories_of(snapshot, task) if each.data.node_id in snapshot.nodes), None
+    ):
+        return Primary(directory.data.node_id, directory=directory)
     if task.slot and not task.node_id:
-        for volume in volumes:
-            if left := _left_behind(snapshot, task, spec, volume):
+        names, sources = {each.name for each in known}, local_volumes(snapshot, spec, with_fresh=False)
+        new = [each for each in sources if in_slot(each, task.service_name, task.slot) not in names]
+        for source in new:
+            if left := _left_behind(snapshot, task, spec, source):
                 return left
-        if cloned := _cloned(snapshot, task, spec, volumes):
+        if cloned := _cloned(snapshot, task, spec, new):
             return cloned
+    ran = [other for other in tasks_of_slot(snapshot, task) if has_run(other) and other.node_id in snapshot.nodes]
     return Primary(ran[-1].node_id) if ran else None
 
 
@@ -132,6 +155,20 @@ def is_taken(snapshot: Snapshot, task: Task, source: str, node_id: str) -> bool:
     return False
 
 
+def has_no_files(snapshot: Snapshot, node: Node, name: str) -> bool:
+    """Whether the node reports the volume as empty, and no task may have written to it since."""
+    used = next((each for each in node.description.used_volumes if each.name == name), None)
+    if used is None or not used.empty:
+        return False
+    for task in snapshot.tasks.on_node(node.id):
+        is_active = task.status.state >= TASK_STATE_ASSIGNED and not is_confirmed_stopped(task)
+        may_have_written = is_active or seconds_of(task.status.running_since) > seconds_of(used.used_at)
+        revision = snapshot.revisions.get(task.revision_id) if may_have_written else None
+        if revision is not None and name in volume_names(revision.spec.task, task.service_name, task.slot):
+            return False
+    return True
+
+
 def has_single_slot(service: Service, name: str) -> bool:
     """Whether the service uses the volume of this name in a single slot."""
     mounts = service.spec.task.container.mounts
@@ -181,13 +218,6 @@ def volumes_on(snapshot: Snapshot, node_id: str) -> list[str]:
     """The sorted names of the volumes whose primary is this node, and of those that keep a service there."""
     declared = {volume.spec.name for volume in snapshot.table(kinds.VOLUME) if volume.home.node_id == node_id}
     return sorted(declared.union(data_on(snapshot, node_id).values()))
-
-
-def _earlier(snapshot: Snapshot, task: Task) -> Sequence[Task]:
-    """The tasks of the slot, oldest first; for a job those of all runs."""
-    service = snapshot.services.get(task.service_id)
-    keys: list[SlotKey] = [(run.number, task.slot) for run in service.runs] if service is not None else []
-    return [other for key in keys or [slot_key(task)] for other in snapshot.tasks.in_slot(task.service_id, key)]
 
 
 def is_excluded_by_name(node: Node, demand: Demand) -> bool:

@@ -9,8 +9,8 @@ primary changes in one of these ways:
   stays, and the tasks start there again. A move does not wait for the comparison while the old primary is unfit or shuts down.
   It outlasts a short silence of either node. Slow services stop before the others (`stopping`). While the tasks stop, the
   lease is still renewed (`keeps_lease`), unless the old primary is lost or unfit.
-* **A lost primary.** The newest copy is promoted if the operator requests it (`promoted_node_id`), if the node was removed
-  from the swarm, or after the volume's failover time. If the volume has a failover time, the old primary may still run tasks
+* **A lost primary.** The newest copy is promoted if the operator requests it (`promoted_node_id`), or after the volume's
+  failover time. Removing the node changes neither. With a failover time, the old primary may still run tasks
   with it, and its lease must expire first. So `leaving_since` is committed as soon as the node is down: from then on no
   manager renews the lease. `TAKEOVER_DELAY` seconds later the lease has certainly expired.
   The tasks stay wanted meanwhile (`outages`). If the node returns first, `leaving_since` is withdrawn, and they continue.
@@ -37,7 +37,7 @@ from swarm.rules import volume_versions as versions
 from swarm.rules.task_causes import is_out_of_service
 from swarm.specs.scheduling.leases import TAKEOVER_DELAY
 from swarm.specs.storage.volumes import has_contents, has_lost, has_primary
-from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, Node, Task, Volume, VolumeCopy, VolumeHome
+from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, Node, Task, Volume, VolumeCopy
 
 from orchestrator.core.controllers.disruption import holding_on
 from orchestrator.core.controllers.leases import Stopwatch
@@ -202,13 +202,10 @@ def _replace_lost(snapshot: Snapshot, volume: Volume, node: Node | None, now: fl
             volume.copies.add(node_id=primary.next_node_id)
         primary.next_node_id = ""
     found, promoted = candidates(snapshot, volume.spec.name), primary.promoted_node_id
-    is_given_up = node is None and (primary.removed.given_up or not primary.HasField("removed"))
     if not promoted and node is None and (back := _joined_again(volume, found)):
         set_primary(snapshot, volume, back.node_id, now, keeps_own=True, given_up=[back])
         return None
     if not promoted and not copies_of(snapshot, volume):
-        if is_given_up and all(each.is_empty or each.is_standalone for each in found):
-            _start_empty(volume)
         return None
     fails_over = volume.spec.copies.HasField("failover")
     is_leased = fails_over if node is None else report_of(node, volume).leased
@@ -216,7 +213,7 @@ def _replace_lost(snapshot: Snapshot, volume: Volume, node: Node | None, now: fl
         primary.leaving_since.CopyFrom(timestamp(now))
         return now + TAKEOVER_DELAY
     due = now + TAKEOVER_DELAY - waited if is_leased else now
-    if not promoted and not is_given_up:
+    if not promoted:
         if not (fails_over and is_leased):
             return None  # the operator has to decide
         since = primary.leaving_since if node is None else node.status.since
@@ -300,15 +297,6 @@ def _joined_again(volume: Volume, found: Sequence[Candidate]) -> Candidate | Non
         if is_that_host and is_its_volume and each.is_own and each.is_reachable and is_current(each, found):
             return each
     return None
-
-
-def _start_empty(volume: Volume) -> None:
-    """Clears the volume's primary node. Nothing is left of the contents, so the next task may start on any node."""
-    generation, lost = volume.home.generation, volume.home.removed.contents.version.term
-    terms = versions.latest((*volume.home.supersedes, lost))
-    volume.ClearField("home")
-    if has_primary(volume):
-        volume.home.CopyFrom(VolumeHome(generation=generation, supersedes=terms))
 
 
 # ---------------------------------------------------------------------------------------------------------------- moves

@@ -251,5 +251,10 @@ def is_cache(*specs: types.VolumeSpec) -> bool:
     return any(_says(spec, FRESH_LABEL) for spec in specs)
 
 
-def _says(spec: types.VolumeSpec, label: str) -> bool:
+def is_fresh_service(spec: types.ServiceSpec) -> bool:
+    """Whether its tasks may start without what earlier ones wrote outside of named volumes."""
+    return _says(spec, FRESH_LABEL)
+
+
+def _says(spec: types.VolumeSpec | types.ServiceSpec, label: str) -> bool:
     return spec.labels.get(label, "").lower() in ("true", "yes", "1")

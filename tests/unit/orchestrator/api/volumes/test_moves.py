@@ -18,7 +18,7 @@ from orchestrator.core.volumes.admission import admit
 from orchestrator.core.volumes.copies import choose_copies
 from orchestrator.core.volumes.remedies import remedy_commands, why_not_on_primary
 from orchestrator.core.volumes.removal import check_dispensable
-from orchestrator.core.volumes.slots import primary_of
+from orchestrator.core.volumes.slots import Primary, primary_of
 from orchestrator.features.findings.storage.volumes import volume_findings
 
 
@@ -223,7 +223,7 @@ def test_a_new_service_finds_the_volume_of_one_that_is_still_being_removed() -> 
     holder, old, db = node(1), service("old"), service()
     holder.description.used_volumes.add(name="data")
     old.removing = True
-    assert primary_of(world(holder, old, task(1, "n1", "old"), db), task(1, ""), db.spec.task) == ("n1", "data")
+    assert primary_of(world(holder, old, task(1, "n1", "old"), db), task(1, ""), db.spec.task) == Primary("n1", "data")
 
 
 def test_a_task_does_not_follow_a_copy_without_its_other_volume() -> None:

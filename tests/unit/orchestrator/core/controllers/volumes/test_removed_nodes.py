@@ -8,7 +8,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.controllers.volumes.primaries import decide_primary
 from orchestrator.core.store import Remove, Snapshot, copy_of, kinds
 from orchestrator.core.volumes.remedies import volume_named
-from orchestrator.core.volumes.removed_nodes import remember_volumes
+from orchestrator.core.volumes.removed_nodes import remember_data
 from tests.unit.orchestrator.api.volumes.test_moves import node, service, task, volume, world
 
 
@@ -19,10 +19,9 @@ def holder(number: int, **used: bool) -> types.Node:
     return made
 
 
-def after_removal(snapshot: Snapshot, *, given_up: bool) -> types.VolumeHome:
+def after_removal(snapshot: Snapshot) -> types.VolumeHome:
     """The primary of the volume `data`, after w1 was removed and the leader has decided."""
-    remembered = dict(remember_volumes(snapshot, snapshot.nodes["n1"], 2000.0, given_up=given_up))
-    snapshot = snapshot.with_changes([Remove(kinds.NODE, "n1"), *remembered.values()])
+    snapshot = snapshot.with_changes([Remove(kinds.NODE, "n1"), *remember_data(snapshot, snapshot.nodes["n1"], 2000.0)])
     data = copy_of(volume_named(snapshot, "data"))
     if data.id:
         decide_primary(snapshot, data, 2000.0, 0)
@@ -30,24 +29,42 @@ def after_removal(snapshot: Snapshot, *, given_up: bool) -> types.VolumeHome:
 
 
 @pytest.mark.parametrize(
-    ("nodes", "given_up", "waits"),
+    "nodes",
     [
-        pytest.param([holder(1), holder(2)], True, True, id="other contents are left"),
-        pytest.param([holder(1)], False, True, id="nobody agreed to lose it"),
-        pytest.param([holder(1)], True, False, id="nothing is left"),
-        pytest.param([holder(1), holder(2, empty=True)], True, False, id="only an empty one is left"),
-        pytest.param([holder(1, empty=True)], False, False, id="it was empty"),
+        pytest.param([holder(1), holder(2)], id="other contents are left"),
+        pytest.param([holder(1)], id="nothing is left"),
+        pytest.param([holder(1), holder(2, empty=True)], id="only an empty one is left"),
+        pytest.param([holder(1, empty=True)], id="a task runs since it was empty"),
     ],
 )
-def test_tasks_wait_for_an_undeclared_volume_of_a_removed_node(
-    nodes: list[types.Node], given_up: bool, waits: bool
-) -> None:
-    primary = after_removal(world(*nodes, service(), task(1, "n1")), given_up=given_up)
-    assert primary.node_id == ("n1" if waits else "")
+def test_tasks_wait_for_an_undeclared_volume_of_a_removed_node(nodes: list[types.Node]) -> None:
+    assert after_removal(world(*nodes, service(), task(1, "n1"))).node_id == "n1"
 
 
-def test_a_volume_starts_empty_only_if_it_was_given_up_and_nothing_is_left() -> None:
-    alone, with_leftover = (world(holder(1), other, service(), volume()) for other in (node(2), holder(2)))
-    emptied = after_removal(alone, given_up=True)
+@pytest.mark.parametrize(
+    ("nodes", "waits"),
+    [
+        pytest.param([holder(1)], True, id="the only contents"),
+        pytest.param([holder(1), holder(2)], False, id="one of several"),
+        pytest.param([holder(1, empty=True)], False, id="no files"),
+    ],
+)
+def test_later_services_wait_for_an_idle_volume_of_a_removed_node(nodes: list[types.Node], waits: bool) -> None:
+    assert after_removal(world(*nodes)).node_id == ("n1" if waits else "")
+
+
+def test_a_declared_volume_starts_empty_only_if_it_had_no_files() -> None:
+    emptied = after_removal(world(holder(1, empty=True), node(2), service(), volume()))
     assert (emptied.node_id, emptied.generation) == ("", 1), "the next contents must count as newer than the lost ones"
-    assert after_removal(alone, given_up=False).node_id == after_removal(with_leftover, given_up=True).node_id == "n1"
+    assert after_removal(world(holder(1), node(2), service(), volume())).node_id == "n1"
+
+
+def test_no_copy_takes_over_unasked_from_a_removed_node() -> None:
+    assert after_removal(world(holder(1), node(2, copy_at=1000), service(), volume())).node_id == "n1"
+
+
+def test_the_consent_that_earlier_releases_stored_loads_and_counts_for_nothing() -> None:
+    stored = volume("gone")
+    stored.home.removed.MergeFromString(b"\x0a\x02w1\x18\x01")  # hostname "w1", and field 3
+    decide_primary(world(node(2), service(), stored), stored, 2000.0, 0)
+    assert (stored.home.node_id, stored.home.removed.hostname) == ("gone", "w1")

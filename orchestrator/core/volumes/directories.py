@@ -1,0 +1,66 @@
+"""Finds the directories of hosts that bind slots to their nodes.
+
+A directory binds a numbered slot once a task of that slot has changed a file there. It never moves. The binding ends with the
+mount, with the service's label `swarm.fresh=true`, or with `volume promote --empty SERVICE:PATH`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import PurePosixPath
+from typing import NamedTuple
+
+from swarm.specs.storage.volumes import is_fresh_service
+from swarm.specs.storage.writers import holds_data
+from swarm.specs.templates import in_slot
+from swarm.v1.types_pb2 import MOUNT_TYPE_BIND, Mount, Service, SlotData, Task
+
+from orchestrator.core.queries.pods import sidecars_of
+from orchestrator.core.store import Snapshot
+from orchestrator.core.volumes.slot_data import data_of, data_of_service, in_place_of
+
+
+class Directory(NamedTuple):
+    """A directory that binds a slot."""
+
+    service: Service
+    data: SlotData
+
+    def __str__(self) -> str:
+        """As `volume promote` takes it."""
+        return f"{self.service.spec.name}:{self.data.name}"
+
+
+def directories_of(snapshot: Snapshot, task: Task) -> Iterator[Directory]:
+    """Those that bind the task's slot, including those of its sidecars. Their nodes may have been removed."""
+    own = snapshot.services.get(task.service_id)
+    for service in (own, *sidecars_of(snapshot, own.id)) if own is not None and task.slot else ():
+        if _mounts(service):
+            found = data_of(snapshot, in_place_of(service, task.slot))
+            yield from (Directory(service, each) for each in found if binds_slot(service, each))
+
+
+def directories_of_service(snapshot: Snapshot, service: Service) -> list[Directory]:
+    found = data_of_service(snapshot, service) if _mounts(service) else ()
+    return [Directory(service, each) for each in found if binds_slot(service, each)]
+
+
+def directories_on(snapshot: Snapshot, node_id: str) -> list[Directory]:
+    """Those that bind slots to this node, by service and slot."""
+    services = sorted((each for each in snapshot.services if not each.removing), key=lambda each: each.spec.name)
+    found = (each for service in services for each in directories_of_service(snapshot, service))
+    return [each for each in found if each.data.node_id == node_id]
+
+
+def binds_slot(service: Service, data: SlotData) -> bool:
+    """Whether it is a directory on some node, and the service still mounts it, a part of it, or a directory above it."""
+    if data.kind != SlotData.KIND_DIRECTORY or not data.node_id or not data.slot:
+        return False
+    path = PurePosixPath(data.name)
+    sources = (PurePosixPath(in_slot(each.source, service.spec.name, data.slot)) for each in _mounts(service))
+    return any(each.is_relative_to(path) or path.is_relative_to(each) for each in sources)
+
+
+def _mounts(service: Service) -> list[Mount]:
+    mounts = () if is_fresh_service(service.spec) else service.spec.task.container.mounts
+    return [each for each in mounts if each.type == MOUNT_TYPE_BIND and holds_data(each)]

@@ -1,0 +1,110 @@
+"""The record of where a slot's data is: its named volumes, its anonymous ones, and the directories of its host.
+
+Tasks show most of it: the last one that ran with a volume, or that changed a directory, tells the node. The reaper keeps these
+tasks. What no task can show is stored in `Service.slot_data`: that the node was removed, and that a user has released the slot.
+A stored entry holds until another task of the slot uses that data.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from copy import deepcopy
+from posixpath import normpath
+
+from swarm.specs.storage.volumes import is_directory, volume_mounts
+from swarm.specs.storage.writers import written_paths
+from swarm.specs.templates import expanded, in_slot, values_of
+from swarm.v1.types_pb2 import TASK_STATE_ASSIGNED, Node, Service, SlotData, Task
+
+from orchestrator.core.queries.pods import pod_of_task
+from orchestrator.core.store import Snapshot, copy_of
+from orchestrator.core.store.states import has_run
+from orchestrator.core.store.task_table import SlotKey, slot_key
+
+
+def tasks_of_slot(snapshot: Snapshot, task: Task) -> Sequence[Task]:
+    """The tasks of this task's slot, oldest first; for a job those of all runs."""
+    service = snapshot.services.get(task.service_id)
+    keys: list[SlotKey] = [(run.number, task.slot) for run in service.runs] if service is not None else []
+    return [other for key in keys or [slot_key(task)] for other in snapshot.tasks.in_slot(task.service_id, key)]
+
+
+def data_of(snapshot: Snapshot, task: Task) -> list[SlotData]:
+    """Where the data of this task's slot is, the last used at the end. It includes mounts that the service no longer has."""
+    stored = (snapshot.services.get(task.service_id) or Service()).slot_data
+    found = {(each.kind, each.name): _rejoined(snapshot, each) for each in stored if each.slot == task.slot}
+    past = {key: each.past_tasks for key, each in found.items()}
+    for other in tasks_of_slot(snapshot, task):
+        for each in _shown_by(snapshot, other):
+            if other.id not in past.get(key := (each.kind, each.name), ()):
+                found.pop(key, None)
+                found[key] = each
+    return list(found.values())
+
+
+def data_of_service(snapshot: Snapshot, service: Service) -> Iterator[SlotData]:
+    """`data_of` for all numbered slots, also for those that the service may get back."""
+    slots = {tasks[0].slot for _, tasks in snapshot.tasks.slots(service.id)} | {each.slot for each in service.slot_data}
+    for slot in sorted(slots - {0}):
+        yield from data_of(snapshot, in_place_of(service, slot))
+
+
+def in_place_of(service: Service, slot: int) -> Task:
+    """A stand-in for the next task of a numbered slot."""
+    return Task(service_id=service.id, service_name=service.spec.name, slot=slot)
+
+
+def with_data(snapshot: Snapshot, service: Service, entries: Iterable[SlotData]) -> Service:
+    """A copy of the service that stores these entries. They overrule the tasks that their slots have had so far."""
+    stored = {(each.slot, each.kind, each.name): each for each in service.slot_data}
+    for each in entries:
+        entry = stored[each.slot, each.kind, each.name] = deepcopy(each)
+        tasks = tasks_of_slot(snapshot, in_place_of(service, each.slot))
+        entry.past_tasks[:] = [
+            task.id for task in tasks if task.status.state >= TASK_STATE_ASSIGNED and task.node_id != each.node_id
+        ]
+    changed = copy_of(service)
+    del changed.slot_data[:]
+    changed.slot_data.extend(stored[key] for key in sorted(stored))
+    return changed
+
+
+def released(entry: SlotData, node_id: str = "") -> SlotData:
+    """The entry of a slot that gives up this data. It starts anew on that node, or on any."""
+    return SlotData(slot=entry.slot, kind=entry.kind, name=entry.name, node_id=node_id)
+
+
+def _shown_by(snapshot: Snapshot, task: Task) -> Iterator[SlotData]:
+    """The data that a task has left on its node."""
+    node, pod = snapshot.nodes.get(task.node_id), pod_of_task(snapshot, task)
+    if node is None or pod is None:
+        return
+
+    def entry(kind: SlotData.Kind.ValueType, name: str) -> SlotData:
+        name = in_slot(name, task.service_name, task.slot)
+        return SlotData(slot=task.slot, kind=kind, name=name, node_id=node.id, task_id=task.id)
+
+    if has_run(task):
+        mounts = reversed(volume_mounts(pod.spec.task))
+        yield from (entry(SlotData.KIND_VOLUME, each.source) for each in mounts if is_directory(each.volume.spec))
+    yield from (entry(SlotData.KIND_ANONYMOUS, target) for target in task.status.anonymous_data)
+    if changed := set(map(normpath, task.status.changed_directories)):
+        values = values_of(task, pod.spec, node.description)
+        paths = (each for each in sorted(written_paths(pod.spec)) if normpath(expanded(each, values)) in changed)
+        yield from (entry(SlotData.KIND_DIRECTORY, normpath(each)) for each in paths)
+
+
+def _rejoined(snapshot: Snapshot, entry: SlotData) -> SlotData:
+    """A copy of the entry. It has the new node of its host, if that was removed and has joined again."""
+    current = deepcopy(entry)
+    if entry.hostname:
+        current.node_id = next((each.id for each in snapshot.nodes if _is_host_of(each, entry)), entry.node_id)
+    return current
+
+
+def _is_host_of(node: Node, entry: SlotData) -> bool:
+    """A new host may have the old one's name. So it must report the volume; the agent itself checks a directory."""
+    if node.description.hostname != entry.hostname:
+        return False
+    used = node.description.used_volumes
+    return entry.kind != SlotData.KIND_VOLUME or any(each.name == entry.name and not each.empty for each in used)
