@@ -12,6 +12,7 @@ from swarm.basics.clock import Clock
 from swarm.concurrency.supervision import Supervisor
 
 from agent.containers.events import EventFeed
+from agent.host.fanotify import MountWatcher
 from agent.host.layout import Directories, Owner
 from agent.images.interface import ImageStore
 from agent.logs.archive import LogArchive
@@ -43,3 +44,4 @@ class Backends:
     mount_timeout: float = 10.0  # seconds to check whether the source of a mount exists
     cdi: CdiFiles = field(default_factory=CdiFiles)
     freezer: Freezer | None = None
+    mount_watcher: MountWatcher = field(default_factory=MountWatcher)

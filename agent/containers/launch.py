@@ -132,10 +132,7 @@ class Launch(ABC):
         """Checks a host path that the container mounts, and marks it as used if the container starts by itself.
 
         Raises SwarmError if the path is missing, or has lost the data that containers had there."""
-        expected, timeout = (
-            ExpectedPaths(self.backends.directories.state / "paths-expected"),
-            self.backends.mount_timeout,
-        )
+        expected, timeout = ExpectedPaths.of(self.backends.directories), self.backends.mount_timeout
         while loss := await host_files.examined(subject, partial(expected.loss, path), timeout):
             if not loss.disk and self.recreates_removed_paths():
                 self.notices += (f"{loss.problem('this node')}, so it starts empty",)

@@ -142,6 +142,12 @@ def propagation_at(mountinfo: str, path: Path) -> tuple[Path, set[str]]:
     return point, tags.get(str(point), set())
 
 
+def file_system_types(mountinfo: str) -> dict[Path, str]:
+    """The type of the file system at each mount point. A later mount hides an earlier one at the same point."""
+    lines = (line.partition(" - ") for line in mountinfo.splitlines())
+    return {Path(_unescape(mount.split(" ")[4])): kind.split(" ")[0] for mount, _, kind in lines}
+
+
 def is_private_to(pid: int, path: Path) -> bool:
     """Whether a process has mounted a filesystem at or above `path` that is mounted nowhere here. Raises OSError."""
     theirs, ours = (

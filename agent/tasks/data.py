@@ -1,4 +1,4 @@
-"""Finds out what a task does to its data: the new version of a database, and any task with anonymous volumes.
+"""Finds out what the new version of a database does to its data.
 
 A new version that exits has left its files *unchanged*, or they are *restored* from the snapshot, or they stay *changed*. The
 node settles this before it reports the exit, so the managers only read the result, and a new leader has nothing to continue.
@@ -19,25 +19,20 @@ from pathlib import Path
 from swarm.basics.clock import seconds_of
 from swarm.basics.errors import ResourceExhausted, SwarmError
 from swarm.basics.names import SNAPSHOT_LABEL, superseded_volume
-from swarm.host.process import run
 from swarm.specs.networking.networks import partner_of
 from swarm.specs.storage.writers import data_paths, written_paths, written_volumes
 from swarm.v1 import types_pb2 as types
 
-from agent.containers import settings
 from agent.containers.backends import Backends
 from agent.containers.container import Container
 from agent.containers.launch import Launch
 from agent.containers.traffic import count_traffic, has_sent_data
-from agent.host.disk import SIZE_TIMEOUT
 from agent.tasks.events import Report
 from agent.volumes import guard
 
 log = logging.getLogger(__name__)
 
 EARLY = 60.0  # seconds; the exit of a task that ran longer is reported without a look at its files
-FIRST_LOOK, LONGEST_PAUSE = 5.0, 300.0  # seconds between two looks at anonymous volumes
-MAX_REPORTED = 5  # anonymous volumes
 
 
 class DataUpgrade:
@@ -159,33 +154,3 @@ def examining(status: types.TaskStatus) -> Report:
     """The report of a task that has exited, until its `DataUpgrade` has concluded."""
     message = "exited; its node checks its files"
     return Report(status.state, message, health=types.HEALTH_STATE_UNHEALTHY, cause=types.TASK_CAUSE_NOT_READY)
-
-
-async def anonymous_data(container: Container, backends: Backends) -> AsyncIterator[list[str]]:
-    """Yields the targets of the anonymous volumes to which the container has written files, whenever there are more."""
-    await asyncio.sleep(pause := FIRST_LOOK)
-    prefix, found = settings.anonymous_volume(container.id, ""), list[str]()
-    with suppress(OSError, SwarmError):  # this must not fail the task
-        if not any(name.startswith(prefix) for name in backends.volumes.used_by(container.id)):
-            return
-        view = await container.inspect()
-        volumes = settings.volumes_of(container.id, view.spec.task.container, settings.image_config(view))
-        left = {
-            each.target: each.name for each in volumes if each.name.startswith(prefix) and not each.options.shared_as
-        }
-        written = (
-            "-type",
-            "f",
-            "-size",
-            "+0",
-            "-newermt",
-            f"@{view.created_at.seconds}",
-        )  # the image's files are older
-        while left and len(found) < MAX_REPORTED:
-            for target, name in list(left.items()):
-                command = ["find", str(backends.volumes.path(name)), "-xdev", *written, "-print", "-quit"]
-                if (await run(command, timeout=SIZE_TIMEOUT, check=False)).stdout:
-                    del left[target]
-                    found.append(target[:200])
-                    yield sorted(found)[:MAX_REPORTED]
-            await asyncio.sleep(pause := min(1.5 * pause, LONGEST_PAUSE))

@@ -31,6 +31,7 @@ from agent.tasks.machine import is_final
 log = logging.getLogger(__name__)
 
 SCHEMA_VERSION = 1
+_WRITES = ("anonymous_data", "changed_directories", "network_directories")  # fields of the status
 
 
 @dataclass(frozen=True)
@@ -151,6 +152,7 @@ def _encode(record: TaskRecord) -> dict[str, object]:
         "check": asdict(record.health) if record.health else None,
         "data": int(status.data),
         "open_ports": list(status.open_ports),
+        **{name: list(getattr(status, name)) for name in _WRITES},
         "memory_kills": [status.memory_kills.count, seconds_of(status.memory_kills.last_at)],
         "running_since": seconds_of(status.running_since) if status.HasField("running_since") else None,
         "container": {
@@ -191,6 +193,9 @@ def _decode(value: dict[str, object]) -> TaskRecord:
         status.running_since.CopyFrom(timestamp(_seconds(value["running_since"])))
     if isinstance(ports := value.get("open_ports"), list):
         status.open_ports.extend(ports)
+    for name in _WRITES:
+        if isinstance(paths := value.get(name), list):
+            getattr(status, name).extend(paths)
     if isinstance(kills := value.get("memory_kills"), list) and kills[0]:
         status.memory_kills.CopyFrom(types.MemoryKills(count=kills[0], last_at=timestamp(kills[1])))
     add_task_cause(status)

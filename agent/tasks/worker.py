@@ -40,7 +40,7 @@ from agent.runtime.secret_variables import SecretVariables
 from agent.session.mirror import Mirror
 from agent.tasks import events, failures, sidecars, views
 from agent.tasks.closed_ports import ExpectedPorts
-from agent.tasks.data import DataUpgrade, anonymous_data, examining
+from agent.tasks.data import DataUpgrade, examining
 from agent.tasks.events import Command, Event, folded
 from agent.tasks.host import ServiceKey, TaskHost
 from agent.tasks.launch import TaskLaunch
@@ -54,6 +54,7 @@ from agent.tasks.readiness import Readiness
 from agent.tasks.records import TaskRecord, differs, next_status, with_memory_kills
 from agent.tasks.restarts import InPlaceRestarts
 from agent.tasks.route_checks import RouteChecks
+from agent.tasks.writes import TaskWrites
 from agent.volumes import guard
 
 log = logging.getLogger(__name__)
@@ -107,6 +108,7 @@ class TaskWorker:
         self.pod = PodReadiness(self._sidecar_problem, self._post)
         self._networks: dict[str, types.Network] = {}
         self._upgrade: DataUpgrade | None = None
+        self._writes = TaskWrites(self.container, host.backends)
         self._restarts = InPlaceRestarts(host, self.container)
         self._may_start = asyncio.Event()
         self._has_short_grace = asyncio.Event()
@@ -152,6 +154,8 @@ class TaskWorker:
 
     def begin(self, found: ContainerState | None) -> None:
         """Posts the first event: the task is new, or an earlier agent process recorded it and left `found`."""
+        for status in (self.status, self.task.status):  # a power cut may have left an older record
+            self._writes.recall(status)
         if self.task.HasField("upgrade") and not is_final(self.status.state):
             is_resumed = bool(self.status.state) and self.task.desired_state != types.TASK_STATE_READY
             self._upgrade = DataUpgrade(self.task, self.container, self._backends, is_resumed=is_resumed)
@@ -212,6 +216,7 @@ class TaskWorker:
                     self.finished.set()
         finally:
             await cancel_and_wait(*self._jobs)
+            self._writes.close()
             await self.container.close()
 
     # ---------------------------------------------------------------------------------------------------- commands
@@ -232,7 +237,7 @@ class TaskWorker:
                 self._spawn(self._watch_partner, failures.unhealthy)
                 self._spawn(self._limit_grace, failures.lost)
                 self._spawn(self._record_ports, failures.unhealthy)
-                self._spawn(self._record_anonymous_data, failures.unhealthy)
+                self._spawn(self._record_writes, failures.unhealthy)
             case events.WatchReadiness():
                 self._spawn(partial(self._watch_readiness, command.was_running), failures.unhealthy)
             case events.WatchHealth():
@@ -262,6 +267,9 @@ class TaskWorker:
             if self._upgrade.looks_at_files(status):  # meanwhile it must not outlive its monitor period
                 await self._note(next_status(before, examining(before), self._backends.clock.wall(), self.task_id))
             status.data = await self._upgrade.conclude(status)
+        if is_final(status.state):
+            await self._settle_writes()
+        status = self._writes.added_to(status)
         if status.HasField("running_since") and not before.HasField("running_since"):
             self._host.counters.starts.observe(self._backends.clock.monotonic() - self._assigned_at)
         self.record = replace(self.record, status=status)
@@ -289,12 +297,13 @@ class TaskWorker:
         # Like a step, a plugin's mount must wait for the old task: it could take a disk from that task's node.
         # So must a sidecar, whose partner has no process until then.
         if await launch.create_plugin_volumes() or specs or task.partner_id:
-            steps = Steps(self.container, self._post, partial(self._before_start, launch), self._last_line)
+            steps = Steps(self.container, self._post, partial(self._before_step, launch), self._last_line)
             launches = [StepLaunch(task, spec, self._host, self._post, find_partner) for spec in specs]
             if task.pod_id and self._others.has_run(task.pod_id):
                 launches = [step for step in launches if not step.finds_its_volumes()]
             await steps.run(launches, launch, self._may_start)
         await self.container.create(launch)
+        await self._writes.begin(launch)
         if self._upgrade is not None or task.lease:
             await self._before_start(launch, launch)
         if launch.spec.HasField("one_off"):
@@ -304,6 +313,10 @@ class TaskWorker:
         check = settings.health_check(container, image.config)
         self.record = replace(self.record, stop_signal=settings.stop_signal(container, image.config), health=check)
         self._post(events.Prepared(image.digest, check is not None, launch.notices, self._has_readiness))
+
+    async def _before_step(self, main: TaskLaunch, step: TaskLaunch) -> None:
+        await self._writes.begin(step)
+        await self._before_start(main, step)
 
     async def _before_start(self, main: TaskLaunch, first: TaskLaunch) -> None:
         async def turn() -> None:
@@ -334,6 +347,7 @@ class TaskWorker:
     async def _restart(self, outcome: events.Report) -> None:
         assert self.spec is not None
         exited = self._view(next_status(self.status, outcome, self._backends.clock.wall(), self.task_id))
+        self._writes.restart()
         pid = await self._restarts.run(self.task, self.spec, self.status, exited, self._started_at)
         self._started_at, self._grace_left = self._backends.clock.monotonic(), None
         self._post(events.Started(pid) if pid else events.NotRestarted())
@@ -456,16 +470,23 @@ class TaskWorker:
                 status.open_ports[:] = ports
                 await self._note(status)
 
-    async def _record_anonymous_data(self) -> None:
-        async for targets in anonymous_data(self.container, self._backends):
-            status = deepcopy(self.status)
-            status.anonymous_data[:] = targets
-            await self._note(status)
+    async def _record_writes(self) -> None:
+        await self._resume_writes()
+        await self._writes.report(lambda: self._note(self._writes.added_to(self.status), urgent=True))
 
-    async def _note(self, status: types.TaskStatus) -> None:
+    async def _resume_writes(self) -> None:
+        if (spec := self.spec) is not None:
+            await self._writes.resume(lambda: TaskLaunch(self.task, spec, self._host, self._post, lambda _: None))
+
+    async def _settle_writes(self) -> None:
+        if self.status.state >= types.TASK_STATE_STARTING and not is_final(self.status.state):
+            await self._resume_writes()
+        await self._writes.settle()
+
+    async def _note(self, status: types.TaskStatus, *, urgent: bool = False) -> None:
         """Reports what changes no state, and so bypasses the machine."""
         self.record = replace(self.record, status=status)
-        self._host.sink.status(self.task_id, status, urgent=False)
+        self._host.sink.status(self.task_id, status, urgent=urgent)
         with suppress(SwarmError):  # the next agent process finds it out again
             await self._save()
 

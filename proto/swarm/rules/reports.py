@@ -93,8 +93,9 @@ def fit_status(status: TaskStatus) -> TaskStatus:
     short.message, short.error = _cut(status.message), _cut(status.error)
     if status.HasField("container"):
         short.container.last_output = _cut(status.container.last_output)
-    while short.ByteSize() > MAX_STATUS_BYTES and (short.open_ports or short.anonymous_data):
-        longest = short.open_ports if len(short.open_ports) > len(short.anonymous_data) else short.anonymous_data
+    lists = (short.open_ports, short.anonymous_data, short.changed_directories, short.network_directories)
+    while short.ByteSize() > MAX_STATUS_BYTES and any(lists):
+        longest = lists[max(range(len(lists)), key=lambda position: len(lists[position]))]
         del longest[len(longest) // 2 :]
     return short
 

@@ -7,7 +7,16 @@ from posixpath import normpath
 
 from swarm.specs.storage.volumes import is_cache, volume_mounts
 from swarm.specs.templates import in_service
-from swarm.v1.types_pb2 import MOUNT_TYPE_BIND, MOUNT_TYPE_TMPFS, MOUNT_TYPE_VOLUME, Mount, ServiceSpec, VolumeSpec
+from swarm.v1.types_pb2 import (
+    MOUNT_TYPE_BIND,
+    MOUNT_TYPE_TMPFS,
+    MOUNT_TYPE_UNSPECIFIED,
+    MOUNT_TYPE_VOLUME,
+    ContainerSpec,
+    Mount,
+    ServiceSpec,
+    VolumeSpec,
+)
 
 _PER_TASK = (".Task.ID", ".Task.Name", ".Service.ID")  # no other service gets a volume with these in its name
 _OF_THE_HOST = re.compile(r"/|/(dev|etc|proc|run|sys|var/log|var/run)(/.*)?|.*\.sock")
@@ -34,6 +43,12 @@ def holds_data(mount: Mount, *declared: VolumeSpec) -> bool:
 def image_volume(path: str) -> Mount:
     """The mount that a container gets for a `VOLUME` of its image."""
     return Mount(type=MOUNT_TYPE_VOLUME, target=path)
+
+
+def data_directories(container: ContainerSpec) -> list[Mount]:
+    """The writable bind mounts that hold data."""
+    binds = (each for each in container.mounts if each.type in (MOUNT_TYPE_BIND, MOUNT_TYPE_UNSPECIFIED))
+    return [each for each in binds if not each.read_only and holds_data(each)]
 
 
 def written_volumes(spec: ServiceSpec) -> set[str]:
