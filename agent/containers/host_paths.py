@@ -21,7 +21,6 @@ from swarm.basics.errors import SwarmError
 from swarm.host import durable
 from swarm.host.paths import exists
 from swarm.host.process import run
-from swarm.specs.storage.writers import may_hold_data
 
 from agent.host.boot import kernel_boot_id
 from agent.host.layout import Directories
@@ -65,8 +64,6 @@ class ExpectedPaths:
         return None
 
     def add(self, path: Path) -> None:
-        if not may_hold_data(str(path)):
-            return
         with suppress(OSError):  # a full disk must not keep a container from starting
             if not path.is_dir():
                 return

@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any, ClassVar
 
 from swarm.basics.errors import FailedPrecondition, SwarmError, first_error
+from swarm.specs.storage.writers import holds_data
 from swarm.specs.syntax.fields import PRIVATE
 from swarm.v1 import types_pb2 as types
 
@@ -122,24 +123,25 @@ class Launch(ABC):
     async def provide_volume(self, volume: VolumeMount, spec: types.VolumeSpec, content: Path | None) -> None:
         """Provides a volume for the container. `content` fills the volume if it is new."""
         if path := self.backends.volumes.bound_path(spec):
-            await self.provide_host_path(f"the device {path} of the volume {spec.name}", Path(path))
+            await self.provide_host_path(f"the device {path} of the volume {spec.name}", Path(path), volume.target)
         writes = self.will_start and not volume.read_only
         await self.backends.volumes.provide(
             self.id, spec, content, writes=writes, mode=volume.options.mode, is_new=self.is_new
         )
 
-    async def provide_host_path(self, subject: str, path: Path, *, create: bool = False) -> None:
-        """Checks a host path that the container mounts, and marks it as used if the container starts by itself.
+    async def provide_host_path(self, subject: str, path: Path, target: str, *, create: bool = False) -> None:
+        """Checks a host path that the container mounts. Marks it as used if it holds data, and the container starts by itself.
 
         Raises SwarmError if the path is missing, or has lost the data that containers had there."""
         expected, timeout = ExpectedPaths.of(self.backends.directories), self.backends.mount_timeout
-        while loss := await host_files.examined(subject, partial(expected.loss, path), timeout):
+        is_data = holds_data(types.Mount(type=types.MOUNT_TYPE_BIND, source=str(path), target=target))
+        while is_data and (loss := await host_files.examined(subject, partial(expected.loss, path), timeout)):
             if not loss.disk and self.recreates_removed_paths():
                 self.notices += (f"{loss.problem('this node')}, so it starts empty",)
                 break
             await self.wait_for_path(loss)
         await host_files.check_source(subject, path, self.missing_source, timeout, create=create)
-        if self.starts_by_itself():
+        if is_data and self.starts_by_itself():
             await host_files.examined(subject, partial(expected.add, path), timeout)
 
     def starts_by_itself(self) -> bool:
@@ -197,7 +199,7 @@ async def provide_mounts(launch: Launch) -> None:
     for mount in container.mounts:
         if mount.type in (types.MOUNT_TYPE_BIND, types.MOUNT_TYPE_UNSPECIFIED):
             subject = f"the bind mount {mount.source}"
-            await launch.provide_host_path(subject, Path(mount.source), create=mount.create_source)
+            await launch.provide_host_path(subject, Path(mount.source), mount.target, create=mount.create_source)
     for volume in settings.volumes_of(launch.id, container, launch.image.config):
         spec = types.VolumeSpec()
         spec.CopyFrom(volume.options.spec)

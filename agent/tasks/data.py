@@ -20,7 +20,7 @@ from swarm.basics.clock import seconds_of
 from swarm.basics.errors import ResourceExhausted, SwarmError
 from swarm.basics.names import SNAPSHOT_LABEL, superseded_volume
 from swarm.specs.networking.networks import partner_of
-from swarm.specs.storage.writers import data_paths, written_paths, written_volumes
+from swarm.specs.storage.writers import written_paths, written_volumes
 from swarm.v1 import types_pb2 as types
 
 from agent.containers.backends import Backends
@@ -66,12 +66,15 @@ class DataUpgrade:
             if missing:
                 await self._take_snapshots(missing, wait_for_turn)
         await wait_for_turn()
-        has_host_directory = await asyncio.to_thread(lambda: any(Path(each).is_dir() for each in written_paths(spec)))
+        binds = [
+            each for each in main.spec.container.mounts if each.type == types.MOUNT_TYPE_BIND and not each.read_only
+        ]
+        has_host_directory = await asyncio.to_thread(lambda: any(Path(each.source).is_dir() for each in binds))
         if list(self._snapshots) == names and not (has_host_directory or self._task.sidecars or partner_of(main.spec)):
             self._namespace = first.paths.network_namespace  # otherwise clients may come through a Unix socket
         if not self._may_have_run:
             with suppress(OSError, SwarmError):  # then the files count as changed
-                paths = (*map(self._store.path, names), *map(Path, data_paths(spec)))
+                paths = (*map(self._store.path, names), *map(Path, written_paths(spec)))
                 self._before = {path: await fingerprint(path) for path in paths}
                 if self._namespace is not None:
                     await count_traffic(self._namespace)

@@ -212,8 +212,8 @@ class TaskLaunch(Launch):
             await asyncio.to_thread(volumes.history.supersede, volume.name, terms)
             volumes.swarm.changed()
 
-    async def provide_host_path(self, subject: str, path: Path, *, create: bool = False) -> None:
-        await super().provide_host_path(subject, path, create=create)
+    async def provide_host_path(self, subject: str, path: Path, target: str, *, create: bool = False) -> None:
+        await super().provide_host_path(subject, path, target, create=create)
         if self._reported_loss is not None:
             self._reported_loss = None
             self._progress("preparing", "")

@@ -10,7 +10,7 @@ from swarm.basics.errors import FailedPrecondition
 from swarm.basics.ids import IdSource
 from swarm.specs.commands import command_job
 from swarm.specs.services import changed_spec, check_service_spec
-from swarm.specs.storage.volumes import keeps_data
+from swarm.specs.storage.writers import keeps_data
 from swarm.specs.syntax.checks import MAX_NAME
 from swarm.specs.syntax.setting import SettingContext
 from swarm.v1 import types_pb2 as types

@@ -22,7 +22,7 @@ from typing import NamedTuple
 
 from swarm.basics.clock import seconds_of
 from swarm.specs.networking.networks import partner_of
-from swarm.specs.storage.volumes import keeps_data
+from swarm.specs.storage.writers import keeps_data
 from swarm.v1.types_pb2 import (
     TASK_STATE_FAILED,
     TASK_STATE_REJECTED,

@@ -17,7 +17,7 @@ from typing import NamedTuple
 from swarm.basics.clock import seconds_of
 from swarm.basics.names import STACK_LABEL
 from swarm.specs.scheduling.modes import current_replicas, is_autoscaled, most_replicas
-from swarm.specs.storage.volumes import keeps_data
+from swarm.specs.storage.writers import keeps_data
 from swarm.v1.types_pb2 import Service, Task
 
 from orchestrator.core.queries.pods import pod_of_task, sidecars_of

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from swarm.specs.networking.networks import partner_of
 from swarm.specs.scheduling.modes import current_replicas
-from swarm.specs.storage.volumes import keeps_data
+from swarm.specs.storage.writers import holds_data
 from swarm.specs.templates import is_for_slot
 from swarm.v1.types_pb2 import Node, Task
 
@@ -72,7 +72,7 @@ def _can_move(snapshot: Snapshot, member: Member, peers: set[str]) -> bool:
     if not member.is_healthy or not mode_of(service).may_move or partner_of(service.spec.task):
         return False
     if not volumes:
-        return not keeps_data(service.spec.task) or all(each.read_only for each in service.spec.task.container.mounts)
+        return all(each.read_only or not holds_data(each) for each in service.spec.task.container.mounts)
     is_shared = current_replicas(service) > 1 and not all(map(is_for_slot, volumes))
     return not is_shared and len(peers.intersection(each.id for each in linked_services(snapshot, service))) <= 1
 

@@ -26,6 +26,7 @@ from dataclasses import dataclass, field
 from swarm.basics.clock import seconds_of
 from swarm.specs.containers.health import start_timeout
 from swarm.specs.scheduling.modes import is_job
+from swarm.specs.storage.writers import shared_mounts
 from swarm.v1.types_pb2 import (
     TASK_STATE_ASSIGNED,
     TASK_STATE_READY,
@@ -234,8 +235,7 @@ def _drain_order(view: ServiceView, task: Task) -> UpdateOrder.ValueType:
     if order or not view.is_shutting_down(task) or is_job(view.service.spec):
         return order
     mounts = (view.snapshot.revisions.get(task.revision_id) or view.revision).spec.task.container.mounts
-    writes = any(mount.source and not mount.read_only for mount in mounts)
-    return order if writes else UPDATE_ORDER_START_FIRST
+    return order if shared_mounts(mounts) else UPDATE_ORDER_START_FIRST
 
 
 def _hand_over(view: ServiceView, newest: Task, older: list[Task], plan: _Plan, limiter: HandoverLimiter) -> None:

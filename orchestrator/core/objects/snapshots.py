@@ -12,7 +12,7 @@ from swarm.basics.errors import Unavailable
 from swarm.basics.names import SNAPSHOT_LABEL, STACK_LABEL, some_of, superseded_volume
 from swarm.specs.scheduling.declarations import label_of
 from swarm.specs.storage.volumes import is_directory, volume_mounts
-from swarm.specs.storage.writers import data_paths, source_of, written_volumes
+from swarm.specs.storage.writers import source_of, written_paths, written_volumes
 from swarm.specs.templates import expanded, values_of
 from swarm.v1 import types_pb2 as types
 from swarm.v1.node_pb2 import CloneVolumesRequest
@@ -60,7 +60,7 @@ def plan_snapshots(snapshot: Snapshot, release: Release) -> SnapshotPlan:
     warnings = [
         f"the data of {name} gets no snapshot, because of the label {SNAPSHOT_LABEL}=false" for name in sorted(skipped)
     ]
-    elsewhere = {name for name, is_local in volumes.items() if not is_local}.union(*map(data_paths, writers))
+    elsewhere = {name for name, is_local in volumes.items() if not is_local}.union(*map(written_paths, writers))
     if elsewhere:
         warnings.append(f"there is no snapshot of {some_of(sorted(elsewhere))}; only local volumes get one")
     return SnapshotPlan(requests, warnings)

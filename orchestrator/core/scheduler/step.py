@@ -29,7 +29,7 @@ from operator import itemgetter
 from swarm.basics.clock import timestamp
 from swarm.specs.networking.networks import partner_of
 from swarm.specs.networking.ports import PortKey, port_key
-from swarm.specs.storage.volumes import keeps_data
+from swarm.specs.storage.volumes import leaves_files
 from swarm.v1.types_pb2 import (
     NODE_STATE_READY,
     TASK_CAUSE_NO_SUITABLE_NODE,
@@ -251,7 +251,7 @@ class _Group:
         bound = [task for task in tasks if task.node_id]  # global services and rebalancing choose the node themselves
         free = [task for task in tasks if not task.node_id]
         yield from (change for task in bound for change in self._place_bound(task))
-        if keeps_data(self.revision.spec.task):
+        if leaves_files(self.revision.spec.task):
             primaries = {task.id: changes for task in free if (changes := self._return_to_primary(task)) is not None}
             yield from (change for changes in primaries.values() for change in changes)
             free = [task for task in free if task.id not in primaries]
@@ -309,7 +309,7 @@ class _Group:
         if waiting := self._why_missing(task, found):
             yield from self._wait(task, waiting)
             return
-        assigned = self._assign_to(task, found, refusals, has_data=keeps_data(self.revision.spec.task))
+        assigned = self._assign_to(task, found, refusals, has_data=leaves_files(self.revision.spec.task))
         if assigned is not None:
             yield assigned
         else:

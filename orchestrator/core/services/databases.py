@@ -16,7 +16,7 @@ from swarm.specs.containers.health import has_check
 from swarm.specs.manifests import is_hook
 from swarm.specs.scheduling.declarations import label_of
 from swarm.specs.scheduling.modes import is_job
-from swarm.specs.storage.writers import common_data, data_paths, written_data, written_paths, written_volumes
+from swarm.specs.storage.writers import common_data, written_data, written_paths
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.queries.clones import clone_owning
@@ -57,11 +57,9 @@ def role_of(snapshot: Snapshot, service: types.Service) -> Role:
     ports.update(port.target_port for port in spec.ports)
     if known := DATABASE_PORTS & ports:
         return Role(True, f"it uses port {min(known)}")
-    if not (data := written_volumes(spec) | data_paths(spec)):
-        return Role(False)
     if sign := next(_signs_of_application(snapshot, service, ports), ""):
         return Role(False, sign)
-    return Role(True, f"it writes to {min(data)}")
+    return Role(True, f"it writes to {min(written_data(spec))}")
 
 
 def expected_role(snapshot: Snapshot, service: types.Service) -> Role:

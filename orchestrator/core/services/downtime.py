@@ -5,6 +5,7 @@ from __future__ import annotations
 from swarm.basics.names import STACK_LABEL
 from swarm.specs.scheduling.declarations import is_singleton
 from swarm.specs.scheduling.modes import is_job, replicas_of
+from swarm.specs.storage.writers import shared_mounts
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.queries.pods import main_of, sidecars_of
@@ -46,10 +47,9 @@ def downtime_warnings(snapshot: Snapshot, spec: types.ServiceSpec) -> list[str]:
     reason = why_not_twice(snapshot, service) or "its old task stops first"
     warning = f"service {spec.name} will be down for a moment: {reason}."
     mounts = (*spec.task.container.mounts, *stored.spec.task.container.mounts)
-    writes = any(mount.source and not mount.read_only for mount in mounts)
     has_single_sidecar = any(map(must_stop_first, sidecars_of(snapshot, service.id)))
     if (
-        writes
+        shared_mounts(mounts)
         or is_singleton(spec)
         or ports & DATABASE_PORTS
         or has_single_sidecar

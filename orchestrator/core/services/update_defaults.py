@@ -17,6 +17,7 @@ from swarm.specs.manifests import is_hook
 from swarm.specs.networking.networks import partner_of
 from swarm.specs.scheduling.declarations import is_singleton
 from swarm.specs.scheduling.modes import is_job
+from swarm.specs.storage.writers import shared_mounts
 from swarm.text.advice import swarmctl
 from swarm.v1 import types_pb2 as types
 from swarm.v1.types_pb2 import UPDATE_STATE_ROLLBACK_PAUSED, UPDATE_STATE_ROLLBACK_STARTED, Service, UpdateConfig
@@ -106,7 +107,7 @@ def must_stop_first(sidecar: types.Service) -> bool:
 
 
 def _single_uses(task: types.TaskSpec) -> Iterator[str]:
-    yield from (f"writes to {mount.source}" for mount in task.container.mounts if mount.source and not mount.read_only)
+    yield from (f"writes to {mount.source}" for mount in shared_mounts(task.container.mounts))
     kinds_of_resources = (each.kind for each in (*task.reservations.generic, *task.reservations.shared))
     if task.container.devices or any(map(is_cdi_kind, kinds_of_resources)):
         yield "uses a device"

@@ -12,7 +12,7 @@ from swarm.basics.names import SNAPSHOT_LABEL, STACK_LABEL, some_of
 from swarm.specs.networking.networks import partner_of
 from swarm.specs.scheduling.declarations import label_of, quorum_of
 from swarm.specs.storage.volumes import is_directory, volume_mounts
-from swarm.specs.storage.writers import data_paths, written_volumes
+from swarm.specs.storage.writers import written_paths, written_volumes
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.queries.clones import clone_owning
@@ -81,7 +81,7 @@ def snapshot_warnings(snapshot: Snapshot, old: types.Service, spec: types.Servic
     """Says beforehand if a database gets a new version without a snapshot of all its data."""
     if not (databases.is_other_version(old.spec, spec) and databases.is_database(snapshot, old)):
         return
-    elsewhere = sorted(data_paths(spec))
+    elsewhere = sorted(written_paths(spec))
     for mount in volume_mounts(spec.task):
         declared = snapshot.table(kinds.VOLUME).by_name(mount.source) or types.Volume()
         if not mount.read_only and not is_directory(mount.volume.spec, declared.spec):

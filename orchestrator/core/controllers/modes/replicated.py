@@ -15,7 +15,7 @@ from itertools import count, filterfalse, islice
 
 from swarm.specs.scheduling.declarations import is_singleton
 from swarm.specs.scheduling.modes import current_replicas, is_autoscaled
-from swarm.specs.storage.volumes import keeps_data
+from swarm.specs.storage.writers import keeps_data
 from swarm.v1.types_pb2 import Service
 
 from orchestrator.core.controllers.modes.mode import Arrangement, Mode

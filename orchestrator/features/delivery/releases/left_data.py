@@ -9,8 +9,7 @@ import re
 from posixpath import normpath
 
 from swarm.specs.scheduling.modes import is_job
-from swarm.specs.storage.volumes import binds, is_directory
-from swarm.specs.storage.writers import data_paths, source_of, written_volumes
+from swarm.specs.storage.writers import holds_data, source_of, written_data, written_volumes
 from swarm.v1.types_pb2 import ServiceSpec
 
 from orchestrator.core.queries.stacks import services_of
@@ -68,10 +67,9 @@ def _named_paths(spec: ServiceSpec, targets: set[str]) -> set[str]:
 
 def data_mounts(spec: ServiceSpec) -> set[tuple[str, str, str]]:
     """The source, subpath and target of each mount that the service writes to, except for caches."""
-    written = written_volumes(spec) | data_paths(spec)
+    written = written_data(spec)
     return {
         (source_of(spec, mount), mount.volume.subpath, normpath(mount.target))
         for mount in spec.task.container.mounts
-        if source_of(spec, mount) in written
-        if binds(mount.volume.spec) or not is_directory(mount.volume.spec)
+        if source_of(spec, mount) in written and holds_data(mount)
     }

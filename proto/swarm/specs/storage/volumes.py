@@ -217,8 +217,8 @@ def copy_holders(volume: types.Volume) -> set[str]:
     } - {""}
 
 
-def keeps_data(task: types.TaskSpec) -> bool:
-    """Whether tasks leave data on their node: in volumes or in directories of the host."""
+def leaves_files(task: types.TaskSpec) -> bool:
+    """Whether tasks may leave files on their node. These need not be data, as in a cache."""
     return any(mount.type != types.MOUNT_TYPE_TMPFS for mount in task.container.mounts)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from posixpath import normpath
 
 from swarm.specs.storage.volumes import is_cache, volume_mounts
@@ -15,6 +16,7 @@ from swarm.v1.types_pb2 import (
     ContainerSpec,
     Mount,
     ServiceSpec,
+    TaskSpec,
     VolumeSpec,
 )
 
@@ -57,27 +59,31 @@ def written_volumes(spec: ServiceSpec) -> set[str]:
 
 
 def written_paths(spec: ServiceSpec) -> set[str]:
-    """The paths on the host."""
-    return {each.source for each in spec.task.container.mounts if each.type == MOUNT_TYPE_BIND and _is_written(each)}
-
-
-def data_paths(spec: ServiceSpec) -> set[str]:
-    """The paths on the host that may hold data. Users rarely mark the others as read-only."""
-    return set(filter(may_hold_data, written_paths(spec)))
-
-
-def may_hold_data(path: str) -> bool:
-    return not _OF_THE_HOST.fullmatch(path)
+    """The paths on the host that hold data."""
+    return {each.source for each in data_directories(spec.task.container) if not _is_for_one_task(each)}
 
 
 def written_data(spec: ServiceSpec) -> set[str]:
-    return written_volumes(spec) | written_paths(spec)
+    """The volumes and the paths on the host that hold data."""
+    volumes = (mount for mount in volume_mounts(spec.task) if _is_written(mount) and holds_data(mount))
+    return {source_of(spec, mount) for mount in volumes} | written_paths(spec)
+
+
+def keeps_data(task: TaskSpec) -> bool:
+    return any(map(holds_data, task.container.mounts))
+
+
+def shared_mounts(mounts: Iterable[Mount]) -> list[Mount]:
+    """Those in which two tasks would write the same files, even if these are only logs. Those with data come first."""
+    written = (each for each in mounts if each.source and not each.read_only)
+    files = (each for each in written if each.type == MOUNT_TYPE_VOLUME or not each.source.endswith(".sock"))
+    return sorted(files, key=holds_data, reverse=True)
 
 
 def common_data(one: ServiceSpec, other: ServiceSpec) -> set[str]:
     """The volumes and paths to which both write.
 
-    A path counts only for the same program, because unrelated services mount sockets and log directories of the host."""
+    A path counts only for the same program, because unrelated services share directories of the host."""
     paths = written_paths(one) & written_paths(other) if is_same_program(one, other) else set()
     return paths | written_volumes(one) & written_volumes(other)
 
@@ -93,6 +99,10 @@ def source_of(spec: ServiceSpec, mount: Mount) -> str:
 
 def _is_written(mount: Mount) -> bool:
     return not mount.read_only and not any(placeholder in mount.source for placeholder in _PER_TASK)
+
+
+def _is_for_one_task(mount: Mount) -> bool:
+    return ".Task.ID" in mount.source or ".Task.Name" in mount.source
 
 
 def _repository(spec: ServiceSpec) -> str:

@@ -81,10 +81,9 @@ def test_what_the_host_empties_at_a_boot_is_not_lost(expected: ExpectedPaths, da
     assert expected.loss(data) and not replace(expected, boot_id=lambda: "the next").loss(data)
 
 
-def test_files_and_directories_of_the_system_get_no_marker(expected: ExpectedPaths, data: Path) -> None:
+def test_a_file_gets_no_marker(expected: ExpectedPaths, data: Path) -> None:
     (data / "file").touch()
-    for path in (data / "file", Path("/proc"), Path("/run")):
-        expected.add(path)
+    expected.add(data / "file")
     assert not expected.directory.exists()
 
 
@@ -125,6 +124,15 @@ async def start_task(host: FakeHost, tasks: TaskSupervisor, mount: types.Mount, 
     await until(lambda: host.sink.states(task_id))
     await until(lambda: host.sink.last(task_id).state >= RUNNING or host.sink.last(task_id).error)
     return host.sink.last(task_id)
+
+
+@pytest.mark.parametrize(("source", "target"), [("/proc", "/host/proc"), ("", "/var/log/app")])
+async def test_a_directory_without_data_gets_no_marker(
+    host: FakeHost, tasks: TaskSupervisor, data: Path, source: str, target: str
+) -> None:
+    mount = types.Mount(type=types.MOUNT_TYPE_BIND, source=source or str(data), target=target)
+    assert (await start_task(host, tasks, mount, "t1")).state == RUNNING
+    assert not ExpectedPaths.of(host.directories).directory.exists()
 
 
 async def test_a_task_waits_for_its_directory(host: FakeHost, tasks: TaskSupervisor, data: Path) -> None:

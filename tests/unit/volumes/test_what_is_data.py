@@ -1,0 +1,61 @@
+"""One function says which mounts hold data."""
+
+from __future__ import annotations
+
+import pytest
+from swarm.basics.names import FRESH_LABEL
+from swarm.specs.storage.writers import holds_data, image_volume, keeps_data, shared_mounts, written_data
+from swarm.v1 import types_pb2 as types
+
+CACHE = types.VolumeSpec(labels={FRESH_LABEL: "true"})
+
+
+def mount(text: str) -> types.Mount:
+    source, target, *options = text.split(":")
+    kind = types.MOUNT_TYPE_BIND if source.startswith("/") else types.MOUNT_TYPE_VOLUME
+    return types.Mount(type=kind, source=source, target=target, read_only="ro" in options)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "logs:/var/log",
+        "data:/data:ro",
+        "/tmp/x:/data",
+        "/srv/logs:/data",
+        "/srv/a.db:/a.db",
+        ":/var/lib/catalog",
+        ":/tmpl",
+    ],
+)
+def test_mounts_with_data(text: str) -> None:
+    assert holds_data(mount(text))
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        *("/:/host", "/etc/app/:/config", "/var/log:/host", "/var/run/docker.sock:/d", "/srv/app.sock:/s"),
+        *("/srv/x:/var/log/nginx", "/srv/x:/app/logs/", "/srv/x:/tmp", ":/var/cache/nginx", ":/root/.cache/pip"),
+        *(":/run/postgresql", ":/var/run/mysqld", ":/app/tmp", "/srv/app.log:/app.log"),
+    ],
+)
+def test_mounts_without_data(text: str) -> None:
+    assert not holds_data(mount(text))
+
+
+def test_caches_and_memory_hold_no_data() -> None:
+    assert not holds_data(mount("data:/data"), CACHE)
+    assert not holds_data(types.Mount(type=types.MOUNT_TYPE_VOLUME, source="a", target="/a", volume={"spec": CACHE}))
+    assert not holds_data(types.Mount(type=types.MOUNT_TYPE_TMPFS, target="/data"))
+
+
+def test_it_answers_for_the_volumes_of_an_image() -> None:
+    assert holds_data(image_volume("/var/lib/mysql")) and not holds_data(image_volume("/var/cache/nginx"))
+
+
+def test_a_socket_is_no_data_and_logs_come_after_data() -> None:
+    mounts = [mount(each) for each in ("/run/docker.sock:/run/docker.sock", "/srv/logs:/logs", "hub:/srv")]
+    assert written_data(types.ServiceSpec(task={"container": {"mounts": mounts}})) == {"hub"}
+    assert [each.source for each in shared_mounts(mounts)] == ["hub", "/srv/logs"]
+    assert not keeps_data(types.TaskSpec(container={"mounts": mounts[:2]}))
