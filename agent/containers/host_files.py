@@ -19,6 +19,7 @@ from swarm.specs.syntax.fields import SLAVE
 from agent.containers.settings import ETC_FILES
 from agent.host.mounting import propagation_at
 from agent.network.interface import ContainerNetwork
+from agent.runtime.spec.users import path_in_root
 
 Result = TypeVar("Result")
 
@@ -99,12 +100,6 @@ async def examined(subject: str, examine: Callable[[], Result], timeout: float) 
 
 
 def within(rootfs: Path, target: str) -> Path | None:
-    """The image's directory at `target`. None if it does not exist, or if a link could lead outside the image."""
-    path = rootfs
-    for part in Path(target).parts:
-        if part == "/":
-            continue
-        path = path / part
-        if part == ".." or path.is_symlink() or not path.is_dir():
-            return None
-    return path
+    """The image's directory at `target`, if it has one. Links lead where they do in the container."""
+    path = path_in_root(rootfs, target)
+    return path if path is not None and path.is_dir() else None

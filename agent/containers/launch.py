@@ -210,11 +210,13 @@ async def provide_mounts(launch: Launch) -> None:
         await host_files.check_source(f"the volume {volume.name}", source, advice, timeout)
         if volume.options.create_subpath:
             await asyncio.to_thread(create_subpath, source, volume.options.subpath)
-        if launch.is_new and content is not None and (subpath := volume.options.subpath):
+        if launch.is_new and content is not None:
+            subpath = volume.options.subpath
             try:
-                await launch.backends.volumes.fill_subpath(launch.id, volume.name, subpath, content)
+                await launch.backends.volumes.fill_if_empty(launch.id, spec, subpath, content)
             except (SwarmError, OSError) as error:  # the container may not need these files
-                launch.notices += (f"{subpath} in the volume {volume.name} did not get the image's files: {error}",)
+                place = f"{subpath} in " * bool(subpath) + f"the volume {volume.name}"
+                launch.notices += (f"{place} did not get the image's files: {error}",)
 
 
 async def copy_host_paths(launch: Launch) -> None:

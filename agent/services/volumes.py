@@ -210,6 +210,7 @@ class NodeVolumesService(NodeVolumesServicer):
         `backups`: the restored one and the latest, if the volume continues their history."""
         volumes, kept = self.volumes, ""
         try:
+            volumes.note_restore(name, content)
             if volumes.path(name).exists() and not is_empty(volumes.path(name)):
                 kept = superseded_name(volumes, name, self.clock.wall())
                 volumes.displace(name, content, kept)

@@ -1,7 +1,8 @@
 """Stores the volumes of this node.
 
 If a container uses a volume that does not exist yet, `VolumeStore` creates it, fills it from the image and mounts it if it
-has options or a plugin. A volume is the directory STATE/volumes/NAME, and `.NAME.spec` beside it holds its options.
+has options or a plugin. As in Docker, a new container also fills a volume that exists, but is empty.
+A volume is the directory STATE/volumes/NAME, and `.NAME.spec` beside it holds its options.
 
 Each volume has a lock. Creating, removing, copying or replacing a volume takes it, and containers that need it wait.
 
@@ -17,6 +18,7 @@ import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Container, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from itertools import chain, islice
 from pathlib import Path
 from typing import ParamSpec, TypeVar
@@ -30,6 +32,7 @@ from swarm.concurrency.cancellation import run_shielded
 from swarm.concurrency.pulse import Pulse
 from swarm.host import durable
 from swarm.host.paths import exists
+from swarm.host.threads import in_own_thread
 from swarm.rules.volume_versions import is_left_behind, summary
 from swarm.specs.storage.volumes import (
     binds,
@@ -51,7 +54,7 @@ from agent.volumes.accepted import AcceptedOptions
 from agent.volumes.copies import About, CopyStore
 from agent.volumes.expected import ExpectedVolumes
 from agent.volumes.history import History
-from agent.volumes.mounting import COPY_TIMEOUT, check_same, fill, is_mounted, mount_volume
+from agent.volumes.mounting import CHECK_TIMEOUT, COPY_TIMEOUT, check_same, fill, is_mounted, mount_volume
 from agent.volumes.plugins.drivers import Drivers
 from agent.volumes.plugins.mounts import Kill, PluginVolumes
 from agent.volumes.subpaths import empty_subpath, fill_subpath, release_subpaths
@@ -178,22 +181,39 @@ class VolumeStore(VolumeUses):
         if created_at <= at or wanted.name in self.used_by(task_id):  # else the task had another volume of this name
             self._accepted.add(wanted, existing)
 
-    async def fill_subpath(self, container_id: str, name: str, subpath: str, image: Path) -> None:
-        """Fills a directory of a provided volume from the directory `image`, if it is empty. Raises SwarmError, OSError."""
+    async def fill_if_empty(self, container_id: str, wanted: types.VolumeSpec, subpath: str, image: Path) -> None:
+        """Fills a provided volume, or its `subpath`, from the directory `image`. Other containers may have it already.
+
+        A volume that a user has restored as empty stays so. Raises SwarmError, OSError."""
+        name = wanted.name
 
         def fill() -> bool:
             with empty_subpath(self.path(name), subpath) as target:
-                if target is None:
+                if target is None or exists(self._restored_marker(name)):
                     return False
-                self._check_writer(container_id, spec := self._spec(name))
-                if self._has_version(name):
-                    self.history.before_writes(name)
-                fill_subpath(image, target, owner_of(spec))
-                return not is_empty(target)
+                spec, has_files = self._spec(name), not is_empty(image)
+                if has_files:
+                    self._check_writer(container_id, spec)
+                    if self._has_version(name):
+                        self.history.before_writes(name)
+                declared = (self.swarm.declared(name) or types.Volume()).spec
+                owner = owner_of(spec) or owner_of(declared) or owner_of(wanted)
+                fill_subpath(image, target, owner if is_directory(spec) else None)
+                return has_files
 
+        may_hang = not (subpath or self.is_directory(name))  # its file server may be gone, and `change` never gives up
+        if may_hang and not await in_own_thread(partial(is_empty, self.path(name)), CHECK_TIMEOUT):
+            return
         async with self._lock(name):
             if await self.change(fill):
                 await durable.sync_file_system(self.path(name))
+
+    def note_restore(self, name: str, content: Path) -> None:
+        """Call this before a restored directory replaces the volume. Raises OSError."""
+        if is_empty(content):
+            durable.write_atomically(self._restored_marker(name), b"")
+        else:
+            self._restored_marker(name).unlink(missing_ok=True)
 
     def path(self, name: str) -> Path:
         return self._directory / name
@@ -378,6 +398,7 @@ class VolumeStore(VolumeUses):
                 self._accepted.forget(name)
                 self._used_file(name).unlink(missing_ok=True)
                 self._standalone_marker(name).unlink(missing_ok=True)
+                self._restored_marker(name).unlink(missing_ok=True)
                 await self.swarm.stop_copying(name)
                 await asyncio.to_thread(durable.sync, self._directory)
             self.swarm.changed()
@@ -499,6 +520,9 @@ class VolumeStore(VolumeUses):
     def _standalone_marker(self, name: str) -> Path:
         return self._directory / f".{name}.by-hand"
 
+    def _restored_marker(self, name: str) -> Path:
+        return self._directory / f".{name}.restored-empty"
+
     def _written_at(self, name: str) -> float:
         """The last sign of use: the noted time, or a later change of a file."""
         newest, root = 0.0, self.path(name)
@@ -606,6 +630,7 @@ class VolumeStore(VolumeUses):
                 self.history.forget(spec.name)  # its files were deleted, and the new ones must not pass for them
             if standalone and _REPORTED.fullmatch(spec.name):
                 self._standalone_marker(spec.name).touch()
+            self._restored_marker(spec.name).unlink(missing_ok=True)
             content.rename(self.path(spec.name))
             await asyncio.to_thread(durable.sync, self._directory)
         self._emit("volume", "create", spec.name, {"driver": spec.driver or "local"})

@@ -132,7 +132,7 @@ async def test_a_directory_without_data_gets_no_marker(
 ) -> None:
     mount = types.Mount(type=types.MOUNT_TYPE_BIND, source=source or str(data), target=target)
     assert (await start_task(host, tasks, mount, "t1")).state == RUNNING
-    assert not ExpectedPaths.of(host.directories).directory.exists()
+    assert not list(data.parents[1].rglob("paths-expected"))
 
 
 async def test_a_task_waits_for_its_directory(host: FakeHost, tasks: TaskSupervisor, data: Path) -> None:

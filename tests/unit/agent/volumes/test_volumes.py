@@ -80,12 +80,59 @@ async def test_a_task_fills_an_empty_subpath(
     assert (list(part.parent.iterdir()), part.stat().st_mode & 0o777) == ([part], 0o700)
 
 
+async def start_with_volume(host: FakeHost, tasks: TaskSupervisor, target: str = "/data", **options: object) -> Path:
+    revision = with_volume()
+    revision.spec.task.container.mounts[0].MergeFrom(types.Mount(target=target, volume=options))
+    tasks.apply(mirror_of(revision, make_task("t1")))
+    assert (await host.sink.until("t1", RUNNING)).message == "running"
+    return host.volumes.path("data")
+
+
+@pytest.mark.root
+@pytest.mark.parametrize(("labels", "owner"), [({}, 65534), ({"swarm.owner": "1000"}, 1000)])
+async def test_a_volume_that_exists_but_is_empty_gets_files_and_owner(
+    host: FakeHost, tasks: TaskSupervisor, tmp_path: Path, labels: dict, owner: int
+) -> None:
+    for path in (tmp_path / "image/data", tmp_path / "image/data/1"):
+        os.chown(path, 65534, 65534)
+    await host.volumes.create(types.VolumeSpec(name="data", labels=labels))
+    volume = await start_with_volume(host, tasks)
+    assert files_of(volume) == FILES
+    assert (volume.stat().st_uid, (volume / "1").stat().st_gid) == (owner, owner)
+
+
+@pytest.mark.parametrize("reason", ["nocopy", "restored", "has files"])
+async def test_some_volumes_are_never_filled(host: FakeHost, tasks: TaskSupervisor, reason: str) -> None:
+    await host.volumes.create(types.VolumeSpec(name="data"))
+    own = {"own": "text"} if reason == "has files" else {}
+    for name, text in own.items():
+        (host.volumes.path("data") / name).write_text(text)
+    if reason == "restored":
+        host.volumes.note_restore("data", host.volumes.path("data"))
+    assert files_of(await start_with_volume(host, tasks, no_copy=reason == "nocopy")) == own
+
+
+@pytest.mark.parametrize("link", ["/data", "../../data"])
+async def test_a_volume_is_filled_through_a_link_of_the_image(
+    host: FakeHost, tasks: TaskSupervisor, tmp_path: Path, link: str
+) -> None:
+    (tmp_path / "image/current").symlink_to(link)
+    assert files_of(await start_with_volume(host, tasks, "/current")) == FILES
+
+
+async def test_a_link_of_the_image_leads_to_no_file_of_the_host(
+    host: FakeHost, tasks: TaskSupervisor, tmp_path: Path
+) -> None:
+    (tmp_path / "image/current").symlink_to(tmp_path / "image/data")
+    assert not files_of(await start_with_volume(host, tasks, "/current"))
+
+
 async def test_filling_a_subpath_follows_no_link_out_of_the_volume(host: FakeHost, tmp_path: Path) -> None:
     volume, outside = host.volumes.path("data"), tmp_path / "outside"
     volume.mkdir(parents=True)
     outside.mkdir()
     (volume / "part").symlink_to(outside)
-    await host.volumes.fill_subpath("t1", "data", "part", tmp_path / "image/data")
+    await host.volumes.fill_if_empty("t1", types.VolumeSpec(name="data"), "part", tmp_path / "image/data")
     assert not files_of(outside)
 
 
