@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 from collections.abc import AsyncIterator
 from contextlib import aclosing
+from typing import Any
 
 import grpc
 from swarm.basics.clock import timestamp
@@ -240,8 +241,10 @@ class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUp
     async def PromoteVolume(
         self, request: control_pb2.PromoteVolumeRequest, context: Context
     ) -> control_pb2.ObjectResponse:
+        is_for_slots = promotion.releases_slots(await self._read(), request)
+        kind: type[Any] = types_pb2.Service if is_for_slots else types_pb2.Volume
         written = await self._write(
-            types_pb2.Volume,
+            kind,
             request.request_id,
             lambda snapshot: promotion.promote(snapshot, request, self.clock.wall(), ids=self.ids),
         )

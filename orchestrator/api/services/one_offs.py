@@ -23,7 +23,8 @@ from orchestrator.core.store import Change, Create, Snapshot, kinds
 from orchestrator.core.store.states import has_run, is_live
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.homes import volumes_with_primary
-from orchestrator.core.volumes.slots import is_excluded_by_name, primary_of
+from orchestrator.core.volumes.slots import primary_of
+from orchestrator.core.volumes.ways_out import why_removed
 
 
 def create_one_off(snapshot: Snapshot, request: CreateOneOffRequest, *, ids: IdSource) -> list[Change]:
@@ -65,16 +66,23 @@ def _node_with_data(snapshot: Snapshot, service: types.Service) -> types.Node | 
     if not keeps_data(spec) or any(each.home.node_id for each in volumes_with_primary(snapshot, spec, name, 1)):
         return None
     first = types.Task(service_id=service.id, service_name=name, slot=1)
+    if removed := why_removed(snapshot, first, spec):
+        raise FailedPrecondition(f'service "{name}": {removed.message}')
     of_nodes = [task for task in snapshot.tasks.of_service(service.id) if not task.slot and has_run(task)]
     primary = primary_of(snapshot, max(of_nodes, key=is_live, default=first), spec)
-    if primary is None or is_excluded_by_name(node := snapshot.nodes[primary.node_id], demand_of(spec)):
+    if primary is None:
         return None
-    is_up = node.status.state == types.NODE_STATE_READY
-    if is_up and node.spec.availability not in (types.AVAILABILITY_DRAIN, types.AVAILABILITY_PAUSE):
+    node = snapshot.nodes[primary.node_id]
+    is_up, is_allowed = (
+        node.status.state == types.NODE_STATE_READY,
+        all(each.allows(node) for each in demand_of(spec).constraints),
+    )
+    if is_up and is_allowed and node.spec.availability not in (types.AVAILABILITY_DRAIN, types.AVAILABILITY_PAUSE):
         return node
-    if primary.volume:
+    if primary.data is not None:
+        state = "down" if not is_up else "not active" if is_allowed else "excluded by its constraints"
         raise FailedPrecondition(
-            f'service "{name}": its volume {primary.volume} is on {node_name(node)}, which is '
-            f"{'not active' if is_up else 'down'}; repeat when that node is back"
+            f'service "{name}": its {"volume" if primary.volume else "directory"} {primary.data.name} is on '
+            f"{node_name(node)}, which is {state}; repeat when {'that node is back' if is_allowed else 'the service runs'}"
         )
     return None

@@ -39,6 +39,7 @@ from orchestrator.core.volumes.contents import candidates, on_node
 from orchestrator.core.volumes.homes import copies_of, is_gone, is_lost, report_of
 from orchestrator.core.volumes.leftovers import removable_on
 from orchestrator.core.volumes.removal import check_dispensable, check_idle
+from orchestrator.core.volumes.stranded import stranded_volumes
 from orchestrator.core.volumes.usage import mounts_volume, services_using, tasks_using
 
 if TYPE_CHECKING:
@@ -267,9 +268,11 @@ class NodeVolumes:
         for node, response in responses:
             if not isinstance(response, SwarmError):
                 _add_unused_copies(snapshot, found, node, response.stored_copies)
-        services = services_using(snapshot)
+        services, waiting = services_using(snapshot), stranded_volumes(snapshot)
         for name in services.keys() - found.keys():
-            if any(node.status.state == types_pb2.NODE_STATE_DOWN for node in snapshot.nodes.with_volume(name)):
+            if name in waiting or any(
+                node.status.state == types_pb2.NODE_STATE_DOWN for node in snapshot.nodes.with_volume(name)
+            ):
                 found[name] = control_pb2.VolumeSummary(spec=types_pb2.VolumeSpec(name=name))
         copies = {node.id: response.copies for node, response in responses if not isinstance(response, SwarmError)}
         for summary in found.values():
@@ -283,6 +286,7 @@ class NodeVolumes:
             _mark_leftovers(snapshot, summary)
             summary.spec.driver = summary.spec.driver or DRIVER
             summary.services.extend(sorted(services.get(summary.spec.name, ())))
+            summary.stranded = summary.spec.name in waiting
         return list(found.values()), missing
 
 

@@ -15,10 +15,12 @@ from swarm.text.advice import swarmctl
 from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.api.volumes.checks import check_not_global, check_ready, written
+from orchestrator.api.volumes.releasing import places_named, release
 from orchestrator.core.controllers.volumes.primaries import take_promoted
 from orchestrator.core.queries.advice import reference
 from orchestrator.core.queries.lookup import find, find_node
-from orchestrator.core.store import Change, Snapshot, copy_of, kinds
+from orchestrator.core.scheduler.empty_volumes import node_for_empty
+from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.contents import candidates, on_node
 from orchestrator.core.volumes.copies import siblings
@@ -30,24 +32,55 @@ from orchestrator.core.volumes.homes import (
     left_behind,
     newest_copy,
     to_allow_users,
+    users_of,
 )
-from orchestrator.core.volumes.members import caution, is_own_volume
-from orchestrator.core.volumes.remedies import remedy_commands, volume_named
+from orchestrator.core.volumes.members import caution
+from orchestrator.core.volumes.remedies import remedy_commands, to_unpin, volume_named
 from orchestrator.core.volumes.removal import check_idle
+from orchestrator.core.volumes.removed_nodes import forget_primary
 from orchestrator.core.volumes.sets import promoted_with
-from orchestrator.core.volumes.slots import command_to_empty, command_to_move
+from orchestrator.core.volumes.stranded import Place, has_one_place, places_of, stranded
 from orchestrator.core.volumes.usage import mounts_volume
 
 
 def promote(
     snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest, now: float, *, ids: IdSource
 ) -> list[Change]:
-    """Chooses the contents of a volume whose primary node is lost, or whose contents conflict.
+    """Chooses the contents of a volume whose tasks wait: its node is lost or cannot run them, or its contents conflict.
 
     Raises NotFound, FailedPrecondition, InUse, InvalidArgument."""
+    if releases_slots(snapshot, request):
+        return release(snapshot, request, _places(snapshot, request.reference))
+    name = request.reference.rpartition(":")[2]
+    volume = volume_named(snapshot, name)
+    if request.empty and not request.node and volume.home.HasField("removed") and not has_one_place(snapshot, volume):
+        forget_primary(forgotten := copy_of(volume))  # its services came later, and want a volume on each node
+        return [Update(forgotten)]
+    whole = control_pb2.PromoteVolumeRequest(reference=name, node=request.node, empty=request.empty, own=request.own)
+    return _promote_volume(snapshot, whole, now, ids=ids)
+
+
+def releases_slots(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest) -> bool:
+    """Whether the request is about data that each node has by itself. Raises NotFound."""
+    places = _places(snapshot, request.reference)
+    if not places or places[0].data.kind != types_pb2.SlotData.KIND_VOLUME:
+        return bool(places)
+    volume = volume_named(snapshot, places[0].data.name)
+    return (request.empty or ":" in request.reference) and not (volume.home.node_id or has_one_place(snapshot, volume))
+
+
+def _places(snapshot: Snapshot, reference: str) -> list[Place]:
+    return places_named(snapshot, reference) if ":" in reference else places_of(snapshot, reference)
+
+
+def _promote_volume(
+    snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest, now: float, *, ids: IdSource
+) -> list[Change]:
     volume = _to_promote(snapshot, request)
     name, primary = volume.spec.name, volume.home
-    if primary.node_id and not (is_lost(snapshot, volume) or primary.conflict):
+    left = {each.data.node_id for each in stranded(snapshot, places_of(snapshot, name))}
+    is_usable = bool(primary.node_id) and not (is_lost(snapshot, volume) or primary.conflict)
+    if is_usable and not (request.empty and left):
         raise FailedPrecondition(
             f'volume "{name}" is on node "{snapshot.nodes.name_of(primary.node_id)}", which is up; to move it with all its '
             "data: swarmctl service move SERVICE NODE"
@@ -64,10 +97,10 @@ def promote(
         having = some_of([node_name(copy.node) for copy in copies]) or "no node"
         raise FailedPrecondition(f'copies of volume "{name}" are on: {having}; --empty is for a node without one')
     if not primary.node_id:
-        _check_can_be_primary(snapshot, volume, node)
-    together = _promoted_together(snapshot, volume, node)
+        _check_can_be_primary(snapshot, volume, node, left)
+    together = _promoted_together(snapshot, volume, node, is_empty=request.empty)
     together[0].home.promoted_own, together[0].home.promoted_empty = is_own, request.empty
-    if not primary.node_id:
+    if is_usable or not primary.node_id:  # no lease must expire first
         together[0].id = volume.id or ids()
         take_promoted(snapshot, together[0], now)
     return [written(snapshot, each) for each in together]
@@ -78,7 +111,8 @@ def _to_promote(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest) -
     name = request.reference
     if not is_managed(snapshot, name):
         volume = volume_named(snapshot, name)
-        if request.node and (candidates(snapshot, name) or (request.empty and _is_of_member(snapshot, name))):
+        is_known = candidates(snapshot, name) or (request.empty and places_of(snapshot, name))
+        if (request.node or request.empty) and is_known:
             return volume if volume.id else types_pb2.Volume(spec=types_pb2.VolumeSpec(name=name, driver=DRIVER))
         for service in snapshot.services:
             if mounts_volume(service.spec.task, name):
@@ -96,10 +130,16 @@ def _node_to_promote(
     """Without a choice of the operator, it is the node with the newest copy, unless better contents are known."""
     if request.node:
         return find_node(snapshot, request.node)
-    if request.empty or request.own:
-        raise InvalidArgument(
-            f"node: say where the {'empty ' * request.empty}volume {'should be' if request.empty else 'is'}"
-        )
+    if request.own:
+        raise InvalidArgument("node: say where the volume is")
+    if request.empty:
+        if (node := node_for_empty(snapshot, volume)) is None:
+            unpin = to_unpin(snapshot, users_of(snapshot, volume), *_last_node(snapshot, volume)).removesuffix(" && ")
+            raise FailedPrecondition(
+                f'no node without a copy can run the tasks of volume "{volume.spec.name}"; '
+                + (f"first: {unpin}" if unpin else "they need an active node that meets their constraints")
+            )
+        return node
     if (copy := default_copy(snapshot, volume)) is None:
         problem = (
             "has other contents than its copies" if newest_copy(snapshot, volume) else "has no copy that can take over"
@@ -110,30 +150,38 @@ def _node_to_promote(
     return copy.node
 
 
-def _check_can_be_primary(snapshot: Snapshot, volume: types_pb2.Volume, node: types_pb2.Node) -> None:
-    """From now on, all tasks that use the volume run on `node`. Raises FailedPrecondition, InUse."""
+def _last_node(snapshot: Snapshot, volume: types_pb2.Volume) -> tuple[str, str]:
+    """The id of the node where tasks have used the volume, and its host name if it was removed."""
+    used = (each.data.node_id for each in places_of(snapshot, volume.spec.name))
+    return next(used, ""), volume.home.removed.hostname
+
+
+def _check_can_be_primary(snapshot: Snapshot, volume: types_pb2.Volume, node: types_pb2.Node, left: set[str]) -> None:
+    """From now on, all tasks that use the volume run on `node`. They wait for the nodes in `left`, and give these up.
+
+    Raises FailedPrecondition, InUse."""
     name = volume.spec.name
     check_not_global(snapshot, name)
-    is_of_member = _is_of_member(snapshot, name)  # its task on a lost node can never confirm that it has stopped
     for other in snapshot.nodes.with_volume(name):
-        if other.id != node.id and not (is_of_member and other.status.state == types_pb2.NODE_STATE_DOWN):
+        if other.id != node.id and other.id not in left:
             check_idle(snapshot, other, name)
 
 
-def _promoted_together(snapshot: Snapshot, volume: types_pb2.Volume, node: types_pb2.Node) -> list[types_pb2.Volume]:
+def _promoted_together(
+    snapshot: Snapshot, volume: types_pb2.Volume, node: types_pb2.Node, *, is_empty: bool
+) -> list[types_pb2.Volume]:
     """The volume, its siblings and its set, promoted to the node. Raises FailedPrecondition if its tasks cannot run there."""
     name = volume.spec.name
     if allow := to_allow_users(snapshot, volume, node):
         raise FailedPrecondition(
             f'constraints keep the tasks of volume "{name}" off "{node_name(node)}"; first: {allow}'
         )
-    if is_lost(snapshot, volume) and (other := left_behind(snapshot, volume, node)):
-        primary = snapshot.nodes.get(volume.home.node_id)
-        restore = swarmctl("volume restore --node {} {}", reference(snapshot, node), other)
-        remove = swarmctl("node rm {}", reference(snapshot, primary) if primary else volume.home.node_id)
+    if not is_empty and is_lost(snapshot, volume) and (other := left_behind(snapshot, volume, node)):
+        restore = swarmctl("volume restore --restart --node {} {}", reference(snapshot, node), other)
+        empty = swarmctl("volume promote --empty --node {} {}", reference(snapshot, node), other)
         raise FailedPrecondition(
             f'the tasks of volume "{name}" also need "{other}", which has no copy; '
-            f"first restore it: {restore} < ARCHIVE, or give it up with its node: {remove}"
+            f"first restore it: {restore} < ARCHIVE, or give it up: {empty}"
         )
     together = [copy_of(volume)]
     of_set = [each for each in promoted_with(snapshot, volume) if not to_allow_users(snapshot, each, node)]
@@ -151,17 +199,10 @@ def is_managed(snapshot: Snapshot, name: str) -> bool:
     return has_primary(snapshot.table(kinds.VOLUME).by_name(name) or types_pb2.Volume())
 
 
-def _is_of_member(snapshot: Snapshot, name: str) -> bool:
-    return any(is_own_volume(snapshot, service.spec, name) for service in snapshot.services)
-
-
 def advice_without_primary(snapshot: Snapshot, service: types_pb2.Service, name: str) -> str:
     """Like `remedy_commands`, for a volume that has no copies or backups and was never moved."""
-    down = (node for node in snapshot.nodes.with_volume(name) if node.status.state == types_pb2.NODE_STATE_DOWN)
-    source = next(down, types_pb2.Node())
-    if is_own_volume(snapshot, service.spec, name):
-        return caution(snapshot, service.spec) + command_to_empty(snapshot, service.spec, source, name)
-    move = command_to_move(snapshot, service.spec, source)
-    restore = swarmctl("volume restore --node NODE {} < ARCHIVE", name)
-    backup = "" if quorum_of(service.spec) else f" (if you have a backup, first: {restore})"
-    return f"{caution(snapshot, service.spec) or 'without the data: '}{move}{backup}"
+    unpin = to_unpin(snapshot, [service], *_last_node(snapshot, volume_named(snapshot, name)))
+    empty = unpin + swarmctl("volume promote --empty {}", name)
+    restore = unpin + swarmctl("volume restore --restart --node NODE {} < ARCHIVE", name)
+    commands = empty if quorum_of(service.spec) else f"{restore}, or without a backup: {empty}"
+    return caution(snapshot, service.spec) + commands

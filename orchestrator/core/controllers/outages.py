@@ -32,6 +32,7 @@ from swarm.v1.types_pb2 import (
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot
 from orchestrator.core.services.restarts import allows_restart
 from orchestrator.core.store.states import is_ended, is_live, is_serving
+from orchestrator.core.volumes.directories import directories_of
 from orchestrator.core.volumes.homes import volumes_with_primary
 from orchestrator.core.volumes.slots import local_volumes
 
@@ -70,14 +71,16 @@ def is_bound(state: ServiceState, task: Task) -> bool:
     if not _may_stay(state, task):
         return False
     others = (node for node in state.snapshot.nodes if node.id != task.node_id)
-    return _has_data(state) or not any(_is_allowed(state, node) for node in others)
+    return _has_data(state, task) or not any(_is_allowed(state, node) for node in others)
 
 
 def is_only_suspected(state: ServiceState, task: Task) -> bool:
     """Whether the task's node is silent, and it does no harm if the task and its successor both run for a while."""
     if state.node_condition(task) is not NodeCondition.LOST or not is_silent(state.snapshot.nodes[task.node_id]):
         return False
-    is_stateless = not (_has_data(state) or state.writes_to_shared_storage or is_job(state.service.spec) or task.lease)
+    is_stateless = not (
+        _has_data(state, task) or state.writes_to_shared_storage or is_job(state.service.spec) or task.lease
+    )
     return is_stateless and _may_stay(state, task)
 
 
@@ -131,8 +134,9 @@ def _is_allowed(state: ServiceState, node: Node) -> bool:
     return node.spec.availability != AVAILABILITY_DRAIN and all(each.allows(node) for each in state.constraints)
 
 
-def _has_data(state: ServiceState) -> bool:
-    return any(local_volumes(state.snapshot, state.whole_spec, with_fresh=False))
+def _has_data(state: ServiceState, task: Task) -> bool:
+    has_volumes = any(local_volumes(state.snapshot, state.whole_spec, with_fresh=False))
+    return has_volumes or any(directories_of(state.snapshot, task))
 
 
 def _keeps_volumes(state: ServiceState, task: Task) -> bool:

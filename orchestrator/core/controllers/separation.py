@@ -24,6 +24,8 @@ from orchestrator.core.scheduler.spread import avoided_nodes
 from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.companions import linked_services
 from orchestrator.core.volumes.copies import can_receive
+from orchestrator.core.volumes.directories import directories_of
+from orchestrator.core.volumes.slot_data import in_place_of
 from orchestrator.core.volumes.slots import local_volumes
 
 
@@ -67,9 +69,11 @@ def _volumes(snapshot: Snapshot, member: Member) -> list[str]:
 def _can_move(snapshot: Snapshot, member: Member, peers: set[str]) -> bool:
     """Whether the member can move to another node.
 
-    It cannot if its data is only in directories of the host, or if it would take other members along."""
+    It cannot if it has data in directories of the host, or if it would take other members along."""
     service, volumes = member.service, _volumes(snapshot, member)
     if not member.is_healthy or not mode_of(service).may_move or partner_of(service.spec.task):
+        return False
+    if any(directories_of(snapshot, in_place_of(service, member.slot))):
         return False
     if not volumes:
         return all(each.read_only or not holds_data(each) for each in service.spec.task.container.mounts)

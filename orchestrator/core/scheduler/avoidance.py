@@ -92,7 +92,7 @@ def _in_the_way(snapshot: Snapshot, update: _Update, *, of: _Update) -> Iterator
 def would_fit_without(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node, revision_id: str) -> bool:
     """Whether only the tasks of a revision keep `task` from the node."""
     demand, primary = whole_demand(snapshot, task.service_id, spec), primary_of(snapshot, task, spec)
-    only_node = task.node_id or (primary.node_id if primary is not None and primary.volume else "")
+    only_node = task.node_id or (primary.node_id if primary is not None and primary.data else "")
     if only_node not in ("", node.id) or demand.static_refusal(node, Refusals()):
         return False
     is_refused = demand.dynamic_refusal(tally(snapshot, node), task, Refusals()) is not None

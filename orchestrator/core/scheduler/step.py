@@ -5,8 +5,8 @@ may still get the node of its predecessor in the slot. Then it starts after its 
 even if the service's tasks should start first. Only in that place may it use the memory that the host reserves (`reserve`).
 
 A task with volumes or host directories returns to the node where its slot ran last, because its data is there. If that node
-cannot run it, a task with a named volume waits, and others get another node (`primaries`). A new task joins the services
-that volumes link it to, or waits for room there (`companions`).
+cannot run it, a task with data there waits, and others get another node (`slots`). No constraint changes that. A new task
+joins the services that volumes link it to, or waits for room there (`companions`).
 
 Volumes with copies or backups have one primary node for all tasks (`volumes.placement`). The first task's node becomes it.
 
@@ -63,19 +63,18 @@ from orchestrator.core.store.faults import STRICT, Faults
 from orchestrator.core.store.states import is_live
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.store.task_table import slot_key
-from orchestrator.core.volumes.admission import admit
+from orchestrator.core.volumes.admission import why_refused
 from orchestrator.core.volumes.companions import Companions, companions
 from orchestrator.core.volumes.contents import awaited_node
 from orchestrator.core.volumes.homes import set_primary, volumes_with_primary
-from orchestrator.core.volumes.remedies import waits_for_primary, why_not_on_primary, why_undecided
+from orchestrator.core.volumes.remedies import why_not_on_primary, why_undecided
 from orchestrator.core.volumes.slots import (
-    is_excluded_by_name,
+    has_data_on,
     local_volumes,
-    may_start_elsewhere,
     primary_of,
-    waits_for,
     why_missing,
 )
+from orchestrator.core.volumes.ways_out import REMOVED, waits_beside, waits_for, waits_for_primary, why_removed
 from orchestrator.core.volumes.writers import OldWriters
 
 
@@ -197,7 +196,7 @@ class _Group:
             volumes = [self.new_primaries.get(volume.id, volume) for volume in found]
             if message := unreported or writers.why_wait(task, spec):
                 yield from self._wait(task, Waiting(message))
-            elif reason := why_undecided(self.snapshot, volumes):
+            elif reason := why_removed(self.snapshot, task, spec) or why_undecided(self.snapshot, volumes):
                 yield from self._wait(task, reason)
             elif volumes:
                 yield from self._place_on_primary(task, volumes)
@@ -213,14 +212,11 @@ class _Group:
         waiting = {task.id: task for task in tasks}
         for change in changes:
             if isinstance(change, Update) and isinstance(assigned := change.object, Task):
-                admission = admit(
-                    self.snapshot, assigned, self.revision.spec.task, self.snapshot.nodes[assigned.node_id]
-                )
-                if admission.refusal:
+                node = self.snapshot.nodes[assigned.node_id]
+                if refusal := why_refused(self.snapshot, assigned, self.revision.spec.task, node):
                     self.cache.touch(assigned.node_id)  # its tally has counted the task
-                    yield from self._wait(waiting[assigned.id], admission.refusal)
+                    yield from self._wait(waiting[assigned.id], refusal)
                     continue
-                assigned.supersedes.extend(admission.supersedes)
             yield change
 
     def _place_on_primary(self, task: Task, volumes: Sequence[Volume]) -> Iterable[Change]:
@@ -244,8 +240,8 @@ class _Group:
             if assigned is not None:
                 return [assigned]
         reasons = [explain_one(reason, refusals, self.demand) for reason in refusals.counts]
-        why = next(iter(reasons), "was removed from the swarm")
-        return self._wait(task, waits_for_primary(self.snapshot, task, volumes[0], why))
+        why = next(iter(reasons), REMOVED)
+        return self._wait(task, waits_for_primary(self.snapshot, task, self.revision.spec.task, volumes[0], why))
 
     def _place_all(self, tasks: Sequence[Task]) -> Iterable[Change]:
         bound = [task for task in tasks if task.node_id]  # global services and rebalancing choose the node themselves
@@ -283,9 +279,7 @@ class _Group:
             if (assigned := self._assign_to(task, found, refusals, has_data=True)) is not None:
                 return [assigned]
         why = explain_one(next(reversed(refusals.counts)), refusals, self.demand)
-        reason = f"it shares volumes with services on {node_name(found.node)}, which {why}"
-        service = self.snapshot.services.get(task.service_id) or self.revision
-        return self._wait(task, may_start_elsewhere(self.snapshot, reason, service.spec, found.node))
+        return self._wait(task, waits_beside(self.snapshot, task, self.revision.spec.task, found.node, why))
 
     def _place_beside(self, task: Task, partner: Service) -> Iterable[Change]:
         """Assigns a loose sidecar to the node where most tasks of `partner` lack one."""
@@ -317,21 +311,21 @@ class _Group:
 
     def _return_to_primary(self, task: Task) -> Sequence[Change] | None:
         """Assigns a task to the node where its slot ran last, or lets it wait for its data there. None: any node will do."""
-        primary = primary_of(self.snapshot, task, self.revision.spec.task)
-        if primary is None or (not primary.volume and self._linked_nodes()):
+        spec = self.revision.spec.task
+        primary = primary_of(self.snapshot, task, spec)
+        if primary is None or (primary.data is None and self._linked_nodes()):
             return None
         found, refusals = self.tallies[primary.node_id], Refusals()
-        if not is_excluded_by_name(found.node, self.demand) and (waiting := self._why_missing(task, found)):
+        if waiting := self._why_missing(task, found):
             return list(self._wait(task, waiting))
         assigned = self._assign_to(task, found, refusals, has_data=True)
         if assigned is not None:
             return [assigned]
-        if not primary.volume or is_excluded_by_name(found.node, self.demand):
+        if primary.data is None or not has_data_on(self.snapshot, task, spec, primary):
             return None
         (reason,) = refusals.counts
-        service = self.snapshot.services.get(task.service_id) or self.revision
         why = explain_one(reason, refusals, self.demand)
-        return list(self._wait(task, waits_for(self.snapshot, found.node, why, primary.volume, service.spec)))
+        return list(self._wait(task, waits_for(self.snapshot, task, spec, primary.data, why)))
 
     def _why_missing(self, task: Task, found: NodeTally) -> Waiting | None:
         is_up = found.node.status.state == NODE_STATE_READY  # the remedies need the node

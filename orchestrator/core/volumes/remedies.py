@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 from swarm.basics.names import STACK_LABEL
 from swarm.rules.copy_comparisons import file_count
+from swarm.specs.scheduling.constraints import parse_constraint
 from swarm.specs.storage.volumes import has_primary
 from swarm.text.advice import swarmctl
 from swarm.v1.types_pb2 import (
     NODE_STATE_READY,
     TASK_CAUSE_NO_SUITABLE_NODE,
     Node,
+    NodeDescription,
+    Remedy,
     Service,
     Task,
     Volume,
@@ -41,7 +44,6 @@ from orchestrator.core.volumes.homes import (
     origin_of_constraints,
     report_of,
     stops_service,
-    to_allow,
     to_allow_users,
     users_of,
     where_lost,
@@ -50,6 +52,7 @@ from orchestrator.core.volumes.members import MAY_REPLICATE, STARTS_EMPTY, quoru
 from orchestrator.core.volumes.waits import Way, awaits_data
 
 MAX_REMEDIES = 6
+_NAMES_ONE = ("node.hostname==", "node.id==")
 
 
 def remedy_commands(snapshot: Snapshot, volume: Volume) -> str:
@@ -68,11 +71,12 @@ def remedy_commands(snapshot: Snapshot, volume: Volume) -> str:
     remedies = [(_command(snapshot, volume, each, found), _effect(volume, each)) for each in usable]
     absent = [each for each in found if not each.is_reachable and each.node_id != volume.home.node_id]
     better = f"a node that is down has {absent[0]}" if absent else ""
-    empty = swarmctl("volume promote --empty --node NODE {}", name)
+    unpin = to_unpin(snapshot, users_of(snapshot, volume), volume.home.node_id, volume.home.removed.hostname)
+    empty = unpin + swarmctl("volume promote --empty {}", name)
     if not any(each.is_reachable and not each.is_own for each in found) and (
         not remedies or _is_lost(snapshot, volume)
     ):
-        restore = swarmctl("volume restore --restart --node NODE {} < ARCHIVE", name)
+        restore = unpin + swarmctl("volume restore --restart --node NODE {} < ARCHIVE", name)
         remedies.append((f"{restore}, or without a backup: {empty}", better or "no node has a copy"))
     elif better:
         remedies[0] = remedies[0][0], f"{remedies[0][1]}; {better}"
@@ -96,7 +100,22 @@ def _for_member(snapshot: Snapshot, volume: Volume, found: Sequence[Candidate]) 
         and not _is_lost(snapshot, volume)
     ):
         return f"{_command(snapshot, volume, best, found)} ({_effect(volume, best)})"
-    return STARTS_EMPTY + swarmctl("volume promote --empty --node NODE {}", volume.spec.name)
+    unpin = to_unpin(snapshot, users_of(snapshot, volume), volume.home.node_id, volume.home.removed.hostname)
+    return STARTS_EMPTY + unpin + swarmctl("volume promote --empty {}", volume.spec.name)
+
+
+def to_unpin(snapshot: Snapshot, services: Iterable[Service], node_id: str, hostname: str) -> str:
+    """The commands that remove the constraints which name a lost node, each followed by `&&`. `hostname` is that of a removed
+    node."""
+    node = snapshot.nodes.get(node_id) or Node(id=node_id, description=NodeDescription(hostname=hostname))
+    commands = ""
+    for service in services if node_id and node.status.state != NODE_STATE_READY else ():
+        named = (
+            text for text in service.spec.task.placement.constraints if text.replace(" ", "").startswith(_NAMES_ONE)
+        )
+        if pins := [text for text in named if parse_constraint(text).allows(node)]:
+            commands += swarmctl("service update --detach --constraint-rm {} {}", pins, service.spec.name) + " && "
+    return commands
 
 
 def _is_lost(snapshot: Snapshot, volume: Volume) -> bool:
@@ -159,9 +178,10 @@ def to_set_copies(snapshot: Snapshot, volume: Volume, count: int, *, failover: s
 
 def waits_for_choice(snapshot: Snapshot, name: str, conflict: Conflict) -> Waiting:
     """The status of a task whose volume has newer or diverged contents."""
-    return awaits_data(
-        f"its volume {name} {conflict}", Way.CHOOSE, remedy_commands(snapshot, volume_named(snapshot, name))
-    )
+    volume = volume_named(snapshot, name)
+    may_end = conflict.may_be_late_report or volume.home.promoted_node_id
+    cause = Remedy.CAUSE_UNSPECIFIED if may_end else Remedy.CAUSE_CHOICE
+    return awaits_data(f"its volume {name} {conflict}", Way.CHOOSE, remedy_commands(snapshot, volume), cause=cause)
 
 
 def why_undecided(snapshot: Snapshot, volumes: Sequence[Volume]) -> Waiting | None:
@@ -171,7 +191,10 @@ def why_undecided(snapshot: Snapshot, volumes: Sequence[Volume]) -> Waiting | No
             return Waiting(f"waits until the managers have looked at the backups of its volume {volume.spec.name}")
         if has_primary(volume) and not volume.home.node_id and (problem := undecided(snapshot, volume)):
             return awaits_data(
-                f"its volume {volume.spec.name} {problem}", Way.CHOOSE, remedy_commands(snapshot, volume)
+                f"its volume {volume.spec.name} {problem}",
+                Way.CHOOSE,
+                remedy_commands(snapshot, volume),
+                cause=Remedy.CAUSE_CHOICE,
             )
     return None
 
@@ -207,26 +230,13 @@ def _why_apart(snapshot: Snapshot, task: Task, volumes: Sequence[Volume], where:
     """The status of a task whose volumes have different primaries. Lost and conflicting ones cannot move, so they come
     first."""
     if lost := next((volume for volume in volumes if is_lost(snapshot, volume)), None):
-        return waits_for_primary(snapshot, task, lost, "is not ready")
+        reason = f"its volume {lost.spec.name} {where_lost(snapshot, lost)}"
+        return awaits_data(reason, Way.CONTINUE_ELSEWHERE, remedy_commands(snapshot, lost))
     for volume in volumes:
         if conflict := conflict_on(snapshot, volume.spec.name, snapshot.nodes[volume.home.node_id]):
             return waits_for_choice(snapshot, volume.spec.name, conflict)
     reason = f"its volumes are on different nodes ({', '.join(where)})"
     return awaits_data(reason, Way.TOGETHER, swarmctl("service move {} NODE", to_move(snapshot, task)))
-
-
-def waits_for_primary(snapshot: Snapshot, task: Task, volume: Volume, why: str) -> Waiting:
-    """The status of a task that waits for the primary node of its volume. `why` completes a sentence that begins with the
-    node."""
-    name, primary = volume.spec.name, snapshot.nodes.get(volume.home.node_id)
-    there = volume.home.removed.hostname or snapshot.nodes.name_of(volume.home.node_id)
-    reason = f"its volume {name} is on {there}, which {why}"
-    if primary is not None and primary.status.state == NODE_STATE_READY:
-        service = snapshot.services.get(task.service_id) or Service()
-        allow = origin_of(snapshot, service.spec.labels).lasting(to_allow(service, primary))
-        move = swarmctl("service move {} NODE", to_move(snapshot, task))
-        return awaits_data(reason, Way.CONTINUE_ELSEWHERE, f"{move} (or, to run there: {allow})" if allow else move)
-    return awaits_data(reason, Way.CONTINUE_ELSEWHERE, remedy_commands(snapshot, volume))
 
 
 def stayed_behind(snapshot: Snapshot, task: Task, name: str, holder: Node, here: Node) -> Waiting:

@@ -12,7 +12,6 @@ from collections.abc import Iterator
 
 from swarm.basics.ids import id_source
 from swarm.rules import volume_versions as versions
-from swarm.specs.scheduling.modes import mode_name
 from swarm.specs.storage.volumes import DRIVER, has_primary
 from swarm.v1.types_pb2 import Node, RemovedHome, Service, SlotData, Volume, VolumeHome
 
@@ -21,7 +20,8 @@ from orchestrator.core.volumes.contents import Candidate, candidates, is_current
 from orchestrator.core.volumes.homes import set_primary, users_of
 from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.core.volumes.slot_data import data_of_service, released, with_data
-from orchestrator.core.volumes.slots import has_no_files, has_single_slot, primaries_of
+from orchestrator.core.volumes.slots import has_no_files, primaries_of
+from orchestrator.core.volumes.stranded import has_one_place
 
 
 def remember_data(snapshot: Snapshot, node: Node, now: float) -> list[Change]:
@@ -44,7 +44,7 @@ def _remember_volumes(snapshot: Snapshot, node: Node, now: float) -> Iterator[Ch
         removed = RemovedHome(hostname=node.description.hostname, contents=own.contents if own else None)
         volume.home.removed.CopyFrom(removed)
         if has_no_files(snapshot, node, name) and all(each.is_empty for each in found):
-            _forget_primary(volume)
+            forget_primary(volume)
         if volume.id:
             yield Update(volume)
         else:
@@ -55,10 +55,8 @@ def _remember_volumes(snapshot: Snapshot, node: Node, now: float) -> Iterator[Ch
 def _is_missed(snapshot: Snapshot, volume: Volume, node: Node, own: Candidate, found: list[Candidate]) -> bool:
     """Whether all tasks of the volume, also those of later services, would lack the contents of the removed node."""
     name, users = volume.spec.name, list(users_of(snapshot, volume))
-    if has_no_files(snapshot, node, name) or any(mode_name(each.spec).startswith("global") for each in users):
+    if has_no_files(snapshot, node, name) or not has_one_place(snapshot, volume):
         return False
-    if not all(has_primary(volume) or has_single_slot(each, name) for each in users):
-        return False  # the slots of the other nodes continue
     others = [each for each in found if each is not own and not each.is_empty and not each.is_standalone]
     used_on = {id_ for service in users for id_ in primaries_of(snapshot, service, name)}
     if own.is_standalone:  # a user may have restored it there
@@ -67,7 +65,7 @@ def _is_missed(snapshot: Snapshot, volume: Volume, node: Node, own: Candidate, f
     return is_newest or used_on == {node.id} or not (used_on or others)
 
 
-def _forget_primary(volume: Volume) -> None:
+def forget_primary(volume: Volume) -> None:
     """Lets the next task start on any node."""
     generation, lost = volume.home.generation, volume.home.removed.contents.version.term
     terms = versions.latest((*volume.home.supersedes, lost))

@@ -1,8 +1,8 @@
 """Finds the node where a task's data is.
 
 A slot that has run with a named volume is bound to that node, because the volume exists only there. Caches are fresh volumes:
-their label `swarm.fresh=true` says that an empty one elsewhere will do. Volumes with options, such as NFS, bind nothing, and
-neither do anonymous volumes and directories of the host: the task only prefers the node where its slot ran last.
+their label `swarm.fresh=true` says that an empty one elsewhere will do. Volumes with options, such as NFS, bind nothing.
+`directories` says which directories of the host bind. Otherwise a task only prefers the node where its slot ran last.
 
 Nodes report their volumes. So a new slot finds a volume that a removed service left, or that a user restored.
 They also report volumes whose files are gone, as after a change of the disk. Tasks that use those wait.
@@ -14,13 +14,13 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from swarm.basics.clock import seconds_of
-from swarm.specs.scheduling.constraints import parse_constraint
 from swarm.specs.scheduling.declarations import quorum_of
 from swarm.specs.scheduling.modes import most_replicas
 from swarm.specs.storage.volumes import binds, is_directory, volume_mounts
 from swarm.specs.templates import expanded, in_slot, is_for_slot, values_of
-from swarm.text.advice import node_constraint, swarmctl
+from swarm.text.advice import swarmctl
 from swarm.v1.types_pb2 import (
+    NODE_STATE_READY,
     TASK_STATE_ASSIGNED,
     Node,
     NodeDescription,
@@ -31,22 +31,20 @@ from swarm.v1.types_pb2 import (
     TaskSpec,
 )
 
-from orchestrator.core.queries.advice import origin_of, reference
+from orchestrator.core.queries.advice import reference
 from orchestrator.core.queries.clones import clone_owning
-from orchestrator.core.queries.node_filters import Demand, demand_of
+from orchestrator.core.queries.node_filters import demand_of
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.decisions import Waiting
 from orchestrator.core.store.states import has_run, is_confirmed_stopped
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.contents import conflict_on, ignored_nodes, nodes_with
-from orchestrator.core.volumes.directories import Directory, directories_of
+from orchestrator.core.volumes.directories import directories_of
 from orchestrator.core.volumes.homes import MISSING, copies_of, volume_sets, volumes_with_primary
-from orchestrator.core.volumes.members import caution, is_own_volume
+from orchestrator.core.volumes.members import caution
 from orchestrator.core.volumes.slot_data import data_of, tasks_of_slot
 from orchestrator.core.volumes.waits import Way, awaits_data
 from orchestrator.core.volumes.writers import volume_names
-
-_NAMES_ONE = ("node.hostname==", "node.id==")
 
 
 class Primary(NamedTuple):
@@ -54,11 +52,14 @@ class Primary(NamedTuple):
 
     node_id: str
     volume: str = ""  # the volume that binds the slot to the node
-    directory: Directory | None = None  # or else the directory that does
+    directory: str = ""  # or else the directory that does
 
     @property
-    def binds(self) -> bool:
-        return bool(self.volume or self.directory)
+    def data(self) -> SlotData | None:
+        """What binds the slot. None if it only prefers the node."""
+        kind = SlotData.KIND_VOLUME if self.volume else SlotData.KIND_DIRECTORY
+        name = self.volume or self.directory
+        return SlotData(kind=kind, name=name, node_id=self.node_id) if name else None
 
 
 def local_volumes(snapshot: Snapshot, task: TaskSpec, *, with_fresh: bool = True) -> Iterator[str]:
@@ -87,7 +88,7 @@ def primary_of(snapshot: Snapshot, task: Task, spec: TaskSpec) -> Primary | None
     if directory := next(
         (each for each in directories_of(snapshot, task) if each.data.node_id in snapshot.nodes), None
     ):
-        return Primary(directory.data.node_id, directory=directory)
+        return Primary(directory.data.node_id, directory=directory.data.name)
     if task.slot and not task.node_id:
         names, sources = {each.name for each in known}, local_volumes(snapshot, spec, with_fresh=False)
         new = [each for each in sources if in_slot(each, task.service_name, task.slot) not in names]
@@ -155,6 +156,18 @@ def is_taken(snapshot: Snapshot, task: Task, source: str, node_id: str) -> bool:
     return False
 
 
+def has_data_on(snapshot: Snapshot, task: Task, spec: TaskSpec, primary: Primary) -> bool:
+    """Whether the slot would miss something on another node. A node that is down may have files that it never reported."""
+    node = snapshot.nodes[primary.node_id]
+    if primary.data is None:
+        return False
+    if node.status.state != NODE_STATE_READY or any(directories_of(snapshot, task)):
+        return True
+    known = [each for each in volumes_of(snapshot, task, spec) if each.node_id == node.id]
+    names = {primary.volume, *(each.name for each in known)}
+    return not all(each.task_id for each in known) or not all(has_no_files(snapshot, node, name) for name in names)
+
+
 def has_no_files(snapshot: Snapshot, node: Node, name: str) -> bool:
     """Whether the node reports the volume as empty, and no task may have written to it since."""
     used = next((each for each in node.description.used_volumes if each.name == name), None)
@@ -220,30 +233,6 @@ def volumes_on(snapshot: Snapshot, node_id: str) -> list[str]:
     return sorted(declared.union(data_on(snapshot, node_id).values()))
 
 
-def is_excluded_by_name(node: Node, demand: Demand) -> bool:
-    """Whether a constraint on the node's name or id excludes it. Then the operator has decided where the task runs."""
-    return any(
-        constraint.key in ("node.id", "node.hostname") and not constraint.allows(node)
-        for constraint in demand.constraints
-    )
-
-
-def may_start_elsewhere(snapshot: Snapshot, reason: str, service: ServiceSpec, node: Node, volume: str = "") -> Waiting:
-    """The status of a task that only its data binds to `node`."""
-    if is_own_volume(snapshot, service, volume):
-        command = command_to_empty(snapshot, service, node, volume)
-    else:
-        command = origin_of(snapshot, service.labels).lasting(command_to_move(snapshot, service, node))
-    way = Way.CONTINUE_ELSEWHERE if quorum_of(service) else Way.START_ELSEWHERE  # the latter suggests a restore
-    return awaits_data(reason, way, caution(snapshot, service) + command)
-
-
-def waits_for(snapshot: Snapshot, node: Node, why: str, volume: str, service: ServiceSpec) -> Waiting:
-    """The status of a task that waits for its data. `why` completes a sentence that begins with the node."""
-    reason = f"its volume {volume} is on {node_name(node)}, which {why}"
-    return may_start_elsewhere(snapshot, reason, service, node, volume)
-
-
 def why_missing(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> Waiting | None:
     """The status of a task whose node has lost the files of one of its volumes. None if it has lost none."""
     names = (
@@ -259,31 +248,3 @@ def why_missing(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> W
     service = (snapshot.services.get(task.service_id) or Service()).spec
     commands = remove if quorum_of(service) else f"{remove}, or with a backup: {restore}"
     return awaits_data(problem, Way.START_EMPTY, caution(snapshot, service) + commands, lacks_files=True)
-
-
-def command_to_empty(snapshot: Snapshot, service: ServiceSpec, source: Node, volume: str) -> str:
-    """The command that starts a member empty on another node than `source`, and supersedes its old contents.
-
-    It adds no constraint, because that would keep all members off the node when it returns."""
-    promote = swarmctl("volume promote --empty --node NODE {}", volume)
-    pins = [text for text in _pins(service) if parse_constraint(text).allows(source)]
-    if not pins:
-        return promote
-    release = swarmctl("service update --detach --constraint-rm {} {}", pins, service.name)
-    return origin_of(snapshot, service.labels).lasting(f"{release} && {promote}")
-
-
-def _pins(service: ServiceSpec) -> list[str]:
-    """The constraints that tie the service to one node."""
-    return [text for text in service.task.placement.constraints if text.replace(" ", "").startswith(_NAMES_ONE)]
-
-
-def command_to_move(snapshot: Snapshot, service: ServiceSpec, source: Node) -> str:
-    """The command that lets the tasks of a service leave `source`. It replaces a constraint that names the node."""
-    named = _pins(service)
-    if not named and most_replicas(service) > 1:  # naming one node would take all slots from their data
-        key, value = node_constraint(source, snapshot.nodes)
-        if key == "node.id" and value:
-            return swarmctl("service update --constraint-add node.id!={} {}", value, service.name)
-        return swarmctl("service update --constraint-add node.hostname!={} {}", value or "NODE", service.name)
-    return swarmctl("service update --constraint-rm {} --constraint-add node.hostname==NODE {}", named, service.name)

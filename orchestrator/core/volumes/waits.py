@@ -23,23 +23,30 @@ class Way(StrEnum):
     CHOOSE = "; choose its contents: "
     TOGETHER = "; to bring them together: "
     CONTINUE_ELSEWHERE = "; to continue elsewhere: "
-    START_ELSEWHERE = "; to start empty elsewhere: "
+    CONTINUE = "; to continue "
     START_EMPTY = "; to start empty: "
 
 
 _ADVICE = {
-    Way.CHOOSE: "choose its contents",
-    Way.TOGETHER: "to bring them together",
-    Way.CONTINUE_ELSEWHERE: "bring the {} back. Or continue elsewhere",
-    Way.START_ELSEWHERE: "bring the {} back. Or continue elsewhere, with an empty or a restored volume",
-    Way.START_EMPTY: "bring the {} back. Or start empty",
+    Way.CHOOSE: "choose its contents: ",
+    Way.TOGETHER: "to bring them together: ",
+    Way.CONTINUE_ELSEWHERE: "bring the {} back. Or continue elsewhere: ",
+    Way.CONTINUE: "continue ",
+    Way.START_EMPTY: "bring the {} back. Or start empty: ",
 }
 
 
-def awaits_data(problem: str, way: Way, commands: str, *, lacks_files: bool = False) -> Waiting:
+def awaits_data(
+    problem: str,
+    way: Way,
+    commands: str,
+    *,
+    lacks_files: bool = False,
+    cause: Remedy.Cause.ValueType = Remedy.CAUSE_UNSPECIFIED,
+) -> Waiting:
     """The status of a task that no node can give its data. `lacks_files`: the node is there, but has lost the files."""
     advice = _ADVICE[way].format("files" if lacks_files else "node")
-    remedy = Remedy(problem=problem, advice=f"{advice}: {commands}")
+    remedy = Remedy(problem=problem, advice=f"{advice}{commands}", cause=cause)
     return Waiting(f"no suitable node: {problem}{way}{commands}", TASK_CAUSE_AWAITS_DATA, remedy)
 
 

@@ -10,7 +10,6 @@ from swarm.rules import volume_versions as versions
 from swarm.v1.types_pb2 import Term
 
 from orchestrator.core.volumes import contents as known_contents
-from orchestrator.core.volumes.admission import Admission
 from orchestrator.core.volumes.removal import volume_users
 from orchestrator.core.volumes.writers import OldWriters
 from tests.simulation.volumes.histories import Operator, live
@@ -175,7 +174,7 @@ def test_a_second_failure_loses_nothing(story) -> None:
 
 
 DEFECTS = {
-    "no admission": (importlib.import_module("orchestrator.core.scheduler.step"), "admit", lambda *_: Admission()),
+    "no admission": (importlib.import_module("orchestrator.core.scheduler.step"), "why_refused", lambda *_: None),
     "no versions": (volume_versions, "compare", lambda *_: volume_versions.Relation.OLDER),
     "no conflicts": (known_contents, "may_conflict", lambda *_: False),
     "no wait": (OldWriters, "why_wait", lambda *_: ""),

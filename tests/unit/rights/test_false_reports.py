@@ -16,7 +16,6 @@ from swarm.v1.teams_pb2 import Team
 
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.objects import StoreObject
-from orchestrator.core.volumes.slots import command_to_move
 from orchestrator.features.findings import all_findings
 from orchestrator.features.findings.teams import member_of, seen_findings
 from tests.unit.orchestrator.features.findings.test_findings import NOW, managers, node, service, swarm, task, three
@@ -104,16 +103,6 @@ def test_no_advice_has_an_unusual_or_borrowed_name(name: str) -> None:
     assert "ask an administrator to bring w1 back" in [each.advice for each in for_member]
     words = " ".join(unquoted(each.advice) for each in (*found, *for_member)).replace("node rm --force w1", "")
     assert name not in words and FORGED not in words
-
-
-@pytest.mark.parametrize(
-    ("name", "constraint"), [("host", "node.hostname!=host"), ("M1", "node.id!=w1"), ("a b", "node.id!=w1")]
-)
-def test_the_advice_to_leave_a_node_excludes_no_other_node(name: str, constraint: str) -> None:
-    lost, other = worker(DOWN, hostname=name), node("w2")
-    other.description.hostname = "m1"
-    spec = types.ServiceSpec(name="db", mode={"replicated": {"replicas": 2}})
-    assert constraint in command_to_move(state_with(lost, other), spec, lost)
 
 
 def test_the_backups_that_stayed_behind_are_listed_on_the_node_that_made_them() -> None:

@@ -19,7 +19,7 @@ from swarm.basics.packing import unpacked
 from swarm.specs.scheduling.modes import most_replicas
 from swarm.specs.storage.backups import left_behind
 from swarm.specs.storage.volumes import binds, has_lost
-from swarm.text.advice import node_constraint, swarmctl
+from swarm.text.advice import swarmctl
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
@@ -34,7 +34,7 @@ from orchestrator.cli.invocation import Managers, session
 from orchestrator.cli.objects.generic import ObjectCommands
 from orchestrator.cli.objects.volumes import OF_TASKS, all_volumes, summary_of
 from orchestrator.cli.startup.lazy import takes
-from orchestrator.client.objects import get_node, get_service, list_nodes
+from orchestrator.client.objects import get_node, get_service
 from orchestrator.client.stacks.current import of_stack, read_current
 from orchestrator.wording import words
 
@@ -195,7 +195,7 @@ def restore(
     """Replace a volume's content with a scheduled backup, or with a tar archive from stdin.
 
     If services use the volume, add --restart. The volume stays as it is, and its services run, until all files
-    have arrived.
+    have arrived. If their tasks wait for the volume's node, they continue on --node.
     """
     if not is_volume_name(volume):
         raise InvalidArgument(
@@ -209,8 +209,12 @@ def restore(
     start = control.VolumeTransfer.Start(name=volume, node=node, restore=True, backup_of=source)
     start.staged = bool(at or restart or summary.home.node_id)
     node_id = get_node(managers, node).id if node else summary.home.node_id
-    counts = summary.home.node_id in ("", node_id) or _is_lost(managers, _VOLUMES.get(managers, summary.id))
-    elsewhere = _used_elsewhere(summary, node_id)
+    is_used_here = any(each.tasks for each in summary.nodes if each.node_id == node_id)
+    takes_over = summary.stranded and restart and bool(node) and not is_used_here
+    counts = (
+        takes_over or summary.home.node_id in ("", node_id) or _is_lost(managers, _VOLUMES.get(managers, summary.id))
+    )
+    elsewhere = [] if takes_over or is_used_here else _used_elsewhere(summary, node_id)
     running = to_restart(managers, summary.services, volume) if start.staged and counts and not elsewhere else []
     if running and not restart:
         raise InUse(f'volume "{volume}" is used by {", ".join(running)}; add --restart to stop that for a moment')
@@ -235,7 +239,11 @@ def restore(
         for response in _transfer(context, requests):
             if response.ready:
                 users = VolumeUsers(managers, volume, running)
-                primary = cleanup.enter_context(_taken_over(managers, summary, node_id, users)) if counts else None
+                primary = (
+                    cleanup.enter_context(_taken_over(managers, summary, node_id, users, promotes=takes_over))
+                    if counts
+                    else None
+                )
                 later.put(control.VolumeTransfer(proceed=primary or types.Volume()))
                 later.put(None)
             elif response.aside:
@@ -245,9 +253,9 @@ def restore(
     elif elsewhere:
         output.note(f"Tasks that used {volume} on {' or '.join(elsewhere)} stay there, without these contents")
         service = get_service(managers, summary.services[0]).spec
-        if most_replicas(service) == 1:  # the constraint would take other slots from their data
-            constraint = "==".join(node_constraint(get_node(managers, node_id), list_nodes(managers)))
-            output.note(f"To use them: {swarmctl('service update --constraint-add {} {}', constraint, service.name)}")
+        if most_replicas(service) == 1:  # the command would take other slots from their data
+            stop = "" if summary.stranded else f"stop {some_of(summary.services)}, and then: "
+            output.note(f"To use them: {stop}{swarmctl('volume promote --node {} {}', node, volume)}")
     output.line(volume)
 
 
@@ -272,29 +280,30 @@ def _warn_of_others(managers: Managers, restored: control.VolumeSummary, *, asks
 
 
 def _used_elsewhere(summary: control.VolumeSummary, node_id: str) -> list[str]:
-    """The other nodes that may bind the services of a volume without a primary node. Empty if tasks use it on this node."""
-    is_used_here = any(each.tasks for each in summary.nodes if each.node_id == node_id)
-    if summary.home.node_id or not node_id or not summary.services or is_used_here or not binds(summary.spec):
+    """The other nodes that may bind the services of a volume without a primary node."""
+    if summary.home.node_id or not node_id or not summary.services or not binds(summary.spec):
         return []
     return [*(each.node_name for each in summary.nodes if each.node_id != node_id), *summary.down_nodes]
 
 
 @contextmanager
 def _taken_over(
-    managers: Managers, summary: control.VolumeSummary, node_id: str, users: VolumeUsers
+    managers: Managers, summary: control.VolumeSummary, node_id: str, users: VolumeUsers, *, promotes: bool
 ) -> Iterator[types.Volume | None]:
     """Stops the services for the context. Yields the volume, with the node as its primary, or None if it has none."""
     if summary.home.node_id:
         _resting(managers, summary)  # this refusal must not cost an outage
     with users.stopped():
-        yield _make_primary(managers, summary, node_id, users) if summary.home.node_id else None
+        primary = _make_primary(managers, summary, node_id, users) if promotes or summary.home.node_id else None
+        yield primary if primary and primary.home.node_id else None
 
 
 def _make_primary(managers: Managers, summary: control.VolumeSummary, node_id: str, users: VolumeUsers) -> types.Volume:
-    """Promotes the node if the volume's primary node is lost."""
-    volume = _resting(managers, summary)
-    if volume.home.node_id == node_id and not _is_lost(managers, volume):
-        return volume
+    """Promotes the node, unless the volume's tasks can use it there already."""
+    if summary.home.node_id:
+        volume = _resting(managers, summary)
+        if volume.home.node_id == node_id and not _is_lost(managers, volume):
+            return volume
     empty = all(copy.node_id != node_id for copy in summary.copies)
     with users.during_promotion():
         return promoted(managers, control.PromoteVolumeRequest(reference=summary.spec.name, node=node_id, empty=empty))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 import time
 from dataclasses import dataclass
-from typing import Annotated, Any, cast
+from typing import Annotated, Any
 
 import typer
 from swarm.basics.clock import seconds_of
@@ -138,7 +138,12 @@ def update(
 
 def promote(
     context: typer.Context,
-    volume: Annotated[str, typer.Argument(metavar="VOLUME", help="Name", autocompletion=_names)],
+    volume: Annotated[
+        str,
+        typer.Argument(
+            metavar="VOLUME", help="Name, or SERVICE:PATH for a directory of the host", autocompletion=_names
+        ),
+    ],
     *,
     node: Annotated[
         str,
@@ -150,22 +155,30 @@ def promote(
         ),
     ] = "",
     own: Annotated[bool, typer.Option("--own", help="Use the node's own volume, although it has a copy")] = False,
-    empty: Annotated[bool, typer.Option("--empty", help="Begin with an empty volume on the node")] = False,
+    empty: Annotated[
+        bool, typer.Option("--empty", help="Start without the data, on --node or on any suitable node")
+    ] = False,
     force: Annotated[bool, typer.Option("--force", "-f", help="Do not ask whether the lost node is off")] = False,
 ) -> None:
-    """Choose the contents of a volume whose node is lost, or whose contents conflict.
+    """Choose the contents of a volume whose tasks wait for its node, or whose contents conflict.
 
     `swarmctl status` lists the candidates. Writes that only the others have are missing, but their nodes keep them.
     The other volumes of its services and its copy set continue with their copies on the same node.
 
+    If several nodes have a volume of this name, --empty affects only the replicas that wait. For one of them,
+    write SERVICE.SLOT:VOLUME or SERVICE.SLOT:PATH.
+
     Without --failover, a node that is only cut off keeps writing. So you must confirm that it is off.
     """
     managers = session(context).control()
-    if not (empty or own) and (summary := summary_of(managers, volume)).copies:
+    if not (empty or own or ":" in volume) and (summary := summary_of(managers, volume)).copies:
         warn_of_quorum(managers, summary)
     if not force:
         confirm_off(managers, volume)
     primary = promoted(managers, control.PromoteVolumeRequest(reference=volume, node=node, empty=empty, own=own)).home
+    if not primary.node_id:
+        output.line(f"The tasks that waited for {volume} continue {f'on {node}' if node else 'elsewhere'}, without it")
+        return
     name = get_node(managers, primary.node_id).description.hostname
     at = seconds_of(primary.contents_at)
     contents = f"with its contents of {show_time(at, '')}" if at else "empty"
@@ -203,10 +216,14 @@ def confirm_off(managers: Managers, reference: str) -> None:
 
 
 def promoted(managers: Managers, request: control.PromoteVolumeRequest) -> types.Volume:
-    """Gives a volume another primary node, and waits until it has it. Raises SwarmError."""
+    """Gives a volume another primary node, and waits until it has it. Raises SwarmError.
+
+    Returns a blank volume if the managers have only released slots."""
     before: Any = unpacked(managers.call(lambda stub: stub.PromoteVolume, request).object)
-    if not before.home.promoted_node_id:  # the volume had no primary node, so there is nothing to wait for
-        return cast("types.Volume", before)
+    if not isinstance(before, types.Volume):
+        return types.Volume()
+    if not before.home.promoted_node_id:  # no lost node had a lease, so there is nothing to wait for
+        return before
     if before.home.HasField("leaving_since") or before.spec.copies.HasField("failover"):
         output.note(f"Waiting up to {TAKEOVER_DELAY:.0f}s, until the old node has certainly stopped its tasks")
     deadline = time.monotonic() + PROMOTION_TIMEOUT

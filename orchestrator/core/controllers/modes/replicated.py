@@ -24,6 +24,7 @@ from orchestrator.core.queries.pods import main_of
 from orchestrator.core.scheduler.spread import Spread
 from orchestrator.core.store import Change, Snapshot
 from orchestrator.core.store.states import is_ended, is_healthy
+from orchestrator.core.volumes.directories import directories_of_service
 from orchestrator.core.volumes.slots import local_volumes
 
 
@@ -48,7 +49,8 @@ class Replicated(Mode):
         is_ordered = view.service.spec.ordered
         if surplus > 0:
             victims = victims_first(view, [*claimed, *view.slots(view.idle)])
-            if is_ordered or any(local_volumes(view.snapshot, view.whole_spec, with_fresh=False)):
+            has_volumes = any(local_volumes(view.snapshot, view.whole_spec, with_fresh=False))
+            if is_ordered or has_volumes or directories_of_service(view.snapshot, view.service):
                 victims.sort(key=lambda slot: -slot.current[0].slot)
             victims = victims[:surplus]
             keys = {slot.key for slot in victims}

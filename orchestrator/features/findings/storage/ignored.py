@@ -6,19 +6,17 @@ from collections.abc import Iterator
 
 from swarm.basics.names import some_of
 from swarm.specs.scheduling.declarations import quorum_of
-from swarm.specs.storage.volumes import has_primary
 from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
-from swarm.v1.types_pb2 import NODE_STATE_READY, Node, Service, Volume
+from swarm.v1.types_pb2 import NODE_STATE_READY, Node, Volume
 
-from orchestrator.core.queries.advice import origin_of, reference
+from orchestrator.core.queries.advice import reference
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name, reported_volumes
 from orchestrator.core.volumes.contents import ignored_nodes, nodes_with, reported_by
 from orchestrator.core.volumes.homes import users_of
 from orchestrator.core.volumes.members import MAY_REPLICATE, group_of
 from orchestrator.core.volumes.remedies import volume_named
-from orchestrator.core.volumes.slots import command_to_move
 from orchestrator.features.findings.finding import NOTE, finding
 
 
@@ -29,7 +27,7 @@ def ignored_contents(snapshot: Snapshot) -> Iterator[Finding]:
         nodes = [node for node in ignored if not all(each.is_empty for each in reported_by(node, name))]
         if nodes and (service := next(users_of(snapshot, volume := volume_named(snapshot, name)), None)):
             shown, first = some_of(sorted(map(node_name, nodes))), min(nodes, key=node_name)
-            use = _to_use(snapshot, volume, service, first)
+            use = _to_use(snapshot, volume, first)
             discard = f"to discard them: {swarmctl('volume rm --node {} {}', reference(snapshot, first), name)}"
             guess = f"Note that {MAY_REPLICATE}" if group_of(snapshot, service.spec) else ""
             advice = (
@@ -45,7 +43,7 @@ def ignored_contents(snapshot: Snapshot) -> Iterator[Finding]:
             )
 
 
-def _to_use(snapshot: Snapshot, volume: Volume, service: Service, node: Node) -> str:
+def _to_use(snapshot: Snapshot, volume: Volume, node: Node) -> str:
     """Replaces the contents that tasks can use. If there are none, the tasks go to `node`."""
     name, there = volume.spec.name, reference(snapshot, node)
     holders = [each for each in nodes_with(snapshot, name) if volume.home.node_id in ("", each.id)]
@@ -53,6 +51,4 @@ def _to_use(snapshot: Snapshot, volume: Volume, service: Service, node: Node) ->
     if ready and not volume.home.conflict:
         restore = swarmctl("volume restore --restart --node {} {}", ready[0] if len(ready) == 1 else "NODE", name)
         return f"`{swarmctl('volume backup --node {} {}', there, name)} | {restore}`, and then discard them"
-    if has_primary(volume) or not holders:
-        return f"`{swarmctl('volume promote --node {} {}', there, name)}`"
-    return origin_of(snapshot, service.spec.labels).lasting(command_to_move(snapshot, service.spec, holders[0]))
+    return f"`{swarmctl('volume promote --node {} {}', there, name)}`"

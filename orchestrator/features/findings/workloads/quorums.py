@@ -20,7 +20,6 @@ from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.copies import can_receive
 from orchestrator.core.volumes.homes import to_allow
-from orchestrator.core.volumes.slots import is_excluded_by_name
 from orchestrator.features.findings.finding import NOTE, WARNING, finding
 
 
@@ -59,7 +58,10 @@ def _to_make_room(snapshot: Snapshot, members: Sequence[Member], places: Sequenc
     free = sorted((node for node in snapshot.nodes if node.id not in places and can_receive(node)), key=node_name)
     for node in free:
         for service in (member.service for member in members):
-            if is_excluded_by_name(node, demand_of(service.spec.task)):
+            by_name = (
+                each for each in demand_of(service.spec.task).constraints if each.key in ("node.id", "node.hostname")
+            )
+            if not all(each.allows(node) for each in by_name):
                 allow = origin_of(snapshot, service.spec.labels).lasting(to_allow(service, node))
                 return f"a constraint keeps them off {node_name(node)}. To remove it: {allow}"
     return "they need another active node that meets their constraints, and no shared volume"

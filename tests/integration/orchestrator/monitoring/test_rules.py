@@ -13,7 +13,7 @@ from swarm.monitoring import table
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.store import Create, Snapshot
-from orchestrator.core.volumes.slots import waits_for
+from orchestrator.core.volumes.ways_out import waits_for
 from orchestrator.features.findings.workloads.services import service_findings
 from orchestrator.monitoring.panels.definitions import UPDATES
 from orchestrator.monitoring.settings import DASHBOARDS, RULES

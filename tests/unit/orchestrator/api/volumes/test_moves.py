@@ -14,7 +14,7 @@ from orchestrator.api.volumes import moves, promotion
 from orchestrator.core.controllers.volumes.primaries import decide_primary
 from orchestrator.core.objects import volumes as declarations
 from orchestrator.core.store import Change, Create, Snapshot, Update, kinds
-from orchestrator.core.volumes.admission import admit
+from orchestrator.core.volumes.admission import why_refused
 from orchestrator.core.volumes.copies import choose_copies
 from orchestrator.core.volumes.remedies import remedy_commands, why_not_on_primary
 from orchestrator.core.volumes.removal import check_dispensable
@@ -231,9 +231,9 @@ def test_a_task_does_not_follow_a_copy_without_its_other_volume() -> None:
     db.spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source="wal", target="/wal")
     lost.description.used_volumes.add(name="wal")
     for history in ([task(1, "n1")], []):  # a service that was created again has none
-        verdict = admit(world(lost, node(2), db, *history, data), task(1, ""), db.spec.task, node(2))
-        assert "its volume wal is on w1, but its other data is on w2" in verdict.refusal.message
-        assert verdict.refusal.cause == types.TASK_CAUSE_AWAITS_DATA
+        refusal = why_refused(world(lost, node(2), db, *history, data), task(1, ""), db.spec.task, node(2))
+        assert "its volume wal is on w1, but its other data is on w2" in refusal.message
+        assert refusal.cause == types.TASK_CAUSE_AWAITS_DATA
 
 
 @pytest.mark.parametrize("ahead", ["n2", "n3", ""])

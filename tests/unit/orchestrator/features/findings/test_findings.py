@@ -18,7 +18,8 @@ from orchestrator.core.store.decisions import Waiting
 from orchestrator.core.store.history import History
 from orchestrator.core.store.objects import StoreObject
 from orchestrator.core.volumes.remedies import why_undecided
-from orchestrator.core.volumes.slots import waits_for, why_missing
+from orchestrator.core.volumes.slots import why_missing
+from orchestrator.core.volumes.ways_out import waits_for
 from orchestrator.features.findings import Observed, all_findings
 from orchestrator.features.findings.cluster.nodes import losses
 from orchestrator.features.findings.storage.volumes import volume_findings

@@ -156,6 +156,7 @@ def test_a_copy_with_a_known_difference_gives_way(copies: list[tuple[int, int]],
     assert "To accept that: swarmctl volume promote data (" in remedy_commands(snapshot, data)
 
     snapshot = make.world(*holders, data)  # its primary node was removed
+    data.home.promoted_node_id = chosen
     decide_primary(snapshot, data, NOW, 0)
     assert (data.home.node_id, data.home.comparison.finished_at.seconds) == (chosen, int(chosen[1]))
     assert conflict_on(snapshot.with_changes([Update(data)]), "data", snapshot.nodes[chosen]) is None

@@ -1,0 +1,69 @@
+"""`volume promote --empty` for data that each node has by itself: directories, and the volumes of replicas on several nodes.
+
+It releases single slots in their record. The scheduler then places them like new ones, and the old files stay on their node.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from posixpath import normpath
+
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound
+from swarm.basics.names import some_of
+from swarm.text.advice import swarmctl
+from swarm.v1 import control_pb2, types_pb2
+
+from orchestrator.api.volumes.checks import check_ready
+from orchestrator.core.queries.lookup import find_node, find_service
+from orchestrator.core.store import Change, Snapshot, Update
+from orchestrator.core.store.tables import node_name
+from orchestrator.core.volumes.directories import directories_of_service
+from orchestrator.core.volumes.homes import to_allow
+from orchestrator.core.volumes.slot_data import released, with_data
+from orchestrator.core.volumes.stranded import Place, places_of, stranded
+
+
+def places_named(snapshot: Snapshot, reference: str) -> list[Place]:
+    """The places that `SERVICE[.SLOT]:PATH` or `SERVICE[.SLOT]:VOLUME` names. Raises NotFound."""
+    owner, _, name = reference.partition(":")
+    prefix, _, number = owner.rpartition(".")
+    has_slot = bool(prefix) and number.isdecimal() and len(number) < 20 and snapshot.services.by_name(owner) is None
+    service = find_service(snapshot, prefix if has_slot else owner)
+    directories = [Place(*each) for each in directories_of_service(snapshot, service)]
+    if name.startswith("/"):
+        found = [each for each in directories if each.data.name == normpath(name)]
+    else:
+        found = [each for each in places_of(snapshot, name) if each.service.id == service.id]
+    if not (found := [each for each in found if not has_slot or each.data.slot == int(number)]):
+        known = some_of(sorted({each.data.name for each in directories}))
+        hint = f"its directories that do are: {known}" if known else "`swarmctl status` says what a task waits for"
+        raise NotFound(f'{name[:200]!r} binds no task of "{owner}" to a node; {hint}')
+    return found
+
+
+def release(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest, places: Sequence[Place]) -> list[Change]:
+    """Lets the stranded slots among `places` start without that data. Raises NotFound, FailedPrecondition, InvalidArgument."""
+    if not request.empty or request.own:
+        empty = swarmctl("volume promote --empty {}", request.reference)
+        raise InvalidArgument(f"{request.reference} has no copies; to start without it: {empty}")
+    if not (chosen := stranded(snapshot, places)):
+        nodes = some_of(sorted({snapshot.nodes.name_of(each.data.node_id) for each in places}))
+        raise FailedPrecondition(
+            f"no task waits for {request.reference}" + f", because its tasks can run on {nodes}" * bool(nodes)
+        )
+    node = find_node(snapshot, request.node) if request.node else None
+    changes: list[Change] = []
+    for service in {each.service.id: each.service for each in chosen}.values():
+        if node is not None:
+            _check_may_run(service, node)
+        entries = [released(each.data, node.id if node else "") for each in chosen if each.service.id == service.id]
+        changes.append(Update(with_data(snapshot, service, entries)))
+    return changes
+
+
+def _check_may_run(service: types_pb2.Service, node: types_pb2.Node) -> None:
+    check_ready(node)
+    if allow := to_allow(service, node):
+        raise FailedPrecondition(
+            f'constraints keep the tasks of service "{service.spec.name}" off "{node_name(node)}"; first: {allow}'
+        )

@@ -1,0 +1,117 @@
+"""Finds the slots that cannot run where their data is. Only these may give it up with `volume promote --empty`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+
+from swarm.rules.task_causes import cause_of
+from swarm.specs.scheduling.modes import mode_name
+from swarm.specs.storage.volumes import asks_to_spread
+from swarm.specs.templates import in_slot
+from swarm.v1.types_pb2 import (
+    AVAILABILITY_DRAIN,
+    NODE_STATE_DOWN,
+    TASK_CAUSE_AWAITS_DATA,
+    Service,
+    SlotData,
+    Task,
+    TaskSpec,
+    Volume,
+)
+
+from orchestrator.core.queries.node_filters import whole_demand
+from orchestrator.core.queries.pods import main_of, sidecars_of, whole_pod
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import is_live
+from orchestrator.core.volumes.homes import users_of, volumes_with_primary
+from orchestrator.core.volumes.slot_data import in_place_of, slot_numbers, tasks_of_slot
+from orchestrator.core.volumes.slots import local_volumes, primary_of, volumes_of
+from orchestrator.core.volumes.writers import volume_names
+
+
+@dataclass(frozen=True)
+class Place:
+    """Where one slot has a volume or a directory."""
+
+    service: Service
+    data: SlotData
+
+
+def places_of(snapshot: Snapshot, name: str) -> list[Place]:
+    """The numbered slots that have a volume of this name on some node, or wait for it there."""
+    return list(_places(snapshot, name))
+
+
+def stranded_volumes(snapshot: Snapshot) -> set[str]:
+    """The names of the volumes that a stranded slot has."""
+    return {each.data.name for each in _places(snapshot) if is_stranded(snapshot, each)}
+
+
+def _places(snapshot: Snapshot, only: str = "") -> Iterator[Place]:
+    for service in snapshot.services:
+        spec = TaskSpec() if service.removing else _with_sidecars(snapshot, service)
+        sources = sorted(local_volumes(snapshot, spec, with_fresh=False))
+        sources = [each for each in sources if not only or each == only or "{{" in each]
+        for slot in slot_numbers(snapshot, service) if sources else ():
+            for name in (in_slot(each, service.spec.name, slot) for each in sources):
+                if only in ("", name):
+                    yield from (
+                        Place(service, each) for each in _where(snapshot, in_place_of(service, slot), spec, name)
+                    )
+
+
+def _with_sidecars(snapshot: Snapshot, service: Service) -> TaskSpec:
+    sidecars = [snapshot.revisions[each.revision_id] for each in sidecars_of(snapshot, service.id)]
+    return whole_pod(snapshot.revisions[service.revision_id], sidecars).spec.task if sidecars else service.spec.task
+
+
+def _where(snapshot: Snapshot, task: Task, spec: TaskSpec, name: str) -> Iterator[SlotData]:
+    volumes = volumes_with_primary(snapshot, spec, task.service_name, task.slot)
+    if home := next((each.home.node_id for each in volumes if each.spec.name == name), ""):
+        yield SlotData(slot=task.slot, name=name, node_id=home)
+    elif known := [each for each in volumes_of(snapshot, task, spec) if each.name == name]:
+        yield from (each for each in known if each.node_id)
+    elif (primary := primary_of(snapshot, task, spec)) and primary.volume:  # a new slot that finds the volume there
+        holders = (node.id for node in snapshot.nodes.with_volume(name) if node.id == primary.node_id)
+        yield from (SlotData(slot=task.slot, name=name, node_id=each) for each in holders)
+
+
+def has_one_place(snapshot: Snapshot, volume: Volume) -> bool:
+    """Whether all tasks of the volume share its contents. Otherwise each node has a volume of its own under that name."""
+    if volume.spec.copies.count or volume.spec.backups.target:
+        return True
+    users = [each.spec for each in users_of(snapshot, volume)]
+    if "{{" in volume.spec.name or any(mode_name(each).startswith("global") for each in users):
+        return False
+    is_spread = any(
+        asks_to_spread(each) and volume.spec.name in volume_names(each.task, each.name, 0) for each in users
+    )
+    nodes = {each.data.node_id for each in places_of(snapshot, volume.spec.name)}
+    return not is_spread and len(nodes) <= 1
+
+
+def stranded(snapshot: Snapshot, places: Sequence[Place]) -> list[Place]:
+    """Those whose nodes are lost. If there are none, those that cannot run on their nodes for another reason."""
+    lost = [each for each in places if _is_lost(snapshot, each)]
+    return lost or [each for each in places if is_stranded(snapshot, each)]
+
+
+def is_stranded(snapshot: Snapshot, place: Place) -> bool:
+    """Whether the slot waits for the node, or its next task would."""
+    if _is_lost(snapshot, place):
+        return True
+    service = main_of(snapshot, place.service.id) or place.service
+    live = [task for task in tasks_of_slot(snapshot, in_place_of(service, place.data.slot)) if is_live(task)]
+    if any(cause_of(task.status) == TASK_CAUSE_AWAITS_DATA for task in live):
+        return True
+    node, demand = snapshot.nodes[place.data.node_id], whole_demand(snapshot, service.id, service.spec.task)
+    is_kept_off = node.spec.availability == AVAILABILITY_DRAIN or not all(
+        each.allows(node) for each in demand.constraints
+    )
+    return is_kept_off and (not live or any(task.node_id != node.id for task in live))
+
+
+def _is_lost(snapshot: Snapshot, place: Place) -> bool:
+    node = snapshot.nodes.get(place.data.node_id)
+    return node is None or node.status.state == NODE_STATE_DOWN
