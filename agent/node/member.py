@@ -146,7 +146,7 @@ class Member:
             self._options.run,
             self._options.state / "logs" / "guard.log",
             volumes=lambda: self.primaries.mine(),  # noqa: PLW0108 – the volumes and tasks are created next
-            tasks=lambda: self.tasks.singletons(),  # noqa: PLW0108
+            tasks=lambda: self.tasks.lease_needs(),  # noqa: PLW0108
             users=self.volumes.all_users,
             parent_of=self._cgroup_parent,
             on_first=lambda: self.primaries.changed(),  # noqa: PLW0108

@@ -313,9 +313,10 @@ class TaskSupervisor:
             if worker.machine.state in (types.TASK_STATE_STARTING, types.TASK_STATE_RUNNING)
         ]
 
-    def singletons(self) -> list[str]:
-        """The ids of the unfinished tasks that need a lease."""
-        return [id_ for id_, worker in self.workers.items() if worker.task.lease and not worker.machine.finished]
+    def lease_needs(self) -> dict[str, bool]:
+        """The ids of the unfinished tasks that need a lease or may have had one, each with whether it needs one now."""
+        tasks = (worker.task for worker in self.workers.values() if not worker.machine.finished)
+        return {task.id: bool(task.lease) for task in tasks if task.lease or task.is_sole_writer}
 
     def pids(self) -> dict[str, int]:
         """The processes of the tasks in the state RUNNING, by task id."""

@@ -61,9 +61,7 @@ log = logging.getLogger(__name__)
 
 WITHDRAWAL_TIMEOUT = 2.0  # seconds that a stop waits until all nodes have removed the task from DNS and virtual IPs
 LEASE_EXPIRED = "killed because the lease of its volume expired: the node did not reach the managers in time"
-SINGLETON_EXPIRED = (
-    "killed because it is a singleton and its lease expired: the node did not reach the managers in time"
-)
+OWN_LEASE_EXPIRED = "killed because its lease expired: the node did not reach the managers in time"
 SIDECAR_MARGIN = 5.0  # seconds that a stopped task keeps its network after the grace period of its sidecars
 _PAST_DRAINING = (events.Phase.STOPPING, events.Phase.CLEANING, events.Phase.DONE, events.Phase.FORGOTTEN)
 
@@ -329,7 +327,7 @@ class TaskWorker:
     async def _wait_for_lease(self) -> None:
         """Waits for the task's lease, if it needs one.
 
-        A singleton's task gets its lease when the older tasks have stopped, however long that takes."""
+        A task gets its lease when the older tasks have stopped, however long that takes."""
         if self.task.lease:
             self._post(PREPARED)
             await self._host.leases.wait_for_task(self.task_id)
@@ -358,7 +356,7 @@ class TaskWorker:
         last_line = await self._last_line() if state.exit_code else ""
         exit_code = state.exit_code if state.exit_code is not None else -1
         is_guarded = exit_code == KILLED and guard.has_expired(self._backends.directories.run, self.task_id)
-        reason = (SINGLETON_EXPIRED if self.task.lease else LEASE_EXPIRED) if is_guarded else state.reason
+        reason = (OWN_LEASE_EXPIRED if self.task.lease else LEASE_EXPIRED) if is_guarded else state.reason
         by_host = is_guarded or (bool(reason) and not state.out_of_memory)  # see `ContainerState.reason`
         has_failed = exit_code != 0 or self.machine.phase is events.Phase.STOPPING  # it was unhealthy
         again = self._restarts.applies(self.task, self.spec, has_failed=has_failed)

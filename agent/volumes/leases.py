@@ -1,4 +1,4 @@
-"""This node's leases of volumes that can fail over, and of singletons' tasks (`swarm.specs.scheduling.leases` has the rules).
+"""This node's leases of volumes that can fail over, and of tasks (`swarm.specs.scheduling.leases` has the rules).
 
 Each heartbeat requests them. A separate process (`guard`) gets a list of the containers that need a lease, and kills
 them when it expires. If the guard cannot start, this process does its work. No container may start without its leases.
@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 
 from swarm.basics.errors import SwarmError, Unavailable
@@ -37,7 +37,7 @@ def needs_lease(volume: types.Volume) -> bool:
 
 
 class Leases:
-    """`volumes` returns the volumes whose primary node is this one, `tasks` the ids of the tasks that need a lease,
+    """`volumes` returns the volumes whose primary node is this one, `tasks` whether each task still needs its lease,
     `users` the containers that use each volume, by its name, and `parent_of` the parent cgroup of a container.
     `on_first` is called when a volume has got its first lease: the managers let it fail over only after this node has
     reported that."""
@@ -48,7 +48,7 @@ class Leases:
         log_path: Path,
         *,
         volumes: Callable[[], Iterable[types.Volume]],
-        tasks: Callable[[], Collection[str]],
+        tasks: Callable[[], Mapping[str, bool]],
         users: Callable[[], Mapping[str, Sequence[str]]],
         parent_of: Callable[[str], str],
         on_first: Callable[[], None],
@@ -79,7 +79,7 @@ class Leases:
         for volume in self._volumes():
             if not needs_lease(volume):
                 self._until.pop(volume.id, None)
-        tasks = set(self._tasks())
+        tasks = self._needy_tasks()
         for id_ in self._leased_tasks - tasks:
             del self._until[id_]
         self._leased_tasks &= tasks
@@ -90,7 +90,10 @@ class Leases:
         return self._number
 
     def _needed(self) -> set[str]:
-        return {each.id for each in self._volumes() if needs_lease(each)}.union(self._tasks())
+        return {each.id for each in self._volumes() if needs_lease(each)} | self._needy_tasks()
+
+    def _needy_tasks(self) -> set[str]:
+        return {id_ for id_, needs in self._tasks().items() if needs}
 
     async def answered(self, response: dispatcher.Leases) -> bool:
         """A lease counts from the moment when this node asked for it, however late the response arrives.
@@ -130,8 +133,8 @@ class Leases:
         await self._granted.wait_until(lambda: self._lasts(task_id))
 
     async def admit_task(self, task_id: str) -> None:
-        """Call this before the container of a singleton's task starts. Raises Unavailable if the task has no lease."""
-        await self._admit(task_id, "run the singleton, which could be running elsewhere")
+        """Call this before the container of a task with a lease starts. Raises Unavailable if the task has no lease."""
+        await self._admit(task_id, "run the task, which could be running elsewhere")
 
     async def _admit(self, id_: str, purpose: str) -> None:
         if not await self._granted.wait_until(lambda: self._lasts(id_), self._admit_timeout):
@@ -181,10 +184,10 @@ class Leases:
 
 
 def needs_of(
-    volumes: Iterable[types.Volume], users: Mapping[str, Sequence[str]], tasks: Iterable[str]
+    volumes: Iterable[types.Volume], users: Mapping[str, Sequence[str]], tasks: Mapping[str, bool]
 ) -> dict[str, set[str]]:
-    """The ids of the leases that each container needs. An empty set means that its volumes need none."""
-    needs = {id_: {id_} for id_ in tasks}
+    """The ids of the leases that each container needs. An empty set means that it needs none any more."""
+    needs = {id_: {id_} if has_lease else set() for id_, has_lease in tasks.items()}
     for volume in volumes:
         for id_ in users.get(volume.spec.name, ()):
             needs.setdefault(id_, set()).update([volume.id] if needs_lease(volume) else [])
@@ -201,7 +204,7 @@ def entries_of(
     """The guard's new entries. `before` are its current ones.
 
     A container stays listed until it is gone, also if its volume has left this node, or this process does not know its task.
-    It is no longer listed if its volumes need no lease any more. A lease from an earlier agent process keeps its time."""
+    It is no longer listed if it needs no lease any more. A lease from an earlier agent process keeps its time."""
     existing = {id_ for ids in users.values() for id_ in ids}
     unknown = {id_: entry for id_, entry in before.items() if id_ not in needs}
     entries = {id_: entry for id_, entry in unknown.items() if id_ in existing or guard.has_processes(id_, entry)}

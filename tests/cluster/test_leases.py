@@ -75,11 +75,7 @@ def test_a_singleton_never_runs_twice(swarm: TestLab) -> None:
     with swarm.paused(task.node, manager=False):
         wait_for_successor(seconds, running)
     swarm.wait_ready()
-    eventually(
-        lambda: (
-            "it is a singleton and its lease expired" in next(t for t in swarm.tasks("beat") if t.id == task.id).error
-        )
-    )
+    eventually(lambda: "because its lease expired" in next(t for t in swarm.tasks("beat") if t.id == task.id).error)
     swarm.swarmctl("service", "rm", "beat")
 
 

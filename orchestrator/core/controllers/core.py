@@ -143,6 +143,7 @@ class ControlCore:
                 self._services.add(obj.service_id)
             self._versions |= bool(change.kind.versioned) or (change.kind is kinds.REVISION and change.new is None)
             if change.kind is kinds.SERVICE:
+                self.task_leases.touch_writers()
                 self._touch_services([change.id, *_in_quorum_with(snapshot, change.old)])
                 self._versions |= isinstance(change.old, Service) and any(route_secrets(change.old.spec.routes))
             elif isinstance(obj, Network):
@@ -185,6 +186,7 @@ class ControlCore:
         """Touches nodes and the services that they affect. Takes all nodes at once, because a thousand may fail together."""
         self._nodes |= node_ids
         self.task_leases.touch(node_ids)
+        self.task_leases.touch_writers()
         following = [service.id for service in snapshot.services if mode_of(service).follows_nodes]
         for node_id in node_ids:
             for task in snapshot.tasks.on_node(node_id):
@@ -535,6 +537,7 @@ def _traits(obj: object) -> Sequence[object] | None:
         obj.spec.availability,
         description.shutting_down,
         obj.role,
+        obj.spec.desired_role,
         dict(obj.spec.labels),
         dict(description.engine_labels),
         description.os,

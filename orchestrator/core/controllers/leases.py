@@ -1,8 +1,10 @@
-"""Revokes the leases of singletons' tasks on lost nodes, and records when they have expired (`Task.lease`).
+"""Revokes the leases of tasks on lost nodes, and records when they have expired (`Task.lease`).
 
 A lease is revoked as soon as its node is down or removed. From then on no manager renews it, and `TAKEOVER_DELAY` seconds later
 it has certainly expired. If the node returns first, the lease is renewed again, and the task continues. A task on an unfit node
 keeps its lease until it is told to stop, because no other node may be able to run it.
+
+A sole writer loses its lease for good when it no longer needs one, for example after a demotion. It keeps running.
 
 The leader times a lease with its monotonic clock, from the moment when it first sees the revocation in the store. A new
 leader starts counting again. Clocks of different hosts are never compared.
@@ -20,12 +22,14 @@ from swarm.v1.types_pb2 import (
     TASK_LEASE_EXPIRED,
     TASK_LEASE_RENEWED,
     TASK_LEASE_REVOKED,
+    TASK_LEASE_UNSPECIFIED,
     TASK_STATE_RUNNING,
     Task,
     TaskLease,
 )
 
 from orchestrator.core.queries.singletons import rivals
+from orchestrator.core.services.sole_writers import needs_lease
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, earliest
 from orchestrator.core.store.states import is_confirmed_stopped, is_live, is_wanted
 
@@ -56,10 +60,15 @@ class TaskLeases:
 
     _revoked: dict[str, Stopwatch] = field(default_factory=dict)  # by node
     _due: dict[str, float] = field(default_factory=dict)  # when to look at each node, as wall-clock time
+    _with_writers: set[str] = field(default_factory=set)  # the nodes where a sole writer has a lease
 
     def touch(self, node_ids: Iterable[str]) -> None:
         """Marks nodes for the next step. Call this when the nodes, or their tasks with leases, have changed."""
         self._due.update(dict.fromkeys(filter(None, node_ids), 0.0))
+
+    def touch_writers(self) -> None:
+        """Call this when any service or node has changed, because sole writers may no longer need their leases."""
+        self.touch(self._with_writers)
 
     def wake_at(self) -> float | None:
         return earliest(self._due.values())
@@ -72,7 +81,10 @@ class TaskLeases:
     def _on_node(self, snapshot: Snapshot, node_id: str, now: float, steady: float) -> Iterator[Change]:
         watch, wakes = self._revoked.get(node_id) or Stopwatch(), []
         leased = (task for task in snapshot.tasks.on_node(node_id) if task.lease and not is_confirmed_stopped(task))
+        self._with_writers.discard(node_id)
         for task in sorted(leased, key=lambda task: task.id):
+            if task.is_sole_writer:
+                self._with_writers.add(node_id)
             waited = watch.elapsed(task.id, task.lease if task.lease == TASK_LEASE_REVOKED else None, steady)
             lease, wake_at = _decide(snapshot, task, now, waited)
             if lease != task.lease:
@@ -103,6 +115,14 @@ def _decide(snapshot: Snapshot, task: Task, now: float, waited: float) -> tuple[
             else (TASK_LEASE_RENEWED, None)
         )
     if not is_lost:
-        return TASK_LEASE_RENEWED, None
+        return TASK_LEASE_UNSPECIFIED if _is_needless(snapshot, task) else TASK_LEASE_RENEWED, None
     due = now + TAKEOVER_DELAY - waited
     return (TASK_LEASE_REVOKED, due) if due > now else (TASK_LEASE_EXPIRED, None)
+
+
+def _is_needless(snapshot: Snapshot, task: Task) -> bool:
+    """Whether a sole writer can do without its lease. Its node may be waiting for the lease until the task runs."""
+    service = snapshot.services.get(task.service_id)
+    if not (task.is_sole_writer and is_live(task) and task.status.state == TASK_STATE_RUNNING):
+        return False
+    return service is not None and not service.removing and not needs_lease(snapshot, service)

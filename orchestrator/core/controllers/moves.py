@@ -18,7 +18,8 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.core.controllers.expectations import Expectations
 from orchestrator.core.controllers.rebalancing import Move, plan_moves
-from orchestrator.core.queries.singletons import first_lease
+from orchestrator.core.services.roles import with_role
+from orchestrator.core.services.sole_writers import runs_once
 from orchestrator.core.services.update_defaults import effective_update
 from orchestrator.core.services.upgrades import with_data_settings
 from orchestrator.core.store import Create, Decision, Snapshot
@@ -44,7 +45,7 @@ def begin_moves(snapshot: Snapshot, moves: Iterable[Move], now: float, new_id: C
 
 def _successor(snapshot: Snapshot, move: Move, now: float, task_id: str) -> Task:
     service = snapshot.services[move.task.service_id]
-    stop_first = effective_update(snapshot, service).order == UPDATE_ORDER_STOP_FIRST
+    stop_first = effective_update(snapshot, service).order == UPDATE_ORDER_STOP_FIRST or runs_once(snapshot, service)
     task = Task(
         id=task_id,
         service_id=service.id,
@@ -55,6 +56,6 @@ def _successor(snapshot: Snapshot, move: Move, now: float, task_id: str) -> Task
         status=TaskStatus(state=TASK_STATE_NEW, at=timestamp(now)),
         service_name=service.spec.name,
         sidecars=move.task.sidecars,
-        lease=first_lease(service.spec),
     )
+    task = with_role(snapshot, service, task)
     return with_data_settings(snapshot, service, Expectations(snapshot, service).applied_to(task))

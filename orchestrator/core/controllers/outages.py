@@ -7,7 +7,8 @@ Silence is only a suspicion. So what can be undone happens early, and what canno
   It stays wanted until that successor finds another node after all, as after a failover.
 * A job's task gets no successor for JOB_WAIT, because its work would be done twice. Then its restart policy decides.
 * A task that writes to shared storage waits for GAP_WAIT, because two tasks would write to the same files. So do all tasks
-  of a node that keeps falling silent, and those of singletons, whose successors also wait for the lease to expire (`leases`).
+  of a node that keeps falling silent, and those with a lease, whose successors also wait for it to expire (`leases`).
+* A sole writer without a lease stays wanted, and its successor waits for the node (`volumes.shared_storage`).
 * If the node returns while its task is still wanted, that task serves again, and the successor is dropped.
 
 A task on an unfit node may be the last one that serves. So it stays until its successor can take over, as in a drain.
@@ -34,6 +35,7 @@ from orchestrator.core.services.restarts import allows_restart
 from orchestrator.core.store.states import is_ended, is_live, is_serving
 from orchestrator.core.volumes.directories import directories_of
 from orchestrator.core.volumes.homes import volumes_with_primary
+from orchestrator.core.volumes.shared_storage import shared_storage_of
 from orchestrator.core.volumes.slots import local_volumes
 
 JOB_WAIT = 60.0  # seconds
@@ -67,9 +69,11 @@ def is_lost_for_good(state: ServiceState, slot: Slot) -> bool:
 
 
 def is_bound(state: ServiceState, task: Task) -> bool:
-    """Whether the task may stay on its node, and can run on no other."""
+    """Whether the task may stay on its node, and no other may take over while that node is silent."""
     if not _may_stay(state, task):
         return False
+    if state.is_sole_writer and not task.lease and shared_storage_of(state.snapshot, task):
+        return True
     others = (node for node in state.snapshot.nodes if node.id != task.node_id)
     return _has_data(state, task) or not any(_is_allowed(state, node) for node in others)
 

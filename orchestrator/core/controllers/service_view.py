@@ -16,6 +16,7 @@ from swarm.basics.clock import timestamp
 from swarm.rules.task_causes import is_out_of_service
 from swarm.specs.networking.ports import port_key
 from swarm.specs.scheduling.constraints import Constraint
+from swarm.specs.scheduling.declarations import is_singleton
 from swarm.specs.scheduling.modes import MAX_REPLICAS
 from swarm.specs.templates import in_slot
 from swarm.v1.types_pb2 import (
@@ -32,7 +33,6 @@ from swarm.v1.types_pb2 import (
     Service,
     ServiceRevision,
     Task,
-    TaskLease,
     TaskSpec,
     TaskState,
     TaskStatus,
@@ -43,9 +43,11 @@ from orchestrator.core.controllers.expectations import Expectations
 from orchestrator.core.controllers.losses import ReplacementBudget
 from orchestrator.core.queries.node_filters import whole_demand
 from orchestrator.core.queries.pods import is_held, listed_sidecars, next_sidecars, sidecars_of, whole_pod
-from orchestrator.core.queries.singletons import first_lease, may_hold_lease
+from orchestrator.core.queries.singletons import may_hold_lease
 from orchestrator.core.queries.task_networks import is_ingress, needs_ingress
+from orchestrator.core.services import sole_writers
 from orchestrator.core.services.revisions import meets, only_constrains, replaces
+from orchestrator.core.services.roles import with_role
 from orchestrator.core.services.update_defaults import default_order
 from orchestrator.core.services.upgrades import with_data_settings
 from orchestrator.core.services.watching import watched_until
@@ -54,6 +56,7 @@ from orchestrator.core.store.states import is_confirmed_stopped, is_ended, is_wa
 from orchestrator.core.store.task_table import SlotKey, slot_key
 from orchestrator.core.volumes.contents import conflict_on
 from orchestrator.core.volumes.homes import has_slot_volumes, stops_service, volumes_with_primary
+from orchestrator.core.volumes.shared_storage import may_still_write
 from orchestrator.core.volumes.slots import local_volumes
 
 
@@ -108,9 +111,12 @@ class ServiceState:
         return default_order(self.snapshot, self.service)
 
     @cached_property
-    def first_lease(self) -> TaskLease.ValueType:
-        """The state of a new task's lease. It is unspecified unless the service is a singleton."""
-        return first_lease(self.service.spec)
+    def is_sole_writer(self) -> bool:
+        return sole_writers.is_sole_writer(self.snapshot, self.service)
+
+    @cached_property
+    def runs_once(self) -> bool:
+        return sole_writers.runs_once(self.snapshot, self.service)
 
     @cached_property
     def watched_until(self) -> float | None:
@@ -232,12 +238,18 @@ class ServiceState:
         """Whether a successor may start, because the task has stopped or its node is lost."""
         if task.lease:
             return not may_hold_lease(task)
+        if self.awaits_node_of(task):
+            return False
         if is_confirmed_stopped(task) or is_ended(task):
             return True
         condition = self.node_condition(task)
         if condition is NodeCondition.LOST and is_out_of_service(self.snapshot.nodes[task.node_id]):
             return not self.writes_to_shared_storage  # the task still reaches that, and no lease stops it
         return condition in (NodeCondition.LOST, NodeCondition.GONE)
+
+    def awaits_node_of(self, task: Task) -> bool:
+        """Whether a successor must wait until the task's node returns, or is removed."""
+        return may_still_write(self.snapshot, task) and self.is_sole_writer
 
     @cached_property
     def writes_to_shared_storage(self) -> bool:
@@ -284,7 +296,12 @@ class ServiceState:
 
     def has_old_label(self, task: Task) -> bool:
         """Whether the service has become a singleton since the task was created, or the reverse. A job's task continues."""
-        return bool(task.lease) != bool(self.first_lease) and not task.run
+        is_old = not task.lease if self._is_singleton else bool(task.lease) and not task.is_sole_writer
+        return is_old and not task.run
+
+    @cached_property
+    def _is_singleton(self) -> bool:
+        return is_singleton(self.service.spec)
 
     def old_sidecars(self, task: Task) -> list[str]:
         """The ids of the sidecar services that have an old spec in the task's pod."""
@@ -359,8 +376,8 @@ class ServiceView(ServiceState):
     def _blank_task(self) -> Task:
         service, status = self.service, TaskStatus(state=TASK_STATE_NEW, at=timestamp(self.now))
         task = Task(service_id=service.id, service_name=service.spec.name, revision_id=self.revision.id, status=status)
-        task.canary, task.lease = self.is_canary, self.first_lease
-        return task
+        task.canary = self.is_canary
+        return with_role(self.snapshot, service, task)
 
 
 def stop(task: Task) -> Change:

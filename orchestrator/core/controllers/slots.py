@@ -115,6 +115,10 @@ def reconcile_slot(view: ServiceView, slot: Slot, limiter: HandoverLimiter) -> D
         _replace_draining(view, slot, newest, older, plan)
     elif older:
         _hand_over(view, newest, older, plan, limiter)
+    elif newest.desired_state == TASK_STATE_READY and newest.node_id and any(map(view.awaits_node_of, slot.leaving)):
+        plan.changes += _replace_successor(
+            view, slot, _revision_for(view, newest)
+        )  # by one whose status says why it waits
     elif newest.desired_state == TASK_STATE_READY and not slot.leaving and not plan.changes:
         plan.changes.append(SetDesiredState(newest.id, TASK_STATE_RUNNING))
     return plan.decision()
@@ -306,8 +310,8 @@ def _may_run(view: ServiceView, task: Task) -> bool:
 
 def _prepared(view: ServiceView, slot: Slot, revision_id: str, order: UpdateOrder.ValueType) -> list[Change]:
     """Creates a successor while the old task keeps serving."""
-    is_singleton = view.first_lease or any(task.lease for task in slot.current)
-    if order != UPDATE_ORDER_START_FIRST or is_singleton or any(map(must_stop_first, view.sidecars)):
+    runs_once = view.runs_once or any(task.lease for task in slot.current)
+    if order != UPDATE_ORDER_START_FIRST or runs_once or any(map(must_stop_first, view.sidecars)):
         return [view.new_task(slot.key, revision_id=revision_id, desired=TASK_STATE_READY)]
     if slot.leaving:
         return []  # wait for the stopping container, so that a slot never has three

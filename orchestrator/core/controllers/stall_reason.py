@@ -101,17 +101,18 @@ def _reason(snapshot: Snapshot, task: Task, slot: Sequence[Task], now: float) ->
 
 
 def _waits_for_lease(snapshot: Snapshot, ready: Task) -> str:
-    """Why a singleton's prepared task waits, if its own slot does not show that, or a node is lost."""
+    """Why a prepared task waits for its lease, if its own slot does not show that, or a node is lost."""
     old = awaited_predecessor(snapshot, ready) if ready.lease and ready.status.state == TASK_STATE_READY else None
     if old is None:
         return ""
     node = snapshot.nodes.name_of(old.node_id) if old.node_id in snapshot.nodes else "a removed node"
+    role = "writes to shared storage" if ready.is_sole_writer else "is a singleton"
     if old.lease == TASK_LEASE_REVOKED:
-        return f"is a singleton, and waits up to {TAKEOVER_DELAY:.0f} s until the lease of its old task on {node} has expired"
+        return f"{role}, and waits up to {TAKEOVER_DELAY:.0f} s until the lease of its old task on {node} has expired"
     if (old.service_id, old.run) == (ready.service_id, ready.run):
         return ""
     owner = "an earlier run" if old.service_id == ready.service_id else "the removed service"
-    return f"is a singleton, and waits for the task of {owner} to stop"
+    return f"{role}, and waits for the task of {owner} to stop"
 
 
 def _is_slow(task: Task, now: float) -> bool:

@@ -2,23 +2,19 @@
 
 A task gets its lease only after all older tasks of its slot have certainly stopped. So two tasks never overlap, whatever the
 controllers decide. They only have to stop the older task. The runs of a job share their slots. The tasks of a removed service
-come before all tasks of a new service with the same name.
+come before all tasks of a new service with the same name. The same holds for sole writers that have a lease.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
-from swarm.specs.scheduling.declarations import is_singleton
 from swarm.v1.types_pb2 import (
     NODE_STATE_DOWN,
     TASK_LEASE_RENEWED,
     TASK_LEASE_REVOKED,
-    TASK_LEASE_UNSPECIFIED,
     TASK_STATE_RUNNING,
-    ServiceSpec,
     Task,
-    TaskLease,
 )
 
 from orchestrator.core.store import Snapshot
@@ -26,13 +22,8 @@ from orchestrator.core.store.states import is_confirmed_stopped, is_ended
 from orchestrator.core.store.task_table import slot_key
 
 
-def first_lease(spec: ServiceSpec) -> TaskLease.ValueType:
-    """`Task.lease` of a service's new tasks."""
-    return TASK_LEASE_RENEWED if is_singleton(spec) else TASK_LEASE_UNSPECIFIED
-
-
 def may_hold_lease(task: Task) -> bool:
-    """Whether the task is a singleton's, and may run now or later."""
+    """Whether the task needs a lease, and may run now or later."""
     return task.lease in (TASK_LEASE_RENEWED, TASK_LEASE_REVOKED) and not is_confirmed_stopped(task)
 
 

@@ -9,7 +9,7 @@ Among the nodes with equally few tasks of the revision, those with free memory c
 all replicas on one node.
 
 Nodes that run other services with the same volumes come first, because the data is there. Nodes with services that
-should stay apart from this one come last.
+should stay apart from this one come last. After that, volumes with copies prefer the node of the others in their stack.
 
 If the revision keeps failing on a node, each failure there counts like a task. Otherwise a broken node would attract all tasks:
 they exit there at once, so the node always looks empty. But failures count for no more than that. If a service fails
@@ -39,7 +39,7 @@ from orchestrator.core.store.task_table import slot_key
 from orchestrator.core.volumes.companions import Companions
 
 Refuses = Callable[[NodeTally], bool]
-Rank = tuple[bool, int, int, int, int, int, int, int, str]
+Rank = tuple[bool, int, int, int, int, int, int, int, int, str]
 BranchKey = tuple[str, ...]  # the values of the placement preferences, from the root down to a branch
 
 AVOIDED_FROM = 3  # recent failures of a revision on a node before the node is avoided
@@ -146,6 +146,7 @@ class SpreadTree:
             len(tally.conflicts(revision.spec.name, self._avoid, preferred=True))
             if self._avoid or tally.avoided
             else 0,
+            0 if failures else companions.distance_from_copied(tally),
             tally.by_revision.get(revision.id, 0) + failures,
             failures,
             tally.node.description.memory_shortage,

@@ -68,6 +68,7 @@ from orchestrator.core.volumes.companions import Companions, companions
 from orchestrator.core.volumes.contents import awaited_node
 from orchestrator.core.volumes.homes import set_primary, volumes_with_primary
 from orchestrator.core.volumes.remedies import why_not_on_primary, why_undecided
+from orchestrator.core.volumes.shared_storage import why_not_alone
 from orchestrator.core.volumes.slots import (
     has_data_on,
     local_volumes,
@@ -196,7 +197,11 @@ class _Group:
             volumes = [self.new_primaries.get(volume.id, volume) for volume in found]
             if message := unreported or writers.why_wait(task, spec):
                 yield from self._wait(task, Waiting(message))
-            elif reason := why_removed(self.snapshot, task, spec) or why_undecided(self.snapshot, volumes):
+            elif (
+                reason := why_not_alone(self.snapshot, task, spec)
+                or why_removed(self.snapshot, task, spec)
+                or why_undecided(self.snapshot, volumes)
+            ):
                 yield from self._wait(task, reason)
             elif volumes:
                 yield from self._place_on_primary(task, volumes)
@@ -270,6 +275,8 @@ class _Group:
 
     def _place_linked(self, task: Task) -> Iterable[Change]:
         """Assigns a task to the node of the linked services, or lets it wait for room there."""
+        if (home := self.sharing.home_of_replicas) and home not in self.snapshot.nodes:
+            return self._wait(task, Waiting("it shares a volume with replicas that wait for a removed node"))
         allowed = self._linked_nodes()
         if not allowed:
             return self._place_free([task], tuple(map(port_key, task.host_ports)))
@@ -315,6 +322,8 @@ class _Group:
         primary = primary_of(self.snapshot, task, spec)
         if primary is None or (primary.data is None and self._linked_nodes()):
             return None
+        if self.sharing.home_of_replicas not in ("", primary.node_id) and primary.volume and self._linked_nodes():
+            return None  # the slot has no files there
         found, refusals = self.tallies[primary.node_id], Refusals()
         if waiting := self._why_missing(task, found):
             return list(self._wait(task, waiting))

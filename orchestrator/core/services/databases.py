@@ -35,6 +35,11 @@ def may_be_database(spec: types.ServiceSpec) -> bool:
 class Role(NamedTuple):
     is_database: bool
     reason: str = ""  # empty if it writes no data
+    is_guess: bool = False  # nothing but its data speaks for a database
+
+    @property
+    def is_known_database(self) -> bool:
+        return self.is_database and not self.is_guess
 
     def __str__(self) -> str:
         return self.reason and f"{'a database' if self.is_database else 'an application'}: {self.reason}"
@@ -59,7 +64,7 @@ def role_of(snapshot: Snapshot, service: types.Service) -> Role:
         return Role(True, f"it uses port {min(known)}")
     if sign := next(_signs_of_application(snapshot, service, ports), ""):
         return Role(False, sign)
-    return Role(True, f"it writes to {min(written_data(spec))}")
+    return Role(True, f"it writes to {min(written_data(spec))}", is_guess=True)
 
 
 def expected_role(snapshot: Snapshot, service: types.Service) -> Role:

@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from swarm.specs.scheduling.declarations import is_singleton
 from swarm.specs.scheduling.modes import current_replicas, is_autoscaled
 from swarm.specs.storage.volumes import volume_mounts
 from swarm.v1.types_pb2 import Service
@@ -26,6 +27,7 @@ from orchestrator.core.services.isolation import check_clones, yielded_domains
 from orchestrator.core.services.placement_warnings import placement_warnings
 from orchestrator.core.services.quotas import check_quotas
 from orchestrator.core.services.routes import check_routes
+from orchestrator.core.services.sole_writers import order_warnings, runs_once
 from orchestrator.core.services.splits import split_warnings
 from orchestrator.core.services.upgrades import snapshot_warnings
 from orchestrator.core.services.virtual_ips import check_virtual_ips
@@ -103,7 +105,9 @@ def check_transaction(
 
 def _warnings(snapshot: Snapshot, proposal: Proposal, changes: Sequence[Change]) -> Iterator[str]:
     old, new = proposal.old, proposal.new
-    yield from writer_warnings(snapshot, new.spec, old.spec)
+    if is_singleton(new.spec) or not runs_once(snapshot, new):
+        yield from writer_warnings(snapshot, new.spec, old.spec)
+    yield from order_warnings(snapshot, new, old.spec)
     yield from guard_warnings(snapshot, old, new, rollback=proposal.is_rollback)
     yield from checks.avoidance_warnings(snapshot, new.spec, known=old.spec)
     yield from label_warnings(new.spec, old.spec)

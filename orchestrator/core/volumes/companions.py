@@ -3,8 +3,11 @@
 Each node has its own volumes, so these services see the same files only if they run on one node. The first task chooses a
 node that the constraints of all allow, and the others follow it.
 
+The replicas of an application are linked to each other in the same way (`replicas`).
+
 Some links are only a preference, and do not extend to further services: caches, and the volumes of global services and of
-services that ask to spread.
+services that ask to spread. Services of one stack whose volumes have copies also prefer one node, so that these volumes
+fail over to one moment (`sets`).
 """
 
 from __future__ import annotations
@@ -24,6 +27,9 @@ from orchestrator.core.queries.tallies import NodeTally
 from orchestrator.core.queries.team_rules import constraints_of
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
+from orchestrator.core.volumes.members import group_of
+from orchestrator.core.volumes.remedies import volume_named
+from orchestrator.core.volumes.replicas import nodes_in_use, nodes_with_files, wants_one_node
 from orchestrator.core.volumes.slots import local_volumes
 
 
@@ -32,7 +38,7 @@ class Services(NamedTuple):
 
     ids: frozenset[str] = frozenset()
     revisions: frozenset[str] = frozenset()  # those that mount the volumes; tasks of earlier ones may be anywhere
-    last_node: str = ""  # where one of them ran last, if none has a node now; for example a job that prepares the data
+    last_node: str = ""  # where their data is, if none has a node now; for example after a job that prepares it
 
     def are_on(self, found: NodeTally) -> bool:
         return found.node.id == self.last_node or any(found.by_revision.get(each) for each in self.revisions)
@@ -42,8 +48,15 @@ class Companions(NamedTuple):
     """The services beside which the tasks of a service should run."""
 
     direct: Services = Services()  # the others that use one of its volumes
-    linked: Services = Services()  # those that must share a node, including itself; empty if it is alone
+    linked: Services = Services()  # those that must share a node, including itself; empty if each task is alone
     constraints: frozenset[Constraint] = frozenset()  # of `linked`
+    copied: Services = Services()  # the others of its stack whose volumes have copies, if its own have
+    copied_constraints: frozenset[Constraint] = frozenset()
+
+    @property
+    def home_of_replicas(self) -> str:
+        """The id of the only node with the files that the replicas of a lone service share. Empty for other services."""
+        return self.linked.last_node if len(self.linked.ids) == 1 else ""
 
     def distance(self, found: NodeTally) -> int:
         """Ranks a node by how well it suits the companions. The best nodes get 0."""
@@ -51,6 +64,13 @@ class Companions(NamedTuple):
             return 0
         suits_all = all(constraint.allows(found.node) for constraint in self.constraints)
         return 4 * (not self.linked.are_on(found)) + 2 * (not self.direct.are_on(found)) + (not suits_all)
+
+    def distance_from_copied(self, found: NodeTally) -> int:
+        """Like `distance`, for the weaker wish to fail over together."""
+        if not self.copied.ids:
+            return 0
+        suits_all = all(constraint.allows(found.node) for constraint in self.copied_constraints)
+        return 2 * (not self.copied.are_on(found)) + (not suits_all)
 
 
 def companions(snapshot: Snapshot, revisions: Iterable[ServiceRevision]) -> Mapping[str, Companions]:
@@ -70,7 +90,8 @@ def companions(snapshot: Snapshot, revisions: Iterable[ServiceRevision]) -> Mapp
 def linked_services(snapshot: Snapshot, service: Service) -> list[Service]:
     """The services that must share a node, including `service`. Empty if it is alone."""
     (found,) = companions(snapshot, [ServiceRevision(service_id=service.id, spec=service.spec)]).values()
-    return [snapshot.services[id_] for id_ in sorted(found.linked.ids) if id_ in snapshot.services]
+    ids = sorted(found.linked.ids) if len(found.linked.ids) > 1 else []
+    return [snapshot.services[id_] for id_ in ids if id_ in snapshot.services]
 
 
 def _unwritten(snapshot: Snapshot, stacks: Iterable[str]) -> Iterator[Service]:
@@ -86,9 +107,27 @@ def _unwritten(snapshot: Snapshot, stacks: Iterable[str]) -> Iterator[Service]:
 def _companions(snapshot: Snapshot, revision: ServiceRevision, users: Mapping[str, list[Service]]) -> Companions:
     mounted = _shared_names(snapshot, revision.spec)
     direct = {user.id for name in mounted for user in users.get(name, ())}
-    own = snapshot.services.get(revision.service_id) or revision  # scaling does not change the revision
-    linked = {revision.service_id: own.spec}
-    names = list(_linking_names(snapshot, own.spec))
+    own = snapshot.services.get(revision.service_id) or Service(id=revision.service_id, spec=revision.spec)
+    linked, names = _linked_to(snapshot, [own], users)  # not the revision, because scaling does not change that
+    together = _located(snapshot, set(linked), names) if len(linked) > 1 else _replicas(snapshot, own, names)
+    others = _copied_with(snapshot, own, names, users)
+    copied, copied_names = _linked_to(snapshot, (each for each in others if each.id not in linked), users)
+    homes = {volume_named(snapshot, name).home.node_id for name in copied_names} - {""}
+    return Companions(
+        _located(snapshot, direct - {revision.service_id}, mounted),
+        together,
+        _constraints(snapshot, linked.values() if together.ids else ()),
+        _located(snapshot, set(copied), copied_names)._replace(last_node=min(homes, default="")),
+        _constraints(snapshot, copied.values()),
+    )
+
+
+def _linked_to(
+    snapshot: Snapshot, services: Iterable[Service], users: Mapping[str, list[Service]]
+) -> tuple[dict[str, ServiceSpec], set[str]]:
+    """These services and all that volumes link to them, by id, and the names of those volumes."""
+    linked = {service.id: service.spec for service in services}
+    names = list({name for spec in linked.values() for name in _linking_names(snapshot, spec)})
     for name in names:  # the list grows
         for user in users.get(name, ()):
             if user.id in linked or user.removing:
@@ -96,13 +135,40 @@ def _companions(snapshot: Snapshot, revision: ServiceRevision, users: Mapping[st
             if name in (more := _linking_names(snapshot, user.spec)):
                 linked[user.id] = user.spec
                 names += more.difference(names)
-    if len(linked) == 1:
-        linked.clear()
-    return Companions(
-        _located(snapshot, direct - {revision.service_id}, mounted),
-        _located(snapshot, set(linked), set(names)),
-        frozenset(parse_constraint(text) for spec in linked.values() for text in constraints_of(snapshot, spec)),
-    )
+    return linked, set(names)
+
+
+def _replicas(snapshot: Snapshot, service: Service, volumes: set[str]) -> Services:
+    """The service itself, if its new replicas join the node of its volumes. They do not if these are on several nodes."""
+    if not (volumes and wants_one_node(snapshot, service)):
+        return Services()
+    found = _located(snapshot, {service.id}, volumes)
+    holders = nodes_with_files(snapshot, service, volumes)
+    if len(holders | nodes_in_use(snapshot, service.id, found.revisions)) > 1:
+        return Services()
+    return found._replace(last_node=min(holders, default=""))
+
+
+def _copied_with(
+    snapshot: Snapshot, service: Service, volumes: set[str], users: Mapping[str, list[Service]]
+) -> Iterator[Service]:
+    """The services of its stack that have volumes with copies, if one of `volumes` has copies. Members stay apart."""
+    stack = service.spec.labels.get(STACK_LABEL)
+    if not stack or not any(_has_copies(snapshot, name) for name in volumes) or group_of(snapshot, service.spec):
+        return
+    for name, services in users.items():
+        for other in (each for each in services if each.spec.labels.get(STACK_LABEL) == stack and not each.removing):
+            is_copied = _has_copies(snapshot, name) and name in _linking_names(snapshot, other.spec)
+            if is_copied and not group_of(snapshot, other.spec):
+                yield other
+
+
+def _has_copies(snapshot: Snapshot, name: str) -> bool:
+    return bool(volume_named(snapshot, name).spec.copies.count)
+
+
+def _constraints(snapshot: Snapshot, specs: Iterable[ServiceSpec]) -> frozenset[Constraint]:
+    return frozenset(parse_constraint(text) for spec in specs for text in constraints_of(snapshot, spec))
 
 
 def _located(snapshot: Snapshot, ids: set[str], volumes: set[str]) -> Services:

@@ -92,8 +92,6 @@ def _warnings(snapshot: Snapshot, spec: types.ServiceSpec) -> Iterator[str]:
             )
         elif has_primary(volume) or starts_first(spec):
             yield f"two tasks may write to the volume {mount.source} at once, because {why}"
-        else:
-            yield f"each node has its own volume {mount.source}, empty at first; replicas on one node write to it at once"
 
 
 def _written(spec: types.ServiceSpec) -> Iterator[types.Mount]:

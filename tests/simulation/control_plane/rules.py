@@ -141,7 +141,7 @@ class Rules:
 
     def _was_replaced_in_order(self, world: World, service: Service, old: Task, new: Task) -> None:
         """With the order start-first, an old task stops after the new one has outlived the monitor period."""
-        if old.lease or new.lease:
+        if old.lease or new.lease or new.is_sole_writer:
             return
         if config_of(service).order != UPDATE_ORDER_START_FIRST or new.meta.created_index < old.meta.created_index:
             return

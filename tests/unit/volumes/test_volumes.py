@@ -465,8 +465,7 @@ def test_a_volume_with_a_single_writer_refuses_a_second_one_and_others_warn(swar
     assert 'but service "db" writes to it' in create("second", "rows").errors
     assert "allows a single writer" in swarm.run("service", "scale", "-d", "db=2").errors
     assert swarm.run("volume", "update", "--no-single-writer", "rows").code == 0
-    scaled = swarm.run("service", "scale", "-d", "db=2")
-    assert scaled.code == 0 and "each node has its own volume rows" in scaled.errors
+    assert swarm.run("service", "scale", "-d", "db=2").code == 0
     assert "cannot have a single writer" in swarm.run("volume", "update", "--single-writer", "rows").errors
     warned = create("shop", "carts", "--update-order", "start-first")
     assert warned.code == 0 and "two tasks may write to the volume carts at once" in warned.errors

@@ -36,6 +36,7 @@ from orchestrator.core.volumes.waits import remedy_of
 from orchestrator.features.findings.finding import CRITICAL, NOTE, STEP, WARNING, finding
 from orchestrator.features.findings.stacks.releases import crashing_finding, paused_advice
 from orchestrator.features.findings.storage.majorities import of_member
+from orchestrator.features.findings.storage.replicas import split_replicas
 from orchestrator.features.findings.storage.volumes import copy_that_takes_over, has_conflict, other_contents
 from orchestrator.features.findings.workloads.outages import abandoned_findings, start_timeout, unready_task, why_down
 
@@ -50,6 +51,7 @@ def service_findings(snapshot: Snapshot, now: float, faults: Faults = STRICT) ->
         if not service.removing and not service.spec.task.HasField("one_off"):
             with faults.guard(STEP, kinds.SERVICE, service.id):
                 yield from (of_member(snapshot, service, each) for each in _service(snapshot, counts, service, now))
+                yield from split_replicas(snapshot, service)
                 if service.stopped:
                     yield _stopped(service)
                 if closed := _in_maintenance(service.spec):

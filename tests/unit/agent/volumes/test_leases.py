@@ -35,12 +35,13 @@ class Node:
         self.volume.spec.copies.failover.CopyFrom(duration(60))
         self.users = {"data": ["c1"], "other": ["c2"]}
         self.tasks: list[str] = []
+        self.released: list[str] = []
         self.reports: list[bool] = []
         self.leases = Leases(
             run,
             run / "log",
             volumes=lambda: [self.volume],
-            tasks=lambda: self.tasks,
+            tasks=lambda: dict.fromkeys(self.tasks, True) | dict.fromkeys(self.released, False),
             users=lambda: self.users,
             parent_of=lambda _: "/parent",
             on_first=lambda: self.reports.append(self.leases.holds("v1")),
@@ -105,13 +106,24 @@ async def test_a_volume_that_keeps_its_lease_for_a_move_admits_no_new_container(
 
 async def test_a_singleton_starts_only_with_a_lease_and_is_guarded_until_the_first_one_expires(node: Node) -> None:
     node.tasks += ["c1", "t2"]
-    with pytest.raises(Unavailable, match="may run the singleton"):
+    with pytest.raises(Unavailable, match="may run the task"):
         await node.leases.admit_task("t2")
     await node.leases.answered(dispatcher.Leases(request=node.leases.request(), volume_ids=["v1"], task_ids=node.tasks))
     await node.leases.admit_task("t2")
     node.now += 5
     await node.leases.answered(dispatcher.Leases(request=node.leases.request(), volume_ids=["v1"], task_ids=["t2"]))
     assert {id_: entry.until for id_, entry in guard.read(node.run).items()} == {"c1": 100 + LEASE, "t2": 105 + LEASE}
+
+
+async def test_a_task_whose_lease_was_withdrawn_is_no_longer_guarded(node: Node) -> None:
+    node.volume.spec.ClearField("copies")
+    node.tasks = ["c2"]
+    await node.leases.answered(dispatcher.Leases(request=node.leases.request(), task_ids=["c2"]))
+    assert list(guard.read(node.run)) == ["c2"]
+    node.tasks, node.released = [], ["c2"]
+    assert node.leases.request() == 0
+    await node.leases.tidy()
+    assert not guard.read(node.run)
 
 
 @pytest.mark.parametrize("is_known", [True, False])

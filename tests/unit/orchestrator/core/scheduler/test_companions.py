@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import permutations
 
 import pytest
-from swarm.basics.names import STACK_LABEL
+from swarm.basics.names import QUORUM_LABEL, STACK_LABEL
 from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import RELEASE_STATE_PENDING, Release
 
@@ -109,3 +109,101 @@ def test_linking_services_whose_data_is_on_two_nodes_is_a_warning(second: str) -
     state = snapshot(*NODES, *services(job, web, front), has_run(job, "n1"), has_run(web, second))
     warnings = split_warnings(state, state.services["front"])
     assert ("(app on host-n2, job on host-n1)" in "".join(warnings)) == (second == "n2") == bool(warnings)
+
+
+def replicas(of: types.ServiceRevision, *numbers: int, is_application: bool = True) -> list[types.Task]:
+    of.spec.mode.replicated.replicas = max(numbers)
+    made = [task(number, of) for number in numbers]
+    for each in made:
+        each.is_application = is_application
+    return made
+
+
+def holding(name: str, volume: str, *, empty: bool = False) -> types.Node:
+    made = node(name)
+    made.description.used_volumes.add(name=volume, empty=empty)
+    return made
+
+
+def test_the_replicas_of_an_application_start_on_one_node() -> None:
+    web = mounting("web", "media")
+    tasks = replicas(web, 1, 2, 3)
+    assert places(run(snapshot(*NODES, *services(web), *tasks))[0]) == dict.fromkeys((1, 2, 3), "n1")
+
+
+def test_new_replicas_join_the_files_and_not_an_empty_volume_of_that_name() -> None:
+    web = mounting("web", "media")
+    tasks = has_run(web, "n2"), *replicas(web, 2, 3)
+    nodes = holding("n1", "media", empty=True), holding("n2", "media"), node("n3")
+    assert places(run(snapshot(*nodes, *services(web), *tasks))[0]) == {2: "n2", 3: "n2"}
+
+
+def test_new_replicas_wait_while_the_node_of_the_volume_is_down() -> None:
+    web, down = mounting("web", "media"), holding("n2", "media")
+    down.status.state = types.NODE_STATE_DOWN
+    tasks = replicas(web, 1, 2, 3)
+    assert not places(run(snapshot(node("n1"), down, *services(web), *tasks))[0])
+
+
+def test_new_replicas_wait_if_the_node_of_the_volume_was_removed() -> None:
+    web = mounting("web", "media")
+    tasks, (_, service) = replicas(web, 2), services(web)
+    service.slot_data.add(slot=1, kind=types.SlotData.KIND_VOLUME, name="media", node_id="gone", hostname="gone")
+    assert "wait for a removed node" in message(run(snapshot(*NODES, web, service, *tasks))[0])
+
+
+@pytest.mark.parametrize("why", ["database", "spread", "maximum", "slot", "quorum", "several nodes"])
+def test_other_replicas_get_volumes_of_their_own(why: str) -> None:
+    web = mounting("web", "media")
+    tasks = has_run(web, "n2"), *replicas(web, 3, is_application=why != "database")
+    if why == "spread":
+        web.spec.task.placement.spread.append("node.id")
+    elif why == "maximum":
+        web.spec.task.placement.max_replicas_per_node = 2
+    elif why == "slot":
+        web.spec.task.container.env.append("ID={{.Task.Slot}}")
+    elif why == "quorum":
+        web.spec.labels[QUORUM_LABEL] = "web"
+    nodes = node("n1"), holding("n2", "media"), holding("n3", "media") if why == "several nodes" else node("n3")
+    assert places(run(snapshot(*nodes, *services(web), *tasks))[0]) == {3: "n1"}
+
+
+def in_stack_with_copies(
+    *revisions: types.ServiceRevision,
+) -> list[types.Service | types.ServiceRevision | types.Volume]:
+    volumes = []
+    for each in revisions:
+        each.spec.labels[STACK_LABEL] = "s"
+        for mount in each.spec.task.container.mounts:
+            name = mount.declared.id = mount.source
+            volumes.append(types.Volume(id=name, spec={"name": name, "copies": {"count": 1}}))
+    return [*services(*revisions), *volumes]
+
+
+def test_the_volumes_of_a_stack_that_have_copies_start_on_a_node_that_suits_all() -> None:
+    db, web = mounting("db", "rows"), mounting("web", "files")
+    web.spec.task.placement.constraints.append("node.labels.disk==large")
+    state = snapshot(*NODES, *in_stack_with_copies(db, web), task(1, db), task(2, web))
+    assert places(run(state)[0]) == {1: "n3", 2: "n3"}
+
+
+def test_a_new_volume_with_copies_joins_that_of_a_stopped_service() -> None:
+    db, web = mounting("db", "rows"), mounting("web", "files")
+    *others, rows, files = in_stack_with_copies(db, web)
+    rows.home.node_id = "n2"
+    assert places(run(snapshot(*NODES, *others, rows, files, task(2, web)))[0]) == {2: "n2"}
+
+
+@pytest.mark.parametrize("why", ["no room", "quorum", "avoidance"])
+def test_volumes_with_copies_start_apart_if_they_must(why: str) -> None:
+    memory = 3 * GIB if why == "no room" else 0
+    db, web = mounting("db", "rows", memory=memory), mounting("web", "files", memory=memory)
+    if why == "quorum":
+        db.spec.labels[QUORUM_LABEL] = "db"
+    elif why == "avoidance":
+        web.spec.task.placement.avoid.add(service="db", preferred=True)
+    tasks = task(1, db), task(2, web)
+    for each in tasks:
+        each.service_name = each.service_id
+    state = snapshot(*NODES, *in_stack_with_copies(db, web), *tasks)
+    assert len(set(places(run(state)[0]).values())) == 2

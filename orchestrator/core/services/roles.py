@@ -1,0 +1,19 @@
+"""Writes into a new task what its service is to its storage. The scheduler and the nodes act on that. Pure."""
+
+from __future__ import annotations
+
+from swarm.specs.storage.volumes import volume_mounts
+from swarm.v1.types_pb2 import TASK_LEASE_RENEWED, Service, Task
+
+from orchestrator.core.services.databases import is_database
+from orchestrator.core.services.sole_writers import is_sole_writer, starts_with_lease
+from orchestrator.core.store import Snapshot
+
+
+def with_role(snapshot: Snapshot, service: Service, new: Task) -> Task:
+    """Sets `new.is_application`, `new.is_sole_writer` and `new.lease`."""
+    new.is_application = bool(volume_mounts(service.spec.task)) and not is_database(snapshot, service)
+    new.is_sole_writer = is_sole_writer(snapshot, service)
+    if starts_with_lease(snapshot, service):
+        new.lease = TASK_LEASE_RENEWED
+    return new

@@ -1,0 +1,108 @@
+"""Says which services must be alone on their shared storage, and whether a lease sees to that. Pure.
+
+A *sole writer* is a database with one replica, or the writer of a single-writer volume. With the lease of singletons, its
+successor can start when the host is lost. But that lease also kills the task when the managers are lost. So it gets none if
+a single manager's failure would do that, or if no other node could take over. See `volumes.shared_storage` for the rest.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from swarm.basics.names import DATABASE_LABEL
+from swarm.specs.scheduling.declarations import is_singleton
+from swarm.specs.scheduling.modes import mode_name, most_replicas
+from swarm.specs.storage.volumes import is_single_writer
+from swarm.specs.storage.writers import holds_data
+from swarm.specs.templates import in_slot
+from swarm.v1.types_pb2 import MOUNT_TYPE_BIND, NODE_ROLE_WORKER, NODE_STATE_DOWN, Service, ServiceSpec
+
+from orchestrator.core.queries.pods import pods_of
+from orchestrator.core.services.databases import is_database
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.levels import level_of
+from orchestrator.core.store.states import has_run
+from orchestrator.core.volumes.remedies import volume_named
+from orchestrator.core.volumes.shared_storage import has_choice_of_nodes, shared_volumes
+from orchestrator.core.volumes.slots import local_volumes
+from orchestrator.validation.services import starts_first
+
+MIN_MANAGERS = 3
+LEASES_SINCE = 11  # the feature level; older managers would replace such a task, and older agents never give up a lease
+
+
+def is_sole_writer(snapshot: Snapshot, service: Service) -> bool:
+    """Whether the service or its pod is a sole writer. Not if a local volume keeps its tasks on their node."""
+    pod = _pod_of(snapshot, service)
+    main = pod[0].spec
+    if mode_name(main).startswith("global") or main.task.HasField("one_off"):
+        return False
+    if not any(_writes_alone(snapshot, each, most_replicas(main)) for each in pod):
+        return False
+    return not any(name for each in pod for name in local_volumes(snapshot, each.spec.task, with_fresh=False))
+
+
+def runs_once(snapshot: Snapshot, service: Service) -> bool:
+    """Whether an old task always stops before its successor starts."""
+    if is_singleton(service.spec):
+        return True
+    main = _pod_of(snapshot, service)[0]
+    return is_sole_writer(snapshot, service) and has_choice_of_nodes(snapshot, main.id, main.spec.task)
+
+
+def needs_lease(snapshot: Snapshot, service: Service) -> bool:
+    """Whether tasks that have a lease keep it."""
+    managers = sum(node.spec.desired_role != NODE_ROLE_WORKER for node in snapshot.nodes.managers())
+    return is_singleton(service.spec) or (managers >= MIN_MANAGERS and runs_once(snapshot, service))
+
+
+def starts_with_lease(snapshot: Snapshot, service: Service) -> bool:
+    """Whether new tasks get a lease."""
+    return is_singleton(service.spec) or (needs_lease(snapshot, service) and _is_upgraded(snapshot))
+
+
+def order_warnings(snapshot: Snapshot, service: Service, before: ServiceSpec) -> Iterator[str]:
+    """Says that start-first has no effect, unless the service had that order `before`. Singletons have their own warning."""
+    spec = service.spec
+    if not starts_first(spec) or starts_first(before) or is_singleton(spec) or not runs_once(snapshot, service):
+        return
+    if any(shared_volumes(snapshot, spec.task)) or _has_network_directory(snapshot, service):
+        yield (
+            f"service {spec.name} counts as a database on shared storage, so its old task always stops first; "
+            f"if two of its tasks may write at once, give it the label {DATABASE_LABEL}=false"
+        )
+
+
+def _pod_of(snapshot: Snapshot, service: Service) -> Sequence[Service]:
+    """The main service first."""
+    pod = pods_of(snapshot).get(service.id)
+    return (service,) if pod is None else (pod.main, *pod.sidecars)
+
+
+def _writes_alone(snapshot: Snapshot, service: Service, replicas: int) -> bool:
+    volumes = list(shared_volumes(snapshot, service.spec.task))
+    if any(is_single_writer(each.volume.spec, volume_named(snapshot, each.source).spec) for each in volumes):
+        return True
+    return replicas <= 1 and bool(volumes or _may_write_to_server(snapshot, service)) and is_database(snapshot, service)
+
+
+def _may_write_to_server(snapshot: Snapshot, service: Service) -> bool:
+    """Only a node knows whether a directory is on a file server. Until a task has run, any may be."""
+    binds = (each for each in service.spec.task.container.mounts if each.type == MOUNT_TYPE_BIND)
+    if not any(not each.read_only and holds_data(each) for each in binds):
+        return False
+    return _has_network_directory(snapshot, service) or not any(map(has_run, snapshot.tasks.of_service(service.id)))
+
+
+def _has_network_directory(snapshot: Snapshot, service: Service) -> bool:
+    return any(
+        in_slot(mount.source, task.service_name, task.slot) in task.status.network_directories
+        for task in snapshot.tasks.of_service(service.id)
+        for mount in service.spec.task.container.mounts
+        if not mount.read_only
+    )
+
+
+def _is_upgraded(snapshot: Snapshot) -> bool:
+    levels = (node.description.feature_level for node in snapshot.nodes if node.status.state != NODE_STATE_DOWN)
+    return min((level_of(snapshot.cluster), *levels)) >= LEASES_SINCE

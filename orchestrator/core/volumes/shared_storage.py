@@ -1,0 +1,117 @@
+"""Keeps two tasks from writing to storage that several nodes reach: a volume with options or a plugin, or a network directory.
+
+A host that has lost the managers may still reach that storage. If its task has a lease, the host kills it in time. Otherwise
+nothing stops it. So the successor of a sole writer (`Task.is_sole_writer`) waits until the node returns, or is removed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+
+from swarm.rules.task_causes import is_silent
+from swarm.specs.storage.volumes import is_directory, volume_mounts
+from swarm.specs.storage.writers import holds_data
+from swarm.specs.templates import in_slot
+from swarm.text.advice import swarmctl
+from swarm.v1.types_pb2 import (
+    NODE_ROLE_MANAGER,
+    TASK_CAUSE_AWAITS_DATA,
+    TASK_STATE_ASSIGNED,
+    Mount,
+    Node,
+    Remedy,
+    Task,
+    TaskSpec,
+)
+
+from orchestrator.core.queries.advice import reference
+from orchestrator.core.queries.node_filters import whole_demand
+from orchestrator.core.queries.pods import pod_of_task, sidecar_task, sidecars_of
+from orchestrator.core.queries.singletons import may_hold_lease
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.decisions import Waiting
+from orchestrator.core.store.states import has_run, is_confirmed_stopped
+from orchestrator.core.store.tables import node_name
+from orchestrator.core.volumes.remedies import volume_named
+from orchestrator.core.volumes.slot_data import tasks_of_slot
+
+_IN_MEMORY = ("tmpfs", "ramfs")
+
+
+def shared_volumes(snapshot: Snapshot, spec: TaskSpec) -> Iterator[Mount]:
+    """The writable mounts of volumes whose data a task on another node would find."""
+    for mount in volume_mounts(spec):
+        specs = mount.volume.spec, volume_named(snapshot, mount.source).spec
+        is_private = any(each in mount.source for each in (".Node.", ".Task.ID", ".Task.Name"))
+        is_local = is_directory(*specs) or any(each.options.get("type") in _IN_MEMORY for each in specs)
+        if not (mount.read_only or is_private or is_local) and holds_data(mount, *specs):
+            yield mount
+
+
+def allowed_nodes(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> Iterator[Node]:
+    """The nodes that meet the constraints, whether or not they are available."""
+    constraints = whole_demand(snapshot, service_id, spec).constraints
+    return (node for node in snapshot.nodes if all(each.allows(node) for each in constraints))
+
+
+def has_choice_of_nodes(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> bool:
+    return any(islice(allowed_nodes(snapshot, service_id, spec), 1, None))
+
+
+def may_still_write(snapshot: Snapshot, task: Task) -> bool:
+    """Whether the task may write to shared storage on a silent node, where no lease stops it.
+
+    False if a successor has run already, because waiting would then protect nothing."""
+    node = snapshot.nodes.get(task.node_id)
+    if task.lease or node is None or not is_silent(node):
+        return False
+    if task.status.state < TASK_STATE_ASSIGNED or is_confirmed_stopped(task):
+        return False
+    later = (each for each in tasks_of_slot(snapshot, task) if each.meta.created_index > task.meta.created_index)
+    return not any(map(has_run, later)) and bool(shared_storage_of(snapshot, task))
+
+
+def why_not_alone(snapshot: Snapshot, task: Task, spec: TaskSpec) -> Waiting | None:
+    """The status of a sole writer that must wait for an old task on a lost node. `spec` is that of its whole pod."""
+    if not task.is_sole_writer:
+        return None
+    used = {in_slot(mount.source, task.service_name, task.slot) for mount in spec.container.mounts}
+    for old in _earlier_writers(snapshot, task):
+        if not (storage := min(used & shared_storage_of(snapshot, old), default="")):
+            continue
+        if old.lease:
+            return Waiting(f"waits until the lease of the old task that writes to {storage} has expired")
+        if any(node.id != old.node_id for node in allowed_nodes(snapshot, task.service_id, spec)):
+            return _waits_for_removal(snapshot, snapshot.nodes[old.node_id], storage)
+    return None
+
+
+def _earlier_writers(snapshot: Snapshot, task: Task) -> Iterator[Task]:
+    """The tasks that may still write: those of its slot, and before its first start those of removed services."""
+    slot = tasks_of_slot(snapshot, task)
+    yield from (old for old in slot if may_still_write(snapshot, old))
+    for service_id in () if any(map(has_run, slot)) else sorted(snapshot.tasks.service_ids()):
+        service = snapshot.services.get(service_id)
+        if service is None or service.removing:
+            removed = sorted(snapshot.tasks.of_service(service_id), key=lambda old: old.id)
+            yield from (old for old in removed if may_hold_lease(old) or may_still_write(snapshot, old))
+
+
+def shared_storage_of(snapshot: Snapshot, task: Task) -> set[str]:
+    """The shared volumes and the network directories that the task's pod writes to."""
+    revision = pod_of_task(snapshot, task)
+    mounts = () if revision is None else shared_volumes(snapshot, revision.spec.task)
+    sidecars = (sidecar_task(snapshot, each.id, task) for each in sidecars_of(snapshot, task.service_id))
+    writers = (*tasks_of_slot(snapshot, task), *filter(None, sidecars))  # the task itself may not have reported yet
+    paths = {path for each in writers for path in each.status.network_directories}
+    return paths | {in_slot(mount.source, task.service_name, task.slot) for mount in mounts}
+
+
+def _waits_for_removal(snapshot: Snapshot, node: Node, storage: str) -> Waiting:
+    command = swarmctl("node rm {}", reference(snapshot, node))
+    if node.role == NODE_ROLE_MANAGER:
+        command = f"{swarmctl('node demote {}', reference(snapshot, node))} && {command}"
+    problem = f"its old task may still write to {storage} on {node_name(node)}, which is down"
+    advice = f"bring the node back. Or make sure that its host is off, and remove it: {command}"
+    return Waiting(f"{problem}; {advice}", TASK_CAUSE_AWAITS_DATA, Remedy(problem=problem, advice=advice))

@@ -1,0 +1,61 @@
+"""Replicas that expect the same files, but run on several nodes with a volume on each."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarm.basics.names import some_of
+from swarm.specs.storage.volumes import has_primary
+from swarm.specs.storage.writers import written_volumes
+from swarm.text.advice import swarmctl
+from swarm.v1.overview_pb2 import Finding
+from swarm.v1.types_pb2 import Node, Service
+
+from orchestrator.core.queries.advice import origin_of, reference
+from orchestrator.core.services.databases import role_of
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import has_run, is_live
+from orchestrator.core.store.tables import node_name
+from orchestrator.core.volumes.homes import users_of
+from orchestrator.core.volumes.remedies import volume_named
+from orchestrator.core.volumes.replicas import asks_for_own_volumes
+from orchestrator.core.volumes.slots import local_volumes
+from orchestrator.features.findings.finding import finding
+
+
+def split_replicas(snapshot: Snapshot, service: Service) -> Iterator[Finding]:
+    """Nothing for a service that asks for a volume on each node, or that is known to be a database."""
+    spec = service.spec
+    written = written_volumes(spec).intersection(local_volumes(snapshot, spec.task, with_fresh=False))
+    names = sorted(name for name in written if "{{" not in name and not has_primary(volume_named(snapshot, name)))
+    if not names or not spec.mode.HasField("replicated") or asks_for_own_volumes(spec):
+        return
+    nodes = [
+        node
+        for node in _nodes_by_slot(snapshot, service)
+        if any(used.name in names for used in node.description.used_volumes)
+    ]
+    if len(nodes) > 1 and not role_of(snapshot, service).is_known_database:
+        where = some_of(sorted(map(node_name, nodes)))
+        problem = f"has replicas on {where}, which see different files: each node has its own volume {some_of(names)}"
+        yield finding("service", spec.name, "replicas-differ", problem, _advice(snapshot, service, names, nodes))
+
+
+def _nodes_by_slot(snapshot: Snapshot, service: Service) -> list[Node]:
+    """The nodes of the running tasks. That of the first slot comes first, because it has had the volumes longest."""
+    tasks = (task for task in snapshot.tasks.of_service(service.id) if is_live(task) and has_run(task))
+    ids = dict.fromkeys(task.node_id for task in sorted(tasks, key=lambda task: task.slot) if not task.canary)
+    return [snapshot.nodes[id_] for id_ in ids if id_ in snapshot.nodes]
+
+
+def _advice(snapshot: Snapshot, service: Service, names: list[str], nodes: list[Node]) -> str:
+    kept, other = (reference(snapshot, node) for node in nodes[:2])
+    users = sorted({each.spec.name for name in names for each in users_of(snapshot, volume_named(snapshot, name))})
+    promotions = (swarmctl("volume promote --own --node {} {}", kept, name) for name in names)
+    join = " && ".join((swarmctl("service stop {}", users), *promotions, swarmctl("service start {}", users)))
+    save = swarmctl("volume backup --node {} {} > ARCHIVE", other, names[0])
+    spread = swarmctl("service update --placement-pref-add spread=node.id {}", service.spec.name)
+    return (
+        f"save the files that only the other nodes have (`{save}`), and continue with those of {kept}: `{join}`. "
+        f"Or, if each node should have its own: {origin_of(snapshot, service.spec.labels).lasting(spread)}"
+    )
