@@ -169,4 +169,5 @@ def test_shared_storage_gets_no_second_writer(is_bind: bool) -> None:
     hosts.hang(task.node_id)
     world.run(120)
     assert hosts.out() == {agent.node_id for agent in world.agents.values() if agent.running} == {task.node_id}
-    assert predicted(world, without=[task.node_id])["db"].ready_after == 1, "turning the host off helps"
+    assert predicted(world, without=[task.node_id])["db"].ready_after == is_bind, "a sole writer waits for the removal"
+    assert predicted(world, remove=task.node_id, force=True)["db"].ready_after == 1
