@@ -11,6 +11,7 @@ from swarm.v1.traffic_pb2 import Traffic
 from orchestrator.api.listing import fitting
 from orchestrator.core.controllers.own_progress import measure_own
 from orchestrator.core.controllers.progress import RolloutProgress, TaskCounts, measure, measure_canary
+from orchestrator.core.controllers.user_waits import awaits_user
 from orchestrator.core.services.edits import change_at, change_by
 from orchestrator.core.store import Snapshot
 
@@ -42,6 +43,15 @@ def watched_progress(
     if release.state == RELEASE_STATE_SUPERSEDED:
         return RolloutProgress(control_pb2.OUTCOME_OVERTAKEN, release.error)
     return measure_own(snapshot, change_by(snapshot, release, service), before, now)
+
+
+def needed_of_user(
+    snapshot: Snapshot, service: types_pb2.Service, request: control_pb2.WatchServiceRequest, now: float
+) -> str:
+    """`ServiceProgress.awaits_user`. A release waits for all the services that decide it."""
+    release = snapshot.releases.numbered(service.spec.labels.get(STACK_LABEL, ""), request.release)
+    others = (snapshot.services.by_name(each.name) for each in (release.services if release else ()) if each.decides)
+    return awaits_user(snapshot, [service, *filter(None, others)], now)
 
 
 def shown_progress(

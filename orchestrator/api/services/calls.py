@@ -28,7 +28,7 @@ from orchestrator.api.credentials import check_service_login, own_auth
 from orchestrator.api.images.resolving import Hosts, OwnImage, find_own
 from orchestrator.api.images.trust import TrustCalls
 from orchestrator.api.listing import fitting
-from orchestrator.api.progress import comparison, shown_progress, summarize, watched_progress
+from orchestrator.api.progress import comparison, needed_of_user, shown_progress, summarize, watched_progress
 from orchestrator.api.services import port_conflicts, requests
 from orchestrator.api.services.image_configs import read_config
 from orchestrator.api.services.image_ports import set_image_ports
@@ -417,6 +417,9 @@ class ServiceCalls(TrustCalls):
                 measuring = partial(watched_progress, service=service, request=request, now=self.clock.wall())
                 progress = await in_thread(snapshot, measuring)
                 current = await in_thread(snapshot, partial(shown_progress, service=service, progress=progress))
+                if not progress.outcome:
+                    asking = partial(needed_of_user, service=service, request=request, now=self.clock.wall())
+                    current.awaits_user = await in_thread(snapshot, asking)
                 compares |= service.update_status.state == types_pb2.UPDATE_STATE_UPDATING
                 timeout = progress.stable_in or (None if progress.outcome else SLOW)
                 if request.release:

@@ -48,6 +48,15 @@ class NotConverged(DeadlineExceeded):
     """A service's change failed, or it took longer than the user wants to wait."""
 
 
+class AwaitsUser(NotConverged):
+    """A task waits for a choice of contents, or for a removed node. The change stays, and continues when a user has acted."""
+
+    @classmethod
+    def check(cls, progress: control.ServiceProgress) -> None:
+        if progress.awaits_user:
+            raise cls(f"{progress.awaits_user}\nNothing was undone; the change continues when the task can start.")
+
+
 class Overtaken(Conflict):
     """Another command has given a setting of the change another value."""
 
@@ -93,7 +102,7 @@ def wait(
     waits for the tasks of the service's canary. `known`: its outcome, if the caller has that already. `explains`: show
     the last lines of a failed task, or a note on Ctrl-C. `version` and `release` are as in `WatchServiceRequest`.
 
-    Raises NotConverged if the change failed, or after `timeout` seconds.
+    Raises NotConverged if the change failed or needs a user, or after `timeout` seconds.
     """
     tracker, name = Tracker(canary=canary), service.spec.name
     shown = display(quiet)
@@ -114,6 +123,7 @@ def wait(
         with shown, _alarm(timeout):
             watched = _watch(managers, service, request, timeouts or Timeouts(), shown.problem)
             for progress in [known] if known else watched:
+                AwaitsUser.check(progress)
                 for problem in tracker.feed(progress):
                     shown.problem(problem)
                 shown.show(tracker)
@@ -151,6 +161,15 @@ def wait(
             output.line(f"Compare the revisions:  swarmctl service compare {name}")
         output.line(f"Update all tasks:       swarmctl service promote {name}")
         output.line(f"Or end the canary:      swarmctl service rollback {name}")
+
+
+def check_awaits_no_user(managers: Caller[ControlStub], name: str) -> None:
+    """Raises AwaitsUser."""
+    request = control.WatchServiceRequest(reference=name)
+    with contextlib.suppress(NotFound, Unavailable):
+        for progress in managers.stream(lambda stub: stub.WatchService, lambda: request):
+            AwaitsUser.check(progress)
+            break
 
 
 def _after_pause(managers: Caller[ControlStub], service: types.Service, *, canary: bool) -> str:

@@ -56,3 +56,8 @@ def remedy_of(task: Task) -> Remedy | None:
         return Remedy(problem=task.status.message, advice=_FOR_PATH)
     is_described = cause_of(task.status) == TASK_CAUSE_AWAITS_DATA and task.status.HasField("remedy")
     return task.status.remedy if is_described else None
+
+
+def needs_user(task: Task) -> bool:
+    """Whether the task waits for a choice of contents, or for a removed node."""
+    return (remedy := remedy_of(task)) is not None and remedy.cause != Remedy.CAUSE_UNSPECIFIED

@@ -59,14 +59,6 @@ def node_word(node: Node, nodes: Iterable[Node]) -> str:
     return name if is_plain_name(name) and not any(name in each for each in others) else node.id
 
 
-def node_constraint(node: Node, nodes: Iterable[Node]) -> tuple[str, str]:
-    """The key and the value of a constraint that names the node, and no other one of `nodes`."""
-    name = node.description.hostname
-    others = (each.description.hostname.casefold() for each in nodes if each.id != node.id)
-    is_clear = is_plain_name(name) and name.casefold() not in others
-    return ("node.hostname", name) if is_clear else ("node.id", node.id)
-
-
 def quotation(text: str) -> str:
     """A node's text as one line in quotation marks, which it cannot close."""
     return "“{}”".format(" ".join(re.sub("[“”]", '"', without_arrow(visible(text))).split()))

@@ -428,7 +428,7 @@ def test_a_restore_on_another_node_says_that_tasks_do_not_follow(swarm: Swarm) -
     swarm.api.call("CreateService", control.CreateServiceRequest(spec=spec))
     archive = swarm.run("volume", "backup", "data").output
     said = swarm.run("volume", "restore", "--node", "w1", "data", stdin=archive).errors
-    assert "on host1 stay there" in said and "--constraint-add node.hostname==w1 web" in said
+    assert "on host1 stay there" in said and "stop web, and then: swarmctl volume promote --node w1 data" in said
 
 
 def test_a_name_of_one_letter_is_refused_but_can_be_removed(swarm: Swarm) -> None:

@@ -6,6 +6,7 @@ import math
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 
 import typer
 from swarm.basics.errors import DeadlineExceeded, NotFound, SwarmError, Unavailable, kind_named
@@ -25,6 +26,7 @@ from orchestrator.wording import words
 
 DATA_STAYS = "No job ran again and no volume changed, so migrations stay applied."
 _JOBS_STAY = "No job ran again, so the migrations that jobs have made stay applied."  # a snapshot may have returned
+JOB_POLL = 2.0  # seconds between two looks at the job that a release waits for
 
 
 class Deadline:
@@ -109,6 +111,8 @@ class Follower:
                 explains=False,
                 release=self._release.number,
             )
+        except progress.AwaitsUser:
+            raise  # the release has no outcome until then
         except progress.Overtaken:
             self._watch(lambda _: True, None)  # the release reports it
         except (DeadlineExceeded, NotFound) as error:
@@ -165,8 +169,11 @@ class Follower:
     def _until(self, is_reached: Callable[[stacks.Release], bool]) -> None:
         while not is_reached(self._release):
             left = self._deadline.left(f"release {self._release.number}")
+            if job := _awaited_job(self._release):
+                progress.check_awaits_no_user(self._managers, job)
+                left = min(left or JOB_POLL, JOB_POLL)
             with suppress(DeadlineExceeded):
-                self._watch(is_reached, left)
+                self._watch(partial(_is_news, is_reached, job), left)
 
     def _watch(self, is_reached: Callable[[stacks.Release], bool], timeout: float | None) -> None:
         request = control.WatchReleaseRequest(stack=self._release.stack, number=self._release.number)
@@ -194,3 +201,11 @@ class Follower:
             for line in release.steps[len(known.steps) :]:
                 output.line(line)
         show_warnings(release.warnings[len(known.warnings) :])
+
+
+def _awaited_job(release: stacks.Release) -> str:
+    return release.awaited[-1] if release.awaited and release.state == stacks.RELEASE_STATE_PENDING else ""
+
+
+def _is_news(is_reached: Callable[[stacks.Release], bool], job: str, release: stacks.Release) -> bool:
+    return is_reached(release) or _awaited_job(release) != job

@@ -43,7 +43,7 @@ async def test_a_task_that_waits_for_its_data_raises_an_alert(tmp_path: Path) ->
     db.spec.mode.replicated.replicas = 1
     waiting = task("t1", "", BACK, state=types.TASK_STATE_PENDING)
     waiting.service_id = db.id
-    reason = waits_for(Snapshot(), types.Node(id="w1"), "is not ready", "rows", db.spec)
+    reason = waits_for(Snapshot(), waiting, db.spec.task, types.SlotData(name="rows", hostname="w1"), "is not ready")
     waiting.status.MergeFrom(types.TaskStatus(message=reason.message, cause=reason.cause, remedy=reason.remedy))
     await world.commit(Create(db), Create(waiting))
     snapshot = world.store.snapshot()

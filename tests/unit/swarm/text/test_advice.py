@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from swarm.text.advice import Origin, node_constraint, node_word, swarmctl
+from swarm.text.advice import Origin, node_word, swarmctl
 from swarm.v1.types_pb2 import Node
 
 from orchestrator.wording.words import wrapped
@@ -108,19 +108,10 @@ def test_a_command_has_the_id_of_a_node_with_an_unusual_name(name: str) -> None:
     )
 
 
-@pytest.mark.parametrize(
-    ("name", "word", "constraint"),
-    [
-        ("w1", "w1", "node.hostname==w1"),
-        ("w2", "n1", "node.id==n1"),
-        ("W2", "W2", "node.id==n1"),  # only constraints ignore case
-        ("n2", "n1", "node.hostname==n2"),
-        ("-w", "n1", "node.id==n1"),
-    ],
-)
-def test_a_command_never_has_a_name_that_could_mean_another_node(name: str, word: str, constraint: str) -> None:
+@pytest.mark.parametrize(("name", "word"), [("w1", "w1"), ("w2", "n1"), ("W2", "W2"), ("n2", "n1"), ("-w", "n1")])
+def test_a_command_never_has_a_name_that_could_mean_another_node(name: str, word: str) -> None:
     nodes = [Node(id="n1", description={"hostname": name}), Node(id="n2", description={"hostname": "w2"})]
-    assert (node_word(nodes[0], nodes), "==".join(node_constraint(nodes[0], nodes))) == (word, constraint)
+    assert node_word(nodes[0], nodes) == word
 
 
 @pytest.mark.slow

@@ -254,10 +254,10 @@ def test_what_a_service_left_outranks_empty_and_handmade_volumes(by_hand: bool) 
     assert primary and primary.node_id == "n1"
 
 
-def test_the_remedy_depends_on_whether_the_volume_has_a_primary() -> None:
+def test_the_remedy_is_the_same_whether_or_not_the_volume_has_a_primary() -> None:
     snapshot = world(node(1, down=True), node(2), service(), task(1, "n1"))
     for attempt in (move, promote):
-        with pytest.raises(FailedPrecondition, match=r"--constraint-add .* restore --node NODE data"):
+        with pytest.raises(FailedPrecondition, match=r"restore --restart --node NODE data .* promote --empty data$"):
             attempt(snapshot)
         with pytest.raises(FailedPrecondition, match=r"restore --restart --node NODE data .* promote --empty"):
             attempt(snapshot.with_changes([Create(volume())]))
@@ -414,7 +414,7 @@ def test_the_advice_brings_volumes_on_different_nodes_together() -> None:
 def test_a_lost_volume_must_be_replaced_before_it_can_join_the_others() -> None:
     snapshot, volumes = apart(node(1, down=True), node(2, copy_at=1000.0))
     said = why_not_on_primary(snapshot, task(1, ""), volumes).message
-    assert "its volume data is on w1, which is not ready; to continue elsewhere: its tasks lose the writes" in said
+    assert "its volume data is on w1, which is down; to continue elsewhere: its tasks lose the writes" in said
     assert "To accept that: swarmctl volume promote data" in said
     assert promote(snapshot) == "n2"
 

@@ -18,6 +18,7 @@ from orchestrator.core.store.decisions import Waiting
 from orchestrator.core.store.history import History
 from orchestrator.core.store.objects import StoreObject
 from orchestrator.core.volumes.remedies import why_undecided
+from orchestrator.core.volumes.slot_data import in_place_of
 from orchestrator.core.volumes.slots import why_missing
 from orchestrator.core.volumes.ways_out import waits_for
 from orchestrator.features.findings import Observed, all_findings
@@ -280,15 +281,21 @@ def pending(reason: Waiting) -> types.Task:
 
 def test_a_database_that_waits_for_its_data_is_critical_and_the_way_out_is_named() -> None:
     db = service(volume="rows")
-    waiting = pending(waits_for(swarm(), three()[1], "is not ready", "rows", db.spec))
-    (found,) = of_service(db, waiting)
+
+    def waiting_for_m2() -> Finding:
+        lost = three()[1]
+        lost.status.state = types.NODE_STATE_DOWN
+        snapshot = Snapshot().with_changes([Create(lost), Create(db)])
+        data = types.SlotData(name="rows", node_id=lost.id)
+        (found,) = of_service(db, pending(waits_for(snapshot, in_place_of(db, 1), db.spec.task, data, "is not ready")))
+        return found
+
+    found = waiting_for_m2()
     assert (found.severity, found.kind) == ("critical", "waits-for-data")
     assert found.problem == "waits for its data (0 of 1 running): its volume rows is on m2, which is not ready"
-    assert found.advice.endswith(": swarmctl service update --constraint-add node.hostname==NODE db")
+    assert found.advice.endswith("rows < ARCHIVE, or without a backup: swarmctl volume promote --empty rows")
     db.spec.task.placement.constraints[:] = ["node.role==worker", "node.hostname == m2"]
-    waiting = pending(waits_for(swarm(), three()[1], "is not ready", "rows", db.spec))
-    (found,) = of_service(db, waiting)
-    assert "update --constraint-rm 'node.hostname == m2' --constraint-add node.hostname==NODE db" in found.advice
+    assert "--constraint-rm 'node.hostname == m2' db && swarmctl volume promote --empty rows" in waiting_for_m2().advice
 
 
 def test_a_conflict_of_a_volume_is_described_once() -> None:

@@ -1,0 +1,61 @@
+"""Finds the waits that only a user can end: for a choice of contents, or for a removed node.
+
+A command does not sit these out. They are no failure, so no update or release rolls back for them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from swarm.v1.types_pb2 import Service, Task
+
+from orchestrator.core import scheduler
+from orchestrator.core.controllers.dependencies import unmet_dependency
+from orchestrator.core.controllers.progress import measure
+from orchestrator.core.controllers.service_view import ServiceState
+from orchestrator.core.queries.lookup import name_of_task
+from orchestrator.core.queries.pods import main_of
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.changes import key_of_change
+from orchestrator.core.store.states import is_live
+from orchestrator.core.volumes.waits import needs_user
+
+
+def awaits_user(snapshot: Snapshot, services: Iterable[Service], now: float) -> str:
+    """Names a task that waits for a user, and without which one of these services cannot converge. Empty if there is none."""
+    waiting = [task for service in _with_awaited(snapshot, services, now) for task in _waiting(snapshot, service, now)]
+    if not waiting:
+        return ""
+    # The last command may have ended the wait, and the scheduler has not seen that yet.
+    outdated = {id_ for _, id_ in map(key_of_change, scheduler.step(snapshot, now).changes)}
+    task = next((task for task in waiting if task.id not in outdated), None)
+    return (
+        ""
+        if task is None
+        else f"{name_of_task(task)} cannot start: {task.status.remedy.problem}; {task.status.remedy.advice}"
+    )
+
+
+def _with_awaited(snapshot: Snapshot, services: Iterable[Service], now: float) -> Iterator[Service]:
+    """The services, the main services of their pods, and the dependencies that they wait for."""
+    left, seen = list(services), set()
+    for service in left:  # the list grows
+        if service.id not in seen:
+            seen.add(service.id)
+            missing = unmet_dependency(snapshot, service, now) if service.waiting else None
+            left += filter(
+                None, (main_of(snapshot, service.id), missing and snapshot.services.by_name(missing.service))
+            )
+            yield service
+
+
+def _waiting(snapshot: Snapshot, service: Service, now: float) -> list[Task]:
+    """Leaves out the tasks that an update is about to replace, and those that a change does not wait for."""
+    found = {task.id for task in snapshot.tasks.troubled(service.id) if needs_user(task) and is_live(task)}
+    if not found or service.stopped or (revision := snapshot.revisions.get(service.revision_id)) is None:
+        return []
+    state, pending = (
+        ServiceState(snapshot, service, revision, now),
+        measure(snapshot, service, service.update_status, now).pending,
+    )
+    return [task for task in pending if task.id in found and not state.is_dirty(task)]
