@@ -350,8 +350,9 @@ def check_snapshot(lab: TestLab, file: Path, kept: dict[str, Any]) -> None:
     lab.wait_ready("m1", "w1", timeout=120)
     eventually(lambda: cluster(lab).feature_level == SUPPORTED)
     check_defaults(lab)
-    other_managers = ("node m2", "node m3")  # a restore removes them
-    assert contents(lab, "m1") == {name: spec for name, spec in kept.items() if name not in other_managers}
+    # The restore removes the other managers. The hosts keep the content that `volume restore` has set aside.
+    restored = {name: spec for name, spec in contents(lab, "m1").items() if ".before-" not in name}
+    assert restored == {name: spec for name, spec in kept.items() if name not in ("node m2", "node m3")}
     lab.swarmctl("service", "update", "--quiet", "--force", "mistaken", node="m1")
     assert rows_of(lab, "mistaken") == "on disk"
 
