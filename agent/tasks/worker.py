@@ -50,6 +50,7 @@ from agent.tasks.pods import PodReadiness, sidecar_problem
 from agent.tasks.ports import AwaitedPorts
 from agent.tasks.pre_start import PREPARED, StepLaunch, Steps, step_spec, wait_for_turn
 from agent.tasks.pre_stop import drain_connections, run_pre_stop
+from agent.tasks.project_files import project_files
 from agent.tasks.readiness import Readiness
 from agent.tasks.records import TaskRecord, differs, next_status, with_memory_kills
 from agent.tasks.restarts import InPlaceRestarts
@@ -110,6 +111,7 @@ class TaskWorker:
         self._restarts = InPlaceRestarts(host, self.container)
         self._may_start = asyncio.Event()
         self._has_short_grace = asyncio.Event()
+        self._has_project_paths = asyncio.Event()
         self._stops_with_host = False
         self._pre_stop_lock = asyncio.Lock()
         self._grace_left: float | None = None  # known when the pre-stop hook has run
@@ -130,6 +132,8 @@ class TaskWorker:
         self.task, self.spec = task, mirror.spec_of(task) or self.spec
         if task.desired_state == types.TASK_STATE_RUNNING:
             self._may_start.set()
+        if task.project_paths:
+            self._has_project_paths.set()
         if task.has_short_grace:
             self._has_short_grace.set()
         attached = (attachment.network_id for attachment in task.attachments)
@@ -235,6 +239,7 @@ class TaskWorker:
                 self._spawn(self._watch_partner, failures.unhealthy)
                 self._spawn(self._limit_grace, failures.lost)
                 self._spawn(self._record_ports, failures.unhealthy)
+                self._spawn(self._record_project_files, failures.unhealthy)
                 self._spawn(self._record_writes, failures.unhealthy)
             case events.WatchReadiness():
                 self._spawn(partial(self._watch_readiness, command.was_running), failures.unhealthy)
@@ -480,6 +485,14 @@ class TaskWorker:
         if self.status.state >= types.TASK_STATE_STARTING and not is_final(self.status.state):
             await self._resume_writes()
         await self._writes.settle()
+
+    async def _record_project_files(self) -> None:
+        await self._has_project_paths.wait()
+        async for files in project_files(self.container, self._backends, lambda: self.task.project_paths):
+            if files != self.status.project_files:
+                status = deepcopy(self.status)
+                status.project_files[:] = files
+                await self._note(status)
 
     async def _note(self, status: types.TaskStatus, *, urgent: bool = False) -> None:
         """Reports what changes no state, and so bypasses the machine."""

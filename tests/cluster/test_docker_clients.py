@@ -123,6 +123,22 @@ def test_compose_runs_a_project(run: Run, tmp_path: Path, version: str) -> None:
     assert compose("ps", "-aq") == ""
 
 
+def test_compose_gives_an_image_that_is_not_root_its_volume(run: Run, tmp_path: Path) -> None:
+    (tmp_path / "Dockerfile").write_text(
+        "FROM web\nRUN mkdir /tsdb && echo shipped >/tsdb/seed && chown -R 65534:65534 /tsdb\nUSER 65534\n"
+    )
+    (tmp_path / "compose.yaml").write_text(
+        "services: {db: {image: not-root, volumes: ['tsdb:/tsdb'], command: [sh, -c, 'cp /tsdb/seed /tsdb/a && cat /tsdb/a']}}"
+        "\nvolumes: {tsdb: {}}"
+    )
+    compose = (program("docker-compose"), "--project-name", "not-root")
+    run(DOCKER, "build", "-t", "not-root", ".", DOCKER_BUILDKIT="0")
+    try:
+        assert "shipped" in run(*compose, "up", "--exit-code-from", "db")
+    finally:
+        run(*compose, "down", "-v", "-t", "1", "--rmi", "all")
+
+
 def test_testcontainers_for_python(run: Run) -> None:
     variables = {"PYTHONPATH": str(directory("testcontainers")), "TESTCONTAINERS_RYUK_DISABLED": "true"}
     shown = run(sys.executable, "-c", TESTCONTAINERS, **variables)

@@ -15,7 +15,7 @@ services:
   app:
     <<: *idle
     build: .
-    volumes: [.:/code, ./uploads:/code/uploads, ./seed.sql:/seed.sql:ro]
+    volumes: [".:/code:ro", ./uploads:/code/uploads, ./seed.sql:/seed.sql:ro]
   assets:
     <<: *idle
     image: web

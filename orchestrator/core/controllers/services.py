@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from swarm.v1.types_pb2 import Service, Task
+from swarm.specs.storage.writers import project_paths
+from swarm.v1.types_pb2 import TASK_STATE_RUNNING, Service, Task
 
 from orchestrator.core.controllers.agenda import Agenda
 from orchestrator.core.controllers.canaries import reconcile_canary
@@ -64,10 +65,20 @@ def _reconcile(view: ServiceView, agenda: Agenda) -> Decision:
         released = copy_of(service)
         released.waiting = False
         return Decision((Update(released),))  # the next round deploys the service
-    if shortened := shorten_grace(view, slots):
+    if renewed := shorten_grace(view, slots) or _pass_on_project_paths(service, slots):
         agenda.reopen(slots)
-        return Decision(tuple(shortened))
+        return Decision(tuple(renewed))
     return _reconcile_pod(view, slots, agenda)
+
+
+def _pass_on_project_paths(service: Service, slots: list[Slot]) -> list[Update]:
+    """A node has only the revision that a task began with, and a deployment can name these paths without new tasks."""
+    paths = project_paths(service.spec)
+    running = (task for slot in slots for task in slot.current if task.status.state == TASK_STATE_RUNNING)
+    tasks = [copy_of(task) for task in running if task.project_paths != paths]
+    for task in tasks:
+        task.project_paths[:] = paths
+    return list(map(Update, tasks))
 
 
 def _reconcile_pod(view: ServiceView, slots: list[Slot], agenda: Agenda) -> Decision:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from swarm.basics.errors import Conflict, FailedPrecondition, InvalidArgument, NotFound
 from swarm.basics.ids import IdSource
+from swarm.rules.feature_levels import SUPPORTED
 from swarm.specs.comparison import with_settings
 from swarm.specs.scheduling.autoscaling import keep_count
 from swarm.specs.scheduling.declarations import is_singleton
@@ -44,7 +45,7 @@ def create_service(
     Raises NotFound, and what the gate raises."""
     stored = with_object_ids(snapshot, spec)
     service = types_pb2.Service(id=ids(), spec=stored, revision_id=ids(), waiting=bool(stored.depends_on))
-    service.keeps_hostnames = True
+    service.keeps_hostnames, service.created_by_level = True, SUPPORTED
     revision = types_pb2.ServiceRevision(id=service.revision_id, service_id=service.id, number=1, spec=stored)
     taken = release_routes(snapshot, stored) if take_routes else ()
     return admit(snapshot, Proposal(types_pb2.Service(), service, [Create(revision)], taken))

@@ -41,6 +41,7 @@ from orchestrator.features.findings.storage.comparisons import comparison_findin
 from orchestrator.features.findings.storage.data import anonymous_data_findings
 from orchestrator.features.findings.storage.majorities import majority_findings
 from orchestrator.features.findings.storage.plugins import plugin_findings
+from orchestrator.features.findings.storage.project_files import project_file_findings
 from orchestrator.features.findings.storage.read_back import read_back_findings
 from orchestrator.features.findings.storage.volumes import volume_findings
 from orchestrator.features.findings.teams import with_teams
@@ -101,6 +102,7 @@ def _checks(snapshot: Snapshot, observed: Observed, now: float) -> dict[str, Cal
         "volumes": lambda: volume_findings(snapshot, now, observed.own_faults),
         "comparisons of copies": lambda: comparison_findings(snapshot, now, observed.own_faults),
         "anonymous volumes": lambda: anonymous_data_findings(snapshot),
+        "mounts of projects": lambda: project_file_findings(snapshot),
         "backups": lambda: backup_findings(snapshot, now),
         "backup sets": lambda: set_findings(snapshot),
         "reading backups back": lambda: read_back_findings(snapshot, now),

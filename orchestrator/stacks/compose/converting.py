@@ -314,7 +314,7 @@ class _Service:
     ) -> None:
         self._key, self._node, self._project = key, node, project
         self._mounts = Mounts(key, node, project, mounted, problems)
-        self._names, self._problems = names, problems
+        self._names, self._problems, self._mounted = names, problems, mounted
         self._given: dict[str, tuple[Node, Any]] = {}  # by flag
 
     def spec(self) -> types.ServiceSpec | None:
@@ -355,7 +355,7 @@ class _Service:
         self._name_route_secrets(spec)
         if any(map(is_route_label, spec.task.container.labels)):
             self._problems.warn(node.value["labels"], f"{LABEL} has no effect here; write it under deploy.labels")
-        spec.labels.update({STACK_LABEL: self._project.name, IMAGE: image})
+        spec.labels.update({STACK_LABEL: self._project.name, IMAGE: image, **self._mounted.labels(spec.name)})
         spec.task.container.labels[STACK_LABEL] = self._project.name
         if len(self._problems.errors) == before:
             try:

@@ -3,7 +3,8 @@
 They are on the user's machine, and tasks run on any node. So the mount becomes one of three things:
 
 * A volume, if a service may write there and the directory has no files. It then stays a volume, whatever files appear.
-* Nothing, if the service's image is built with these files at the same path, as for `build: .` with `.:/code`.
+* Nothing, if the service's image is built with these files at the same path, as for `build: .` with `.:/code`. What a
+  task writes there would be lost. So a writable mount is refused, unless the service already runs that way.
 * A read-only copy. The swarm gets each file as a config, or as a secret if other users of the machine cannot read it.
   A directory becomes a read-only tmpfs with the files in it.
 """
@@ -20,10 +21,11 @@ from pathlib import Path
 from typing import NamedTuple
 
 from swarm.basics.errors import InvalidArgument, MissingInput
-from swarm.basics.names import CLONE_LABEL, STACK_LABEL, some_of
+from swarm.basics.names import CLONE_LABEL, PROJECT_PATHS_LABEL, STACK_LABEL, some_of
 from swarm.specs.containers.file_paths import files_of
 from swarm.specs.containers.files import MAX_UNPACKED_BYTES
 from swarm.specs.storage.volumes import volume_mounts
+from swarm.specs.storage.writers import project_paths
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.stacks.compose.loading import Project
@@ -63,6 +65,15 @@ class Deployed:
     services: Sequence[types.ServiceSpec] = ()  # of the stack
     filled_volumes: Collection[str] = ()  # on any node
     others: Sequence[types.ServiceSpec] = ()  # of other stacks that may have got the same names
+    # Whether an earlier release created the service of this name. Without a swarm to ask, any may be that old.
+    is_older: Callable[[str], bool] = lambda service: True
+
+    def runs_without(self, service: str, target: str) -> bool:
+        """Whether a service may have its image's files in place of a writable mount. Earlier releases did not record that."""
+        recorded = [path for spec in self.services if spec.name == service for path in project_paths(spec)]
+        if recorded:
+            return Path(target) in map(Path, recorded)
+        return self.is_older(service) and not self.mount(service, target).target
 
     def mount(self, service: str, target: str) -> types.Mount:
         """Empty if the service has none there."""
@@ -124,6 +135,13 @@ class ProjectFiles:
     problems: Problems
     secrets: dict[str, types.FileSpec] = field(default_factory=dict)  # by name
     configs: dict[str, types.FileSpec] = field(default_factory=dict)
+    dropped: dict[str, set[str]] = field(
+        default_factory=dict
+    )  # by service: the targets of writable mounts that it lacks
+
+    def labels(self, service: str) -> dict[str, str]:
+        """Those that the service gets for its mounts."""
+        return {PROJECT_PATHS_LABEL: ":".join(sorted(self.dropped[service]))} if service in self.dropped else {}
 
     def has_volume(self, mount: Node, service: MountingService) -> bool:
         """Whether an earlier deployment gave the service a volume for this mount."""
@@ -136,7 +154,6 @@ class ProjectFiles:
         build = next((each for each in self.builds if service.image in (each.image, *each.tags)), None)
         is_context = build is not None and Path(build.context) == Path(source)
         if is_context and not is_read_only and self._use_image(mount, service, build):
-            self._check_data_stays(mount, service)
             return
         hidden = [str(other.relative_to(target)) for other in service.targets if target in other.parents]
         found = self.files.find(source, hidden)
@@ -220,13 +237,15 @@ class ProjectFiles:
     # --------------------------------------------------------------------------------------------------------- images
 
     def _use_image(self, mount: Node, service: MountingService, build: Build | None) -> bool:
-        """Whether the image's files can replace the mount. If so, warns of what differs."""
+        """Whether the image's files can replace the mount. If so, warns of what differs. Raises InvalidArgument."""
         target = mount.get("target")
         if build is None or any(other in Path(target).parents for other in service.targets):
             return False
         left_out = self.files.left_out(build, mount.get("source"), target)
         if left_out is None:
             return False
+        if not mount.get("read_only"):
+            self._drop_writable(mount, service)
         missed = [path for path in left_out if Path(target, path) not in service.targets]
         without = f" (without the ignored {some_of(missed, MAX_NAMED)})" if missed else ""
         self.problems.warn(
@@ -236,13 +255,23 @@ class ProjectFiles:
         )
         return True
 
+    def _drop_writable(self, mount: Node, service: MountingService) -> None:
+        target = mount.get("target")
+        self._check_data_stays(mount, service)
+        if not self.deployed().runs_without(service.name, target):
+            raise InvalidArgument(
+                f"tasks get these files from the image, so each update would lose what they write to {target}; "
+                "remove the mount, add :ro, or replace it with a volume for the data"
+            )
+        self.dropped.setdefault(service.name, set()).add(target)
+
     def _advice(self, mount: Node, build: Build | None, *, is_context: bool) -> str:
         """For files that do not fit into a copy."""
         source, target = mount.get("source"), mount.get("target")
         if build is not None and self.files.left_out(build, source, target) is not None:
             return "the image has these files, so remove the mount, or name a volume if the service writes there"
         if is_context:
-            return f"add `COPY . {target}` to the Dockerfile"
+            return f"add `COPY . {target}` to the Dockerfile, and remove the mount"
         return "put them into an image or a volume, or choose the node with the constraint node.hostname==NAME"
 
     # --------------------------------------------------------------------------------------------------------- copies

@@ -93,7 +93,13 @@ def fit_status(status: TaskStatus) -> TaskStatus:
     short.message, short.error = _cut(status.message), _cut(status.error)
     if status.HasField("container"):
         short.container.last_output = _cut(status.container.last_output)
-    lists = (short.open_ports, short.anonymous_data, short.changed_directories, short.network_directories)
+    lists = (
+        short.open_ports,
+        short.anonymous_data,
+        short.changed_directories,
+        short.network_directories,
+        short.project_files,
+    )
     while short.ByteSize() > MAX_STATUS_BYTES and any(lists):
         longest = lists[max(range(len(lists)), key=lambda position: len(lists[position]))]
         del longest[len(longest) // 2 :]

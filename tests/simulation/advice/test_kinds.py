@@ -21,7 +21,7 @@ NOT_RUN = {
     "it has no command: users wait, or repair their program, image or files": """
         certificate:ca-rotation image:image-lost image:image-one-holder service:anonymous-data service:not-listening
         service:unreachable service:untrusted-image stack:not-removed stack:restoring volume:others-ahead
-        service:runs-ahead volume:backups-ahead swarm:just-started swarm:not-checked""",
+        service:writes-to-image service:runs-ahead volume:backups-ahead swarm:just-started swarm:not-checked""",
     "it acts on a host, its network or its version": """
         manager:certificate-expired manager:no-leader manager:not-compared manager:unreachable node:cannot-encrypt
         node:unconnected node:unfit node:too-old swarm:address-doubled swarm:key-rotation

@@ -79,7 +79,7 @@ BY_ROLE = {
     "a task": """
         TaskStatusUpdate: task_id
         TaskStatus: state at message error health running_since open_ports partner_id cause data anonymous_data
-        TaskStatus: changed_directories network_directories
+        TaskStatus: changed_directories network_directories project_files
         ContainerStatus: container_id pid exit_code last_output image_digest out_of_memory
         MemoryKills: count last_at
         ClosedTask: task_id since

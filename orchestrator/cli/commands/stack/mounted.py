@@ -35,12 +35,14 @@ def user_files() -> Files:
 def read_deployed(managers: Managers, stack: str) -> Deployed:
     nodes = (node for page in listed(managers, lambda stub: stub.ListNodes, ()) for node in page.nodes)
     filters = [of_stack(stack)] if len(stack) < PREFIX else []
-    specs = [service.spec for service in list_services(managers, filters) if not service.removing]
-    alike = [spec for spec in specs if spec.labels.get(STACK_LABEL, "")[:PREFIX] == stack[:PREFIX]]
+    services = [service for service in list_services(managers, filters) if not service.removing]
+    alike = [each.spec for each in services if each.spec.labels.get(STACK_LABEL, "")[:PREFIX] == stack[:PREFIX]]
+    older = {service.spec.name for service in services if not service.created_by_level}
     return Deployed(
         [spec for spec in alike if spec.labels[STACK_LABEL] == stack],
         {volume.name for node in nodes for volume in node.description.used_volumes if not volume.empty},
         [spec for spec in alike if spec.labels[STACK_LABEL] != stack],
+        lambda name: name in older,
     )
 
 

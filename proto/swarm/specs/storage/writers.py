@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterable
 from posixpath import normpath
 
+from swarm.basics.names import PROJECT_PATHS_LABEL
 from swarm.specs.storage.volumes import is_cache, volume_mounts
 from swarm.specs.templates import in_service
 from swarm.v1.types_pb2 import (
@@ -78,6 +79,11 @@ def shared_mounts(mounts: Iterable[Mount]) -> list[Mount]:
     written = (each for each in mounts if each.source and not each.read_only)
     files = (each for each in written if each.type == MOUNT_TYPE_VOLUME or not each.source.endswith(".sock"))
     return sorted(files, key=holds_data, reverse=True)
+
+
+def project_paths(spec: ServiceSpec) -> list[str]:
+    """Where the service's files ask for a writable mount of the project, but its tasks have the image's files."""
+    return list(filter(None, spec.labels.get(PROJECT_PATHS_LABEL, "").split(":")))
 
 
 def common_data(one: ServiceSpec, other: ServiceSpec) -> set[str]:

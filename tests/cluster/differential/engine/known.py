@@ -34,7 +34,9 @@ KNOWN = {
     "an overlay outside a swarm": r"'Driver': 'overlay'\} → status: Docker 403, ours 503",
     "`connect` to the network `host`": r"/networks/host/connect .* Docker 400, ours 403",
     # Files
-    "an empty subpath whose owner or mode was changed": r"^owned → : Docker .\. drwxr-x--- 7:8.* ours .\. drwxr-xr-x 5:5.*text",
+    "an empty volume or subpath whose owner or mode was changed": (
+        r"^owned → : Docker .\. drwxr-x--- 7:8.* ours .\. drwxr-xr-x 5:5.*text"
+    ),
     "a mount with a subpath creates its volume": r"^new-volume → ",
     # Fields
     "`Driver`, `GraphDriver`": r"body\.(Driver: Docker 'overlay2'|GraphDriver\.)",

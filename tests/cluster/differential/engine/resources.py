@@ -185,6 +185,22 @@ def empty_subpaths(engine: Engine) -> None:
     look("new-volume", ".", "two")
 
 
+def empty_volumes(engine: Engine) -> None:
+    script = (
+        "mkdir /site /bare; echo text >/site/page; chown -R 65534:65534 /site /bare; chmod 3777 /bare; ln -s /site /now"
+    )
+    engine.run("source", script)
+    engine.must("POST /commit", container="source", repo="site")
+    for name in ("created", "bare", "nocopy"):
+        engine.must("POST /volumes/create", {"Name": name})
+    engine.run("lacks-it", "true", {"Binds": ["used:/site"]})
+    for bind in ("created:/site", "bare:/bare", "nocopy:/site:nocopy", "used:/site", "linked:/now"):
+        name = bind.partition(":")[0]
+        engine.create(name, host={"Binds": [bind]}, Image="site")
+        look = "cd /data; stat -c '%N %A %u:%g' $(find . | sort)"
+        engine.note(name, engine.run(f"sees-{name}", look, {"Binds": [f"{name}:/data"]}))
+
+
 def networks(engine: Engine) -> None:
     def names(found: list[dict]) -> list[str]:
         return sorted(each["Name"] for each in found)
@@ -288,6 +304,7 @@ SCENES = (
     volumes,
     subpaths,
     empty_subpaths,
+    empty_volumes,
     networks,
     filters_of_events,
     events_by_image,

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 from swarm.basics.errors import InvalidArgument
 from swarm.specs.containers.file_paths import files_of
+from swarm.specs.storage.writers import project_paths
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.commands.stack.mounted import user_files
@@ -30,6 +31,7 @@ class Checkout:
     stack: Stack = field(default_factory=lambda: Stack("s"))
     filled: tuple[str, ...] = ()
     warnings: str = ""
+    older: tuple[str, ...] = ()  # the services that an earlier release created
     others: list[types.ServiceSpec] = field(default_factory=list)
 
     def write(self, *paths: str, text: str = "text") -> None:
@@ -49,7 +51,11 @@ class Checkout:
             (), Workspace(self.directory, {"HOME": "/nonexistent"}, texts.get), problems, name=self.stack.name
         )
         self.stack = converted(
-            project, {}, user_files(), problems, deployed=lambda: Deployed(before, self.filled, self.others)
+            project,
+            {},
+            user_files(),
+            problems,
+            deployed=lambda: Deployed(before, self.filled, self.others, self.older.__contains__),
         )
         current = CurrentObjects(services=[types.Service(spec=spec) for spec in before])
         self.warnings = "\n".join([*problems.warnings, *checks.warnings(self.stack, current)])
@@ -90,7 +96,7 @@ def test_a_large_file_is_compressed(checkout: Checkout) -> None:
 def test_the_image_replaces_a_mount_of_its_own_sources(checkout: Checkout) -> None:
     checkout.fill("src", "env")
     checkout.write("Dockerfile", text="FROM x")
-    keys = "image: app, volumes: ['.:/code']"
+    keys = "image: app, volumes: ['.:/code:ro']"
     with pytest.raises(InvalidArgument, match=r"more than 100 files; add `COPY \. /code`"):
         checkout.deploy(f"build: ., {keys}")
     checkout.write("Dockerfile", text="FROM x\nCOPY . /code")
@@ -103,6 +109,32 @@ def test_the_image_replaces_a_mount_of_its_own_sources(checkout: Checkout) -> No
     for mounts in ("'./src:/code/src'", "'./env:/code/env:ro'", "'data:/code', './src:/code/src:ro'"):
         with pytest.raises(InvalidArgument, match="more than 100 files"):
             checkout.deploy(f"build: ., volumes: [{mounts}]")
+
+
+WRITABLE = "build: ., volumes: ['.:/code']"
+CHOICES = "lose what they write to /code; remove the mount, add :ro, or replace it with a volume for the data"
+
+
+@pytest.mark.parametrize("before", ["", "build: .", "build: ., volumes: ['data:/code']"])
+def test_a_new_writable_mount_of_the_sources_is_refused(checkout: Checkout, before: str) -> None:
+    checkout.write("Dockerfile", text="FROM x\nCOPY . /code")
+    if before:
+        checkout.deploy(before)
+    checkout.older = ("s_s0",) if "data" in before else ()
+    with pytest.raises(InvalidArgument, match=CHOICES):
+        checkout.deploy(WRITABLE)
+    for choice in ("", "'.:/code:ro'", "'data:/code/db'"):
+        checkout.deploy(f"build: ., volumes: [{choice}]")
+
+
+def test_a_service_that_runs_without_its_writable_mount_still_deploys(checkout: Checkout) -> None:
+    checkout.write("Dockerfile", text="FROM x\nCOPY . /code\nCOPY . /other")
+    running, checkout.older = checkout.deploy("build: ."), ("s_s0",)
+    for _ in range(2):
+        assert checkout.deploy(WRITABLE) == running
+        assert project_paths(checkout.stack.services[0]) == ["/code"]
+    with pytest.raises(InvalidArgument, match="write to /other; remove the mount"):
+        checkout.deploy("build: ., volumes: ['.:/code', '.:/other']")
 
 
 @pytest.mark.parametrize("change", ["a file", "many files", "a constraint", "a new name", "a removal"])

@@ -1,0 +1,71 @@
+"""Finds the data that a task writes among its image's files, where its Compose file asks for a mount of the project.
+
+The next task lacks that data, so `status` reports it. The upper directory of an overlay has only what the task has changed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import stat
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from contextlib import suppress
+from itertools import islice
+from pathlib import Path
+
+from swarm.basics.errors import SwarmError
+from swarm.specs.storage.writers import holds_data, image_volume
+
+from agent.containers.backends import Backends
+from agent.containers.container import Container
+from agent.host.mount_calls import open_beneath
+from agent.runtime.spec.users import path_in_root
+
+INTERVAL = 10.0  # seconds between two looks
+MAX_EXAMINED = 10_000  # files in each look
+
+
+async def project_files(
+    container: Container, backends: Backends, paths: Callable[[], Iterable[str]]
+) -> AsyncIterator[list[str]]:
+    """Yields again and again one written file for each of the container's `paths` that has any."""
+    while True:
+        with suppress(OSError, SwarmError):  # this must not fail the task
+            rootfs, since = await backends.images.mount(container.id), container.view.created_at.seconds
+            found = [await asyncio.to_thread(written_file, rootfs, path, since) for path in list(paths())]
+            yield list(filter(None, found))
+        await backends.sleep(INTERVAL)
+
+
+def written_file(rootfs: Path, path: str, since: float) -> str:
+    """A file with data below `path` that was written after `since`, as the container names it. Empty if there is none."""
+    upper, resolved = rootfs.with_name("upper"), path_in_root(rootfs, path) or rootfs / path.lstrip("/")
+    try:
+        top = open_beneath(upper if upper.is_dir() else rootfs, str(resolved.relative_to(rootfs)))
+    except FileNotFoundError:
+        return ""
+    try:
+        for name, file in islice(_data_files(top, Path(path)), MAX_EXAMINED):
+            if stat.S_ISREG(file.st_mode) and file.st_size and file.st_mtime >= since:
+                return _text(name)
+        return ""
+    finally:
+        os.close(top)
+
+
+def _data_files(top: int, path: Path) -> Iterator[tuple[Path, os.stat_result]]:
+    """Follows no link, because the container can change them meanwhile."""
+
+    def is_data(inside: Path) -> bool:
+        return inside.name != "__pycache__" and inside.suffix != ".pid" and holds_data(image_volume(_text(inside)))
+
+    for relative, below, names, directory in os.fwalk(dir_fd=top):
+        below[:] = sorted(name for name in below if is_data(path / relative / name))
+        for name in sorted(names):
+            if is_data(inside := path / relative / name):
+                with suppress(FileNotFoundError):
+                    yield inside, os.stat(name, dir_fd=directory, follow_symlinks=False)
+
+
+def _text(path: Path) -> str:
+    return os.fsencode(path).decode(errors="replace")

@@ -1,0 +1,28 @@
+"""Data that tasks have written among their image's files, because a writable mount of the project was left out."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarm.basics.names import some_of
+from swarm.specs.storage.writers import project_paths
+from swarm.text.advice import swarmctl
+from swarm.v1.overview_pb2 import Finding
+
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import is_live
+from orchestrator.features.findings.finding import finding
+
+
+def project_file_findings(snapshot: Snapshot) -> Iterator[Finding]:
+    for service in snapshot.services:
+        tasks = filter(is_live, snapshot.tasks.of_service(service.id)) if project_paths(service.spec) else ()
+        if files := sorted({file for task in tasks for file in task.status.project_files}):
+            yield finding(
+                "service",
+                service.spec.name,
+                "writes-to-image",
+                f"has written {some_of(files)} among the files of its image, and loses that at the next update or restart",
+                f"first save the data (`{swarmctl('cp TASK:PATH DIRECTORY')}`), then replace the mount of the project with a "
+                "volume for the data; if it may be lost, remove the mount",
+            )

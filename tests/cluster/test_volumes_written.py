@@ -1,0 +1,77 @@
+"""Nodes report what tasks write outside of volumes: to directories of the host, and among the files of their image."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from swarm.v1 import control_pb2 as control
+from swarm.v1 import types_pb2 as types
+
+from tests.support.lab import TestLab
+from tests.support.waiting import eventually
+
+
+def status_of(lab: TestLab, task_id: str) -> types.TaskStatus:
+    return lab.ask(lambda stub: stub.GetTask(control.GetRequest(reference=task_id))).task.status
+
+
+def test_a_node_reports_the_directories_in_which_a_task_has_changed_files(lab: TestLab, tmp_path: Path) -> None:
+    names = ("read", "written", "unwatched", "last", "logs")
+    for name in names:
+        (tmp_path / name).mkdir()
+    mounts = [f"--mount=type=bind,source={tmp_path / name},target=/{name}" for name in names]
+    script = "trap 'echo a >/last/a; exit' TERM; sleep 600 & wait"
+    lab.swarmctl(
+        "service", "create", "--name=writer", "--constraint=node.hostname==w1", *mounts, "web", "sh", "-c", script
+    )
+    (task,) = lab.running("writer")
+
+    def changed() -> set[str]:
+        return {Path(each).name for each in status_of(lab, task.id).changed_directories}
+
+    (tmp_path / "read/of the host").write_text("text")
+    lab.swarmctl("exec", "writer", "sh", "-c", "cat /read/*; echo a >/logs/a; echo a >/written/a")
+    eventually(changed, timeout=2)
+    assert changed() == {"written"}
+
+    (tmp_path / "read/of the host").unlink()  # after a crash, it could pass for the task's
+    lab.kill_daemon("w1")
+    lab.inside(task.id, "sh", "-c", "echo a >/unwatched/a")
+    lab.start_daemon("w1")
+    eventually(lambda: changed() == {"written", "unwatched"})
+
+    lab.swarmctl("service", "stop", "writer")
+    eventually(lambda: status_of(lab, task.id).state == types.TASK_STATE_SHUTDOWN)
+    assert changed() == {"written", "unwatched", "last"}
+
+
+def test_a_writable_mount_of_the_project_is_only_for_services_that_have_it(lab: TestLab, tmp_path: Path) -> None:
+    (tmp_path / "Dockerfile").write_text("FROM web\nCOPY . /code\n")
+    (tmp_path / ".dockerignore").write_text("compose.yaml\n")
+    deploy = ("stack", "deploy", "--quiet", "-c", str(tmp_path / "compose.yaml"), "code")
+
+    def compose(mounts: str) -> None:
+        keys = "build: ., stop_grace_period: 1s, deploy: {update_config: {monitor: 300ms}}"
+        (tmp_path / "compose.yaml").write_text(f"services: {{web: {{{keys}, volumes: [{mounts}]}}}}")
+
+    try:
+        compose("")
+        lab.swarmctl(*deploy)
+        (task,) = lab.running("code_web")
+        compose("'.:/code'")
+        assert "remove the mount, add :ro, or replace it with a volume for the data" in lab.refused(*deploy)[1]
+
+        lab.swarmctl("service", "update", "--label-add", "swarm.project-paths=/code", "code_web")
+        lab.swarmctl(*deploy)
+        lab.inside(task.id, "sh", "-c", "echo order >/code/db.sqlite3")
+        eventually(lambda: "has written /code/db.sqlite3" in lab.run("status").stdout)
+        assert lab.run("status").returncode
+        print(lab.run("status").stdout, lab.run(*deploy).stderr)
+
+        compose("")
+        lab.swarmctl(*deploy)
+        assert "db.sqlite3" not in lab.run("status").stdout
+        lab.swarmctl("stack", "rollback", "code")
+        eventually(lambda: "has written /code/db.sqlite3" in lab.run("status").stdout)
+    finally:
+        lab.run("stack", "rm", "code")
