@@ -17,7 +17,7 @@ from swarm.specs.containers import devices
 from swarm.specs.networking.networks import partner_of
 from swarm.specs.networking.ports import port_key
 from swarm.specs.storage.volumes import binds, is_directory, plugin_of
-from swarm.specs.templates import Values, expand_container, has_placeholders, values_of
+from swarm.specs.templates import Values, expand_container, expanded, has_placeholders, values_of
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import HostAccess
 
@@ -213,6 +213,10 @@ class TaskLaunch(Launch):
             volumes.swarm.changed()
 
     async def provide_host_path(self, subject: str, path: Path, target: str, *, create: bool = False) -> None:
+        for each in self._task.expected_directories:
+            expected = Path(expanded(each, self._values()))
+            while not await host_files.examined(subject, expected.is_dir, self.backends.mount_timeout):
+                await self.wait_for_path(Loss(expected))
         await super().provide_host_path(subject, path, target, create=create)
         if self._reported_loss is not None:
             self._reported_loss = None

@@ -11,6 +11,7 @@ from swarm.v1.types_pb2 import Service, Task
 
 from orchestrator.core import scheduler
 from orchestrator.core.controllers.dependencies import unmet_dependency
+from orchestrator.core.controllers.modes import mode_of
 from orchestrator.core.controllers.progress import measure
 from orchestrator.core.controllers.service_view import ServiceState
 from orchestrator.core.queries.lookup import name_of_task
@@ -54,8 +55,8 @@ def _waiting(snapshot: Snapshot, service: Service, now: float) -> list[Task]:
     found = {task.id for task in snapshot.tasks.troubled(service.id) if needs_user(task) and is_live(task)}
     if not found or service.stopped or (revision := snapshot.revisions.get(service.revision_id)) is None:
         return []
-    state, pending = (
-        ServiceState(snapshot, service, revision, now),
-        measure(snapshot, service, service.update_status, now).pending,
-    )
-    return [task for task in pending if task.id in found and not state.is_dirty(task)]
+    progress = measure(snapshot, service, service.update_status, now)
+    if len(progress.pending) + len(progress.arrived) > mode_of(service).desired(snapshot, service):
+        return []  # the controller is about to drop slots
+    state = ServiceState(snapshot, service, revision, now)
+    return [task for task in progress.pending if task.id in found and not state.is_dirty(task)]

@@ -66,6 +66,7 @@ from orchestrator.core.store.task_table import slot_key
 from orchestrator.core.volumes.admission import why_refused
 from orchestrator.core.volumes.companions import Companions, companions
 from orchestrator.core.volumes.contents import awaited_node
+from orchestrator.core.volumes.directories import directories_of
 from orchestrator.core.volumes.homes import set_primary, volumes_with_primary
 from orchestrator.core.volumes.remedies import why_not_on_primary, why_undecided
 from orchestrator.core.volumes.shared_storage import why_not_alone
@@ -222,6 +223,8 @@ class _Group:
                     self.cache.touch(assigned.node_id)  # its tally has counted the task
                     yield from self._wait(waiting[assigned.id], refusal)
                     continue
+                directories = (each.data for each in directories_of(self.snapshot, assigned))
+                assigned.expected_directories.extend(each.name for each in directories if each.hostname)
             yield change
 
     def _place_on_primary(self, task: Task, volumes: Sequence[Volume]) -> Iterable[Change]:

@@ -102,8 +102,10 @@ def _waits(snapshot: Snapshot, task: Task, spec: TaskSpec, data: SlotData, probl
         return awaits_data(problem, Way.CONTINUE, ", or ".join(ways))
     unpin = to_unpin(snapshot, [service], data.node_id, data.hostname)
     restores = (swarmctl("volume restore --restart --node NODE {} < ARCHIVE", name) for name in sorted(names))
-    if directories or quorum_of(service.spec):
-        commands = f"{caution(snapshot, service.spec) or 'without its data: '}{unpin}{empty}"
+    if quorum_of(service.spec):
+        commands = f"{caution(snapshot, service.spec)}{unpin}{empty}"
+    elif directories:
+        commands = f"{caution(snapshot, service.spec)}{unpin}{empty} (starts without its data)"
     else:
         commands = (
             f"{caution(snapshot, service.spec)}{unpin}{' && '.join(restores)}, or without a backup: {unpin}{empty}"

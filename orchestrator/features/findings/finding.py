@@ -32,7 +32,7 @@ Kind = Literal[
     "backups-elsewhere", "ca-expiring", "ca-rotation", "canary", "canary-failed", "cannot-encrypt", "certificate-expired",
     "cloned", "contents-conflict", "contents-ignored", "contents-set-aside", "copies-late", "copies-slow", "copies-unusable",
     "comparison-overdue", "copy-differs", "copy-failed", "copy-in-use", "file-unreadable",
-    "crashing", "crowded", "data-elsewhere", "deploy-unfinished", "deployment-failed", "down", "drained",
+    "crashing", "crowded", "deploy-unfinished", "deployment-failed", "down", "drained",
     "egress-refused", "exited", "no-node", "majority-on-one-host",
     "writes-to-image",
     "cleanup-waits", "few-managers", "held", "hides-host-network", "holds-release", "home-lost", "image-failed", "image-lost",

@@ -111,6 +111,11 @@ class CommandLine(ServedApi):
             name, *words = shlex.split(command)
             assert (name, self._exit_codes(words)) == ("swarmctl", [0]), command
 
+    def exit_code(self, command: str) -> int:
+        """Runs one `swarmctl …` that may fail."""
+        (code,) = self._exit_codes(shlex.split(command)[1:])
+        return code
+
     def _exit_codes(self, words: list[str]) -> list[int]:
         """Empty if the command crashes or does not end."""
         codes: list[int] = []

@@ -151,9 +151,9 @@ def test_a_lost_member_is_replaced_by_an_empty_one(user: User, finding: str, fil
     assert "loses its data" in waits.advice.partition("swarmctl")[0]
     assert not [each for each in HARMFUL if each in user.all_advice()]
     assert "--constraint-add" not in user.all_advice()
-    Advice(user.terminal, waits.advice).enter("promote --empty", NODE=spare)
+    Advice(user.terminal, waits.advice).enter("promote --empty")
     user.world.run(60)
-    assert len(user.hosts()) == 3 and not found(user.terminal, finding)
+    assert len(user.hosts()) == 3 and spare in user.hosts() and not found(user.terminal, finding)
 
 
 def test_a_list_shows_no_half_of_long_advice(user: User) -> None:

@@ -73,7 +73,7 @@ def replace_member(terminal: CommandLine, name: str, target: str) -> None:
     (advice,) = {each.advice for each in terminal.findings() if "promote --empty" in each.advice}
     assert "--constraint" not in advice
     world.give_up(name)
-    Advice(terminal, advice).enter("promote --empty", NODE=f"{target} --force")
+    Advice(terminal, advice).enter("promote --empty", promote=f"promote --node {target} --force")
     world.run(30)
     world.heal(host)
     world.run(30)
@@ -132,10 +132,11 @@ def test_an_update_reaches_the_lost_member_before_it_starts_empty(terminal: Comm
     assert [task.revision_id for task in world.serving(world.db.id)] == [world.db.revision_id] * 3
 
 
-def test_files_that_a_constraint_has_given_up_hold_no_member(terminal: CommandLine) -> None:
+def test_files_that_were_given_up_hold_no_member(terminal: CommandLine) -> None:
     world, name = terminal.world, terminal.world.volume_on("n3")
     lose(world, "n3").give_up(name)
     terminal.enter("swarmctl service update --detach --constraint-add node.hostname!=n3 db")
+    terminal.enter(f"swarmctl volume promote --empty {name}")
     world.run(90)
     world.heal("n3")
     terminal.enter("swarmctl service update --detach --constraint-rm node.hostname!=n3 db")
@@ -146,7 +147,7 @@ def test_files_that_a_constraint_has_given_up_hold_no_member(terminal: CommandLi
     lose(world, host)
     for each in world.names:
         world.give_up(each)
-    terminal.enter(f"swarmctl service update --detach --constraint-add node.hostname!={host} db")
+    terminal.enter(f"swarmctl volume promote --empty --force {name}")
     world.run(60)
     assert world.places()[name] not in (host, "n3")
 
@@ -155,6 +156,7 @@ def test_the_constraint_that_keeps_members_together_is_named(terminal: CommandLi
     world, name = terminal.world, terminal.world.volume_on("n3")
     lose(world, "n3").give_up(name)
     terminal.enter("swarmctl service update --detach --constraint-add node.hostname!=n3 db")
+    terminal.enter(f"swarmctl volume promote --empty {name}")
     world.run(90)
     world.heal("n3")
     world.run(30)

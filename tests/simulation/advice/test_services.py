@@ -228,7 +228,7 @@ def a_team_gets_a_constraint() -> World:
     return world
 
 
-@case("service:waits-for-data", "--constraint-add", NODE="n3")
+@case("service:waits-for-data", "promote --empty")
 def the_node_of_a_volume_is_lost() -> World:
     world, spec = swarm(), with_volume(service_spec(1), "data")
     spec.task.placement.constraints.append("node.hostname == n2")
@@ -236,7 +236,7 @@ def the_node_of_a_volume_is_lost() -> World:
     return lose(world, "n2")
 
 
-@case("service:waits-for-data", "--constraint-add")
+@case("service:waits-for-data", "promote --empty")
 def the_node_of_one_member_is_lost() -> World:
     world = swarm()
     change(world, world.snapshot.nodes["n2"], description={"hostname": HOSTILE})

@@ -220,20 +220,6 @@ def a_copy_was_repaired() -> World:
     return world
 
 
-@case("service:data-elsewhere", "volume rm")
-def a_service_has_left_its_data() -> World:
-    world = Disks(1, nodes=3)
-    db = on_node(world, "n2")
-    world.keep("n2", "data")
-    world.update_service(db, lambda spec: spec.task.placement.constraints.__setitem__(0, "node.id==n3"))
-    return world
-
-
-@case("service:data-elsewhere", "node rm")
-def a_service_has_left_a_lost_node() -> World:
-    return lose(a_service_has_left_its_data(), "n2")
-
-
 @case("volume:contents-ignored", "volume rm")
 def a_node_has_contents_that_it_was_not_given() -> World:
     world = Disks(1, nodes=3)

@@ -153,7 +153,7 @@ def test_the_advice_for_a_lost_member_touches_no_other() -> None:
     world = Members()
     left = world.lose("n1")
     world.add_node(4)
-    assert "--constraint-add node.hostname!=n1 db" in world.problems()["waits-for-data"].advice
+    assert "volume promote --empty " in world.problems()["waits-for-data"].advice
     world.change(task={"placement": {"constraints": ["node.hostname!=n1"]}})
     world.run(60)
     whole = world.ready()

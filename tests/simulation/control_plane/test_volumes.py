@@ -10,7 +10,7 @@ from contextlib import suppress
 import pytest
 from swarm.basics.errors import FailedPrecondition, InUse
 from swarm.basics.names import FRESH_LABEL
-from swarm.v1.control_pb2 import SetServiceStoppedRequest
+from swarm.v1.control_pb2 import PromoteVolumeRequest, SetServiceStoppedRequest
 from swarm.v1.types_pb2 import (
     AVAILABILITY_ACTIVE,
     AVAILABILITY_DRAIN,
@@ -22,6 +22,7 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.api.services.requests import stop_or_start
+from orchestrator.api.volumes.promotion import promote
 from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.objects import plain
 from orchestrator.core.store import Update, copy_of, kinds
@@ -156,7 +157,7 @@ def test_a_task_waits_for_its_volume_while_the_node_is_drained() -> None:
     world, db, primary = a_database()
     world.set_availability(primary, AVAILABILITY_DRAIN)
     world.run(3600)
-    assert f"its volume data is on {primary}, which is drained; to start empty elsewhere" in waits(world, db)
+    assert f"its volume data is on {primary}, which is drained; to continue elsewhere with its data" in waits(world, db)
     world.rules.at_rest(world)
     world.set_availability(primary, AVAILABILITY_ACTIVE)
     world.run(60)
@@ -252,19 +253,21 @@ def test_a_restored_swarm_does_not_mount_the_file_server_of_the_original() -> No
     assert world.serving(db)
 
 
-def test_a_task_starts_empty_if_the_operator_names_another_node() -> None:
+def start_empty(world: World, reference: str) -> None:
+    request = PromoteVolumeRequest(reference=reference, empty=True)
+    world.commit("api", promote(world.snapshot, request, world.now, ids=world.new_id))
+
+
+def test_a_task_starts_empty_only_if_the_operator_asks_for_that() -> None:
     world, db, primary = a_database()
     other = next(id_ for id_ in sorted(world.snapshot.nodes.ids()) if id_ != primary)
     world.cut(primary)
     world.run(60)
-    world.update_service(db, lambda spec: spec.task.placement.constraints.append("node.labels.disk == ssd"))
+    world.update_service(db, lambda spec: spec.task.placement.constraints.append(f"node.id == {other}"))
     world.run(60)
-    assert waits(world, db)  # the operator has not said that the data may stay behind
+    assert waits(world, db)
 
-    def name_node(spec: ServiceSpec) -> None:
-        spec.task.placement.constraints[:] = [f"node.id == {other}"]
-
-    world.update_service(db, name_node)
+    start_empty(world, "data")
     world.run(60)
     assert primaries(world, db) == {1: other}
     world.update_service(db, lambda spec: spec.task.placement.constraints.pop())
@@ -281,20 +284,22 @@ def test_the_way_out_for_one_slot_leaves_the_others_with_their_data() -> None:
     world.cut(before[1])
     world.run(60)
     (waiting,) = [task for task in world.tasks(db) if is_live(task) and not task.node_id]
-    constraint = waiting.status.message.split()[-2].replace("NODE", before[2])
-    world.update_service(db, lambda spec: spec.task.placement.constraints.append(constraint))
+    start_empty(world, waiting.status.message.split()[-1])
     world.run(120)
     after = primaries(world, db)
     assert after[1] != before[1] and (after[2], after[3]) == (before[2], before[3])
 
 
-def test_a_task_starts_empty_if_its_node_was_removed() -> None:
+def test_a_task_still_waits_if_its_node_was_removed() -> None:
     world, db, primary = a_database()
     world.cut(primary)
     world.run(60)
     assert waits(world, db)
     assert data_on(world.snapshot, primary) == {"db": "data"}
     assert world.remove_node(primary)
+    world.run(60)
+    assert f"its volume data is on {primary}, which was removed from the swarm" in waits(world, db)
+    start_empty(world, "data")
     world.run(60)
     assert primaries(world, db)[1] != primary
 
@@ -351,12 +356,12 @@ def test_a_task_waits_while_its_node_misses_its_volume() -> None:
     assert primaries(world, db) == {1: primary}
 
 
-def test_a_constraint_sends_a_task_away_from_its_missing_volume() -> None:
+def test_no_constraint_sends_a_task_away_from_its_missing_volume() -> None:
     world, db, primary = a_database()
     restart_without(world, db, primary, "data")
     world.update_service(db, lambda spec: spec.task.placement.constraints.append(f"node.id != {primary}"))
     world.run(60)
-    assert primaries(world, db)[1] != primary
+    assert f"its volume data is missing on {primary}" in waits(world, db)
 
 
 @pytest.mark.parametrize(("labels", "missing"), [({FRESH_LABEL: "true"}, "data"), ({}, "other")])

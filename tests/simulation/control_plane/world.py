@@ -78,6 +78,7 @@ from orchestrator.core.store import (
     kinds,
 )
 from orchestrator.core.store.changes import to_action
+from orchestrator.core.volumes.removed_nodes import remember_data
 from orchestrator.manager.bootstrap import with_defaults
 from tests.simulation.control_plane.deliveries import Deliveries, NoLoop
 from tests.simulation.control_plane.rules import Rules
@@ -309,7 +310,9 @@ class World:
         if self.snapshot.nodes[node_id].status.state != NODE_STATE_DOWN:
             return False
         del self.agents[node_id]
-        self.commit("api", [Remove(kinds.NODE, node_id)])
+        self.commit(
+            "api", [Remove(kinds.NODE, node_id), *remember_data(self.snapshot, self.snapshot.nodes[node_id], self.now)]
+        )
         return True
 
     def recently_back(self, node_id: str) -> bool:
@@ -406,6 +409,7 @@ class World:
         if before is not None and before.HasField("running_since"):
             made.running_since.CopyFrom(before.running_since)
             made.open_ports[:] = before.open_ports
+            made.changed_directories[:] = before.changed_directories
         agent.tasks[task_id] = made
         self.report(agent, task_id, made)
 

@@ -284,13 +284,9 @@ def test_the_note_leads_to_a_disk_that_was_moved_to_another_host(wanted: set[str
     world.run(30)
     (note,) = ignored(world)
     assert where(world) == []
-    if wanted:
-        assert "swarmctl volume promote --node n4 data" in note
-        request = PromoteVolumeRequest(reference="data", node="n4")
-        world.commit("operator", promote(world.snapshot, request, world.now, ids=world.new_id))
-    else:
-        assert "swarmctl service update --constraint-add node.hostname==NODE db" in note
-        world.update_service(world.db.id, lambda spec: spec.task.placement.constraints.append("node.hostname==n4"))
+    assert "swarmctl volume promote --node n4 data" in note
+    request = PromoteVolumeRequest(reference="data", node="n4")
+    world.commit("operator", promote(world.snapshot, request, world.now, ids=world.new_id))
     world.run(60)
     assert where(world) == ["n4"] and not ignored(world)
     assert world.files("n4", "data") > world.files("n2", "data")

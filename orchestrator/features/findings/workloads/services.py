@@ -10,7 +10,6 @@ from swarm.basics.names import some_of, task_name
 from swarm.rules import task_causes
 from swarm.specs.https.routes import route_name
 from swarm.specs.images.references import parse_image_reference
-from swarm.specs.scheduling.declarations import quorum_of
 from swarm.specs.scheduling.modes import is_job, most_replicas
 from swarm.text.advice import swarmctl
 from swarm.v1 import types_pb2 as types
@@ -21,7 +20,7 @@ from orchestrator.core.controllers.modes.global_mode import kept_nodes
 from orchestrator.core.controllers.progress import Counts, TaskCounts
 from orchestrator.core.controllers.runs import is_skipped
 from orchestrator.core.controllers.stall_reason import is_of_earlier_run, stall_reason
-from orchestrator.core.queries.advice import origin_of, reference
+from orchestrator.core.queries.advice import origin_of
 from orchestrator.core.queries.quorums import is_member
 from orchestrator.core.queries.update_status import IN_PROGRESS, is_paused, was_rolled_back
 from orchestrator.core.services.crashes import crash_loop, has_steady_task, late_crashes, newest_failed
@@ -30,7 +29,6 @@ from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.faults import STRICT, Faults
 from orchestrator.core.store.states import has_run, is_live
 from orchestrator.core.volumes import homes
-from orchestrator.core.volumes.members import MAY_REPLICATE, group_of
 from orchestrator.core.volumes.slots import local_volumes
 from orchestrator.core.volumes.waits import remedy_of
 from orchestrator.features.findings.finding import CRITICAL, NOTE, STEP, WARNING, finding
@@ -241,7 +239,7 @@ def _history(snapshot: Snapshot, service: types.Service, tasks: Sequence[types.T
 def _left_data(
     snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], now: float
 ) -> Iterator[Finding]:
-    """A service of one task that runs on another node than before, without the content of its volumes."""
+    """What other nodes have under the names of the volumes of a service with one task."""
     named = [name for name in local_volumes(snapshot, service.spec.task, with_fresh=False) if "{{" not in name]
     if (
         not named
@@ -253,35 +251,10 @@ def _left_data(
     ran = sorted((task for task in tasks if has_run(task)), key=lambda task: seconds_of(task.status.running_since))
     if not ran:
         return
-    current, before = ran[-1], [task for task in ran if task.node_id != ran[-1].node_id]
-    since = seconds_of(current.status.running_since)
-    if before and is_live(current) and now - since < MOVED_FOR and _may_have(snapshot, before[-1].node_id, named):
-        here, there = (snapshot.nodes.name_of(id_) for id_ in (current.node_id, before[-1].node_id))
-        volume, old = named[0], reference(snapshot, snapshot.nodes[before[-1].node_id])
-        new = reference(snapshot, snapshot.nodes.get(current.node_id) or types.Node(id=current.node_id))
-        discard = (
-            f"to discard them: {swarmctl('volume rm --node {} {}', old, volume)}, "
-            f"or if {old} is gone: {swarmctl('node rm {}', old)}"
-        )
-        advice = (
-            f"{f'{MAY_REPLICATE}To' if group_of(snapshot, service.spec) else 'to'} continue with those older contents "
-            f"(the current ones become {volume}.before-TIME): "
-            f"`{swarmctl('volume backup --node {} {}', old, volume)} | "
-            f"{swarmctl('volume restore --restart --node {} {}', new, volume)}`. Afterwards, or {discard}"
-        )
-        if quorum_of(service.spec):
-            advice = f"a member must not return to those older contents; {discard}"
-        problem = f"runs on {here}, but what it wrote to its volume {volume} before is on {there}"
-        yield finding("service", service.spec.name, "data-elsewhere", problem, advice, since=since)
-    elif is_live(current) and now - since < MOVED_FOR:
+    current = ran[-1]
+    if is_live(current) and now - seconds_of(current.status.running_since) < MOVED_FOR:
         for volume in named:
             yield from other_contents(snapshot, volume, current.node_id)
-
-
-def _may_have(snapshot: Snapshot, node_id: str, names: Sequence[str]) -> bool:
-    """Whether the node may still have one of these volumes."""
-    node = snapshot.nodes.get(node_id)
-    return node is not None and any(used.name in names for used in node.description.used_volumes)
 
 
 def _running(counts: Counts) -> str:

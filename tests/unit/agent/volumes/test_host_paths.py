@@ -146,6 +146,19 @@ async def test_a_task_waits_for_its_directory(host: FakeHost, tasks: TaskSupervi
     assert not (await host.sink.until("t2", RUNNING)).error
 
 
+async def test_a_task_waits_on_a_new_host_with_the_name_of_its_removed_one(
+    host: FakeHost, tasks: TaskSupervisor, data: Path
+) -> None:
+    data.rmdir()
+    task = make_task("t1")
+    task.expected_directories.append(str(data))
+    tasks.apply(mirror_of(make_revision(types.ContainerSpec(image="web", mounts=[bind(data)])), task))
+    await until(lambda: host.sink.states("t1") and host.sink.last("t1").error)
+    assert host.sink.last("t1").cause == types.TASK_CAUSE_AWAITS_PATH and not data.exists()
+    follow(host.sink.last("t1").error)
+    assert not (await host.sink.until("t1", RUNNING)).error
+
+
 @pytest.mark.root
 @pytest.mark.parametrize("is_volume", [False, True])
 async def test_tasks_of_every_swarm_wait_for_an_unmounted_disk(
