@@ -22,7 +22,16 @@ def test_a_node_reports_the_directories_in_which_a_task_has_changed_files(lab: T
     mounts = [f"--mount=type=bind,source={tmp_path / name},target=/{name}" for name in names]
     script = "trap 'echo a >/last/a; exit' TERM; sleep 600 & wait"
     lab.swarmctl(
-        "service", "create", "--name=writer", "--constraint=node.hostname==w1", *mounts, "web", "sh", "-c", script
+        "service",
+        "create",
+        "--name=writer",
+        "--stop-signal=SIGTERM",
+        "--constraint=node.hostname==w1",
+        *mounts,
+        "web",
+        "sh",
+        "-c",
+        script,
     )
     (task,) = lab.running("writer")
 
