@@ -31,7 +31,8 @@ class NamedObjects:
 
     def volume_named(self, name: str) -> types.Volume | None:
         """The volume of this name that has its primary or a copy on this node."""
-        return next((volume for volume in self._mirror.every(types.Volume) if volume.spec.name == name), None)
+        named = (volume for volume in self._mirror.every(types.Volume) if volume.spec.name == name)
+        return max(named, key=lambda volume: volume.HasField("namesake"), default=None)
 
     async def find(self, type_: type[MessageT], id_: str, timeout: float) -> MessageT | None:
         """Returns an object that need not exist. After a restart, waits up to `timeout` seconds for the managers."""

@@ -271,6 +271,7 @@ class VolumeStore(VolumeUses):
                     used.differing_files = DIFFERING_LABEL in spec.labels
                     used.by_hand = exists(self._standalone_marker(name))
                     used.empty = all(map(self.is_standalone, users.get(name, ()))) and is_empty(self.path(name))
+                    used.in_container = any(map(self.is_standalone, users.get(name, ())))
                     found.append(used)
         return sorted(found, key=lambda used: (used.used_at.ToNanoseconds(), used.name), reverse=True)
 
@@ -468,16 +469,18 @@ class VolumeStore(VolumeUses):
         finally:
             self.swarm.changed()
 
-    def replace(self, name: str, content: Path, spec: types.VolumeSpec | None = None) -> None:
+    def replace(
+        self, name: str, content: Path, spec: types.VolumeSpec | None = None, used_at: float | None = None
+    ) -> None:
         """Replaces a volume with the synced directory `content`, in one step. The caller holds the volume with `at_rest`.
-        Afterwards, the old content is in `content`. `spec` is for a new volume."""
+        Afterwards, the old content is in `content`. `spec` is for a new volume. `used_at` is now by default."""
         if exists(self.path(name)):
             exchange(content, self.path(name))
             durable.sync(self._directory, content.parent)
         else:
             self._write_spec(spec or types.VolumeSpec(name=name))
             durable.rename(content, self.path(name))
-        self._touch(name)
+        self._touch(name, used_at)
         self._expect(name)
 
     def rename(self, name: str, new: str) -> None:

@@ -52,6 +52,7 @@ ShownT = TypeVar(
     "ShownT",
     control_pb2.ListNodesResponse,
     control_pb2.GetNodeResponse,
+    control_pb2.ListDeparturesResponse,
     control_pb2.ListServicesResponse,
     control_pb2.GetServiceResponse,
     control_pb2.ListRevisionsResponse,

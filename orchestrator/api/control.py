@@ -81,8 +81,7 @@ class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUp
 
         def decide(snapshot: Snapshot) -> list[Change]:
             node = find_node(snapshot, request.reference)
-            changes = nodes.update_node(node, request.spec, request.version, self.consensus.status(), snapshot)
-            return changes + moves.follow_drain(snapshot, node, request.spec, self.clock.wall(), ids=self.ids)
+            return nodes.update_node(node, request.spec, request.version, self.consensus.status(), snapshot)
 
         written = await self._write(types_pb2.Node, request.request_id, decide)
         return control_pb2.UpdateNodeResponse(node=written or find_node(self.store.snapshot(), request.reference))
@@ -249,6 +248,29 @@ class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUp
             lambda snapshot: promotion.promote(snapshot, request, self.clock.wall(), ids=self.ids),
         )
         return control_pb2.ObjectResponse(object=packed(require_written(written)))
+
+    async def MoveVolume(
+        self, request: control_pb2.MoveVolumeRequest, context: Context
+    ) -> control_pb2.MoveVolumeResponse:
+        response = control_pb2.MoveVolumeResponse()
+
+        def decide(snapshot: Snapshot) -> list[Change]:
+            changes, planned = moves.move_volume(snapshot, request, self.clock.wall(), ids=self.ids)
+            response.CopyFrom(planned)
+            return changes
+
+        if request.dry_run:
+            decide(await self._read())
+        else:
+            await self._write(types_pb2.Volume, request.request_id, decide)
+            if not response.volumes:  # the request may have been repeated
+                decide(self.store.snapshot())
+        return response
+
+    async def ListDepartures(
+        self, request: control_pb2.GetRequest, context: Context
+    ) -> control_pb2.ListDeparturesResponse:
+        return await self._shown(request, lambda snapshot: moves.list_departures(snapshot, request.reference))
 
     async def ListBackups(
         self, request: control_pb2.ListBackupsRequest, context: Context

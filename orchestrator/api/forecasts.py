@@ -3,20 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-import random
 from collections import defaultdict
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound
-from swarm.basics.ids import id_source
 from swarm.basics.names import MONITORING_STACK, STACK_LABEL
 from swarm.identity.peers import Peer
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import ForecastRequest, ForecastResponse
 
 from orchestrator.api.nodes.changes import remove_node
-from orchestrator.api.volumes.moves import follow_drain
 from orchestrator.core.consensus import ConsensusStatus
 from orchestrator.core.queries.clones import clone_owning
 from orchestrator.core.queries.lookup import find_node
@@ -81,8 +78,7 @@ def scenarios(snapshot: Snapshot, request: ForecastRequest, consensus: Consensus
         node = find_node(snapshot, request.drain)
         drained = copy_of(node)
         drained.spec.availability = types.AVAILABILITY_DRAIN
-        moves = follow_drain(snapshot, node, drained.spec, now, ids=id_source(random.Random(node.id)))
-        return [Scenario([node], [Update(drained), *moves])]
+        return [Scenario([node], [Update(drained)])]
     if request.reboot:
         return [reboot_of(find_node(snapshot, request.reboot), consensus, now)]
     if request.remove:

@@ -69,7 +69,9 @@ async def _activate(store: VolumeStore, volume: types.Volume, clock: Clock) -> N
                     duplicate = aside
                 await store.change(store.rename, name, aside)
             if copy is not None:
-                await store.change(store.replace, name, store.copies.content(name))
+                spec = types.VolumeSpec(name=name, labels=volume.spec.labels)
+                used_at = seconds_of(volume.namesake.used_at) or None
+                await store.change(store.replace, name, store.copies.content(name), spec, used_at)
         store.history.fork(name)
         await asyncio.to_thread(_record, store, volume, copy or About(), is_copy=copy is not None)
         await store.copies.forget(name)
@@ -118,6 +120,17 @@ def note_successor(store: VolumeStore, volume: types.Volume, node_name: str) -> 
             about.successor.CopyFrom(
                 types.Successor(node_name=node_name, term=current.version.term, since=volume.home.since)
             )
+
+
+async def set_namesakes_aside(store: VolumeStore, clock: Clock) -> None:
+    """Frees the names of the namesakes that have moved away, so other slots may get volumes here. Raises OSError, InUse."""
+    for about in await asyncio.to_thread(store.own):
+        name, is_namesake = about.volume, about.volume_id.startswith(volume_versions.NAMESAKE)
+        if is_namesake and volume_versions.is_left_behind(about) and not store.users(name):
+            async with store.activation_lock(name), store.unused(name):
+                if store.history.read(name) == about:
+                    await store.expected.discard(name)
+                    await store.change(store.rename, name, superseded_name(store, name, clock.wall()))
 
 
 def is_succeeded(own: About, current: About) -> bool:

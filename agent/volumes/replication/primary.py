@@ -34,8 +34,8 @@ from agent.session.mirror import Mirror
 from agent.volumes.copies import About, copied_to
 from agent.volumes.replication.comparison.schedule import Comparisons
 from agent.volumes.replication.freezing import Freezer
-from agent.volumes.replication.generations import activate, note_successor
-from agent.volumes.replication.reporting import differs, is_last_copy, without_progress
+from agent.volumes.replication.generations import activate, note_successor, set_namesakes_aside
+from agent.volumes.replication.reporting import differs, is_last_copy, urgency, without_progress
 from agent.volumes.replication.room import RoomReporter, Subjects
 from agent.volumes.replication.sizes import ReplacedSizes
 from agent.volumes.replication.snapshots import next_label
@@ -58,6 +58,7 @@ EXPENSIVE_ROUND, MAX_REST = 10.0, 300.0  # seconds
 JUDGED_ROUNDS = 4  # the interval cannot be met if so many in a row were too slow; the first three write whole files
 CHECK_INTERVAL = 10.0  # seconds between two scans of this node's volumes and copies
 MOVE_CHECK_INTERVAL = 2.0  # the same while a volume moves away
+MAX_MOVE_ROUNDS = 4  # at a time, while the tasks still run; a drain may move hundreds of volumes
 MAX_HOLD_BACK = 300.0  # seconds for which a slow or failing volume may delay the copies of its set
 SHORT_RETRY_DELAY = 1.0  # seconds after a round that another node refused because it did not know the volume yet
 CATCH_UP_TIMEOUT = 60.0  # seconds for which a backup or a restored snapshot waits for the copies
@@ -243,9 +244,10 @@ class PrimaryVolumes:
 
         They may have changed since `run` asked for it. So `run` compares them with what was sent, not with what it saw."""
         self._reported, contents = self.held(), self.store.contents()
-        description.volumes.extend(self._reported)
-        description.contents.extend(contents)
-        description.used_volumes.extend(self.used)
+        rank = urgency(contents, self.mirror().every(types.Volume))
+        description.volumes.extend(sorted(self._reported, key=rank))
+        description.contents.extend(sorted(contents, key=rank))
+        description.used_volumes.extend(sorted(self.used, key=rank))
         description.missing_volumes.extend(self.missing)
         self._reported_contents = list(map(without_progress, contents))
         self._room.describe(description)
@@ -289,6 +291,11 @@ class PrimaryVolumes:
             except (SwarmError, OSError) as error:
                 log.warning("the volume %s cannot be copied yet: %s", name, error)
                 has_worked = False
+        try:
+            await set_namesakes_aside(store, self.clock)
+        except (SwarmError, OSError) as error:
+            log.warning("what a move has left behind cannot be set aside: %s", error)
+            return False
         return has_worked
 
     def _is_active(self, volume: types.Volume) -> bool:
@@ -323,6 +330,9 @@ class PrimaryVolumes:
         held.volume_id = about.volume_id
         held.moved_bytes, held.size_bytes = progress.moved, progress.size
         held.sent_ahead_to = progress.sent_ahead_to
+        volume = self.store.swarm.declared(about.volume) if progress.began > -NEVER else None
+        if volume is not None and volume.home.next_node_id and not volume.spec.labels:
+            held.labels.update(self.store.labels(about.volume))
         held.leased = self.is_leased(about.volume_id)
         if progress.froze:
             held.froze.CopyFrom(duration(round(progress.froze + 0.05, 1)))
@@ -352,11 +362,16 @@ class PrimaryVolumes:
         while True:
             now, wake_at = self.clock.monotonic(), NEVER
             self._running = {id_: task for id_, task in self._running.items() if not task.done()}
-            for volumes in self._sets(now):
+            sets = sorted(self._sets(now), key=lambda volumes: self._progress[volumes[0].id].began)
+            room = MAX_MOVE_ROUNDS - sum(volumes[0].id in self._running for volumes in filter(_is_sent_ahead, sets))
+            for volumes in sets:
                 if any(each.id in self._running for each in volumes):
                     continue
                 if (due := self._due(volumes, now)) > now:
                     wake_at = min(wake_at, due)
+                    continue
+                room -= _is_sent_ahead(volumes)
+                if room < 0 and _is_sent_ahead(volumes):
                     continue
                 task = group.create_task(self._copy([(each, self._progress[each.id]) for each in volumes]))
                 task.add_done_callback(lambda _: self.changed())
@@ -555,6 +570,11 @@ class PrimaryVolumes:
 
 def _is_leaving(volume: types.Volume) -> bool:
     return volume.home.HasField("leaving_since")
+
+
+def _is_sent_ahead(volumes: Sequence[types.Volume]) -> bool:
+    """Whether their round serves only a move, and no stopped task waits for it."""
+    return all(each.home.next_node_id and not each.copies and not _is_leaving(each) for each in volumes)
 
 
 def _receivers(volume: types.Volume) -> Sequence[str]:

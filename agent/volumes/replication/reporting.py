@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 from swarm.basics.clock import seconds_of
+from swarm.basics.names import is_superseded_volume
+from swarm.rules.volume_versions import is_left_behind
 from swarm.specs.storage.volumes import DEFAULT_COPY_INTERVAL
 from swarm.v1 import types_pb2 as types
 
@@ -19,6 +21,16 @@ def without_progress(report: types.Contents) -> types.Contents:
         if report.version.branches:
             report.version.branches[-1].position = 0
     return report
+
+
+def urgency(
+    contents: Sequence[types.Contents], declared: Iterable[types.Volume]
+) -> Callable[[types.Contents | types.HeldVolume | types.UsedVolume], tuple[bool, bool]]:
+    """The sort key for the lists of a report, whose ends may be cut off. Moving volumes come first, and leftovers last."""
+    moving = {volume.spec.name for volume in declared if volume.home.next_node_id}
+    left = {each.name for each in contents if is_left_behind(each)}
+    left -= {each.name for each in contents if each.HasField("contents_at")}  # this node also has a copy
+    return lambda report: (report.name not in moving, report.name in left or is_superseded_volume(report.name))
 
 
 def differs(reported: Sequence[types.HeldVolume], held: Sequence[types.HeldVolume], age: float) -> bool:

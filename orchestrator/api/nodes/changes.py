@@ -15,7 +15,6 @@ from swarm.text.advice import swarmctl
 from swarm.v1 import types_pb2
 
 from orchestrator.core.consensus import ConsensusStatus
-from orchestrator.core.controllers.volumes.primaries import successor_copy
 from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.identity.named_proxies import note_removal
 from orchestrator.core.identity.revocation import revoke
@@ -23,6 +22,7 @@ from orchestrator.core.images import catalog
 from orchestrator.core.queries.advice import reference
 from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.tables import node_name
+from orchestrator.core.volumes.failover import successor_copy
 from orchestrator.core.volumes.homes import copies_of
 from orchestrator.core.volumes.members import quorum_using, why_needed
 from orchestrator.core.volumes.remedies import volume_named

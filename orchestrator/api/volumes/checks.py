@@ -1,4 +1,4 @@
-"""What moves and promotions both check and write."""
+"""What moves and promotions both check."""
 
 from __future__ import annotations
 
@@ -6,13 +6,9 @@ from swarm.basics.errors import FailedPrecondition
 from swarm.specs.scheduling.modes import mode_name
 from swarm.v1 import types_pb2
 
-from orchestrator.core.store import Change, Create, Snapshot, Update, kinds
+from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.usage import mounts_volume
-
-
-def written(snapshot: Snapshot, volume: types_pb2.Volume) -> Change:
-    return Update(volume) if volume.id in snapshot.table(kinds.VOLUME) else Create(volume)
 
 
 def check_not_global(snapshot: Snapshot, name: str) -> None:

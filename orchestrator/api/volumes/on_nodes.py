@@ -241,9 +241,7 @@ class NodeVolumes:
         """All volumes that are declared or exist on nodes, and a sentence for each node that did not answer.
 
         `reported`: a node's last report will do."""
-        found: dict[str, control_pb2.VolumeSummary] = {}
-        for volume in snapshot.table(kinds.VOLUME):
-            found[volume.spec.name] = _summary(snapshot, volume)
+        found = {each.spec.name: _summary(snapshot, each) for each in snapshot.volumes if not each.HasField("namesake")}
         timeout = SIZES_TIMEOUT if sizes else LIST_TIMEOUT
         request = node_pb2.ListNodeVolumesRequest(sizes=sizes)
         responses, missing = await self._agents.read(

@@ -14,9 +14,8 @@ from swarm.specs.storage.volumes import DRIVER, has_primary
 from swarm.text.advice import swarmctl
 from swarm.v1 import control_pb2, types_pb2
 
-from orchestrator.api.volumes.checks import check_not_global, check_ready, written
+from orchestrator.api.volumes.checks import check_not_global, check_ready
 from orchestrator.api.volumes.releasing import places_named, release
-from orchestrator.core.controllers.volumes.primaries import take_promoted
 from orchestrator.core.queries.advice import reference
 from orchestrator.core.queries.lookup import find, find_node
 from orchestrator.core.scheduler.empty_volumes import node_for_empty
@@ -33,8 +32,10 @@ from orchestrator.core.volumes.homes import (
     newest_copy,
     to_allow_users,
     users_of,
+    written,
 )
 from orchestrator.core.volumes.members import caution
+from orchestrator.core.volumes.promotion import take_promoted
 from orchestrator.core.volumes.remedies import remedy_commands, to_unpin, volume_named
 from orchestrator.core.volumes.removal import check_idle
 from orchestrator.core.volumes.removed_nodes import forget_primary

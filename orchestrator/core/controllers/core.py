@@ -45,6 +45,7 @@ from orchestrator.core.controllers.nodes import orphan_tasks
 from orchestrator.core.controllers.reaper import reap_service, reap_versions
 from orchestrator.core.controllers.services import reconcile_service
 from orchestrator.core.controllers.team_limits import renew_limits
+from orchestrator.core.controllers.volumes.evictions import concerns_moves
 from orchestrator.core.controllers.volumes.primaries import VOLUMES_STEP, VolumePrimaries
 from orchestrator.core.images.holders import ImageHolders
 from orchestrator.core.queries.pods import Pod, check_pod, pods_of
@@ -132,6 +133,7 @@ class ControlCore:
         nodes: set[str] = set()
         for change in changes:
             obj = change.old if change.new is None else change.new
+            self._touch_moves(snapshot, change)
             if isinstance(obj, Task):
                 self._touch_task(snapshot, change, obj)
                 continue
@@ -163,6 +165,10 @@ class ControlCore:
                 self.touch_all(snapshot)
         if nodes:
             self._touch_nodes(snapshot, nodes)
+
+    def _touch_moves(self, snapshot: Snapshot, change: ObjectChange) -> None:
+        if concerns_moves(snapshot, change, is_blocked=self.volume_primaries.is_blocked):
+            self._volumes_at = 0.0
 
     def _touch_task(self, snapshot: Snapshot, change: ObjectChange, task: Task) -> None:
         if task.lease:
@@ -291,7 +297,7 @@ class ControlCore:
     def _move_volumes(self, snapshot: Snapshot, now: float, steady: float) -> Sequence[Change]:
         if self._volumes_at is not None and self._volumes_at <= now:
             with self.faults.guard(VOLUMES_STEP):
-                primaries = self.volume_primaries.step(snapshot, now, steady, self.faults)
+                primaries = self.volume_primaries.step(snapshot, now, steady, self.faults, self.new_id)
                 self._volumes_at = primaries.wake_at
                 return primaries.changes
         return ()

@@ -171,7 +171,7 @@ class ServiceState:
 
     @cached_property
     def _has_slot_volumes(self) -> bool:
-        return has_slot_volumes(self.whole_spec)
+        return has_slot_volumes(self.whole_spec) or bool(self.snapshot.volumes.namesakes_of(self.service.spec.name))
 
     def _moving(self, slot: int) -> dict[str, bool]:
         """The nodes that volumes of the slot will leave, each with whether the tasks there have to stop now."""

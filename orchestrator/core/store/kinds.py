@@ -101,6 +101,8 @@ VOLUME = declare(
     Kind(
         "volume",
         types.Volume,
+        tables.VolumeTable,
+        rules.check_volume,
         named_by=lambda task: [mount.declared for mount in task.container.mounts if mount.HasField("declared")],
     )
 )

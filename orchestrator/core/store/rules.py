@@ -15,7 +15,7 @@ from typing import Any, cast
 
 from swarm.basics.errors import AlreadyExists, Conflict
 from swarm.specs.https.conflicts import route_conflicts
-from swarm.v1.types_pb2 import TASK_STATE_ORPHANED, Cluster, Network, Node, Service, Task
+from swarm.v1.types_pb2 import TASK_STATE_ORPHANED, Cluster, Network, Node, Service, Task, Volume
 
 from orchestrator.core.store.states import is_confirmed_stopped, is_final
 from orchestrator.core.store.tables import Editor, ServiceTable, bare_address
@@ -75,6 +75,11 @@ def check_service(services: Editor[Service], old: Service | None, new: Service) 
             f'service "{new.spec.name}": port {port}/{protocol} is already published by service '
             f'"{other.spec.name if other is not None else taken}"; choose another port or remove that one'
         )
+
+
+def check_volume(volumes: Editor[Volume], old: Volume | None, new: Volume) -> None:
+    if not new.HasField("namesake"):
+        check_name(volumes, old, new)
 
 
 def check_node(nodes: Editor[Node], old: Node | None, new: Node) -> None:

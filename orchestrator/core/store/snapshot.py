@@ -35,7 +35,15 @@ from orchestrator.core.store.kinds import Key, Kind, key_of, kind_of
 from orchestrator.core.store.objects import ObjectT, StoreObject, copy_of
 from orchestrator.core.store.releases import ReleaseTable
 from orchestrator.core.store.states import is_final
-from orchestrator.core.store.tables import Editor, NetworkTable, NodeTable, RevisionTable, ServiceTable, Table
+from orchestrator.core.store.tables import (
+    Editor,
+    NetworkTable,
+    NodeTable,
+    RevisionTable,
+    ServiceTable,
+    Table,
+    VolumeTable,
+)
 from orchestrator.core.store.task_table import TaskTable
 from orchestrator.core.store.teams import TeamTable
 
@@ -43,7 +51,7 @@ from orchestrator.core.store.teams import TeamTable
 class Snapshot:
     """The state after the entry `index`. It never changes."""
 
-    __slots__ = ("_tables", "cluster", "index", "networks", "nodes", "revisions", "services", "tasks")
+    __slots__ = ("_tables", "cluster", "index", "networks", "nodes", "revisions", "services", "tasks", "volumes")
 
     def __init__(self, index: int = 0, tables: Mapping[Kind[Any], Table[Any]] | None = None) -> None:
         self.index: Final = index
@@ -56,6 +64,7 @@ class Snapshot:
         self.revisions: Final[RevisionTable] = table(kinds.REVISION)
         self.tasks: Final[TaskTable] = table(kinds.TASK)
         self.networks: Final[NetworkTable] = table(kinds.NETWORK)
+        self.volumes: Final[VolumeTable] = table(kinds.VOLUME)
 
     @property
     def releases(self) -> ReleaseTable:

@@ -17,6 +17,7 @@ from swarm.specs.networking.networks import partner_of
 from swarm.specs.networking.ports import PortKey, port_key
 from swarm.specs.scheduling.declarations import Quorum, quorum_of
 from swarm.v1.types_pb2 import (
+    AVAILABILITY_DRAIN,
     NODE_ROLE_MANAGER,
     PUBLISH_MODE_HOST,
     Cluster,
@@ -26,6 +27,7 @@ from swarm.v1.types_pb2 import (
     NodeState,
     Service,
     ServiceRevision,
+    Volume,
 )
 
 from orchestrator.core.store.maps import EMPTY, Draft, Filtered, closed, interruptible, opened
@@ -178,6 +180,9 @@ class NodeTable(Table[Node]):
     def managers(self) -> tuple[Node, ...]:
         return self._find("manager", True)
 
+    def drained(self) -> tuple[Node, ...]:
+        return self._find("drained", True)
+
     def with_attachments(self) -> tuple[Node, ...]:
         """The nodes with standalone containers on overlay networks."""
         return self._find("attachments", True)
@@ -212,6 +217,8 @@ class NodeTable(Table[Node]):
         keys: list[IndexKey] = [("name", node_name(obj)), ("state", obj.status.state)]
         if obj.role == NODE_ROLE_MANAGER:
             keys.append(("manager", True))
+        if obj.spec.availability == AVAILABILITY_DRAIN:
+            keys.append(("drained", True))
         if obj.number:
             keys.append(("number", obj.number))
         if obj.attachments or obj.description.attachments:
@@ -238,6 +245,37 @@ def reported_volumes(node: Node) -> set[str]:
         for reports in (description.used_volumes, description.volumes, description.contents)
         for each in reports
     }
+
+
+class VolumeTable(Table[Volume]):
+    """Volumes, by name and by their primary node. A name does not lead to the objects of namesakes (`Volume.namesake`)."""
+
+    __slots__ = ()
+
+    def with_primary(self, node_id: str) -> tuple[Volume, ...]:
+        return self._find("primary", node_id)
+
+    def namesakes(self, name: str) -> tuple[Volume, ...]:
+        return self._find("namesake", name)
+
+    def namesakes_of(self, service: str) -> tuple[Volume, ...]:
+        """The namesakes that slots of the service of this name use."""
+        return self._find("namesake of", service)
+
+    def on_node(self, name: str, node_id: str) -> Volume | None:
+        """The object that stands for the node's volume of this name."""
+        return next((each for each in self.namesakes(name) if each.home.node_id == node_id), None) or self.by_name(name)
+
+    def in_slot(self, name: str, service: str, slot: int) -> Volume | None:
+        """The object that stands for the slot's volume of this name."""
+        own = (each for each in self.namesakes_of(service) if (each.spec.name, each.namesake.slot) == (name, slot))
+        return next(own, None) or self.by_name(name)
+
+    @staticmethod
+    def index_keys(obj: Volume) -> Iterable[IndexKey]:
+        keys: list[IndexKey] = [("namesake" if obj.HasField("namesake") else "name", obj.spec.name)]
+        keys += [("namesake of", service) for service in obj.namesake.services]
+        return [*keys, ("primary", obj.home.node_id)] if obj.home.node_id else keys
 
 
 class ServiceTable(Table[Service]):

@@ -38,7 +38,8 @@ def why_refused(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> W
         if conflict := conflict_on(snapshot, name, node):
             return waits_for_choice(snapshot, name, conflict)
         is_new = name not in known and service is not None and has_single_slot(service, name)
-        if has_primary(volume_named(snapshot, name)) or not (is_new or known.get(name, "") not in ("", node.id)):
+        volume = snapshot.volumes.in_slot(name, task.service_name, task.slot) or volume_named(snapshot, name)
+        if has_primary(volume) or not (is_new or known.get(name, "") not in ("", node.id)):
             continue  # thousands of nodes may have a volume of this name, so do not list them
         found = candidates(snapshot, name)
         own = on_node(found, node.id, own=True)

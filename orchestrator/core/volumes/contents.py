@@ -223,7 +223,7 @@ def conflict_on(snapshot: Snapshot, name: str, node: Node) -> Conflict | None:
     """Why tasks must not use the volume on this node. None if they may."""
     if not may_conflict(snapshot, name, node.id):
         return None
-    found, volume = candidates(snapshot, name, also=node.id), snapshot.table(kinds.VOLUME).by_name(name)
+    found, volume = candidates(snapshot, name, also=node.id), snapshot.volumes.on_node(name, node.id)
     is_primary = volume is not None and volume.home.node_id == node.id
     chosen = adopted_contents(volume, found) if volume is not None and is_primary else on_node(found, node.id, own=True)
     ours = Contents()

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from swarm.basics.clock import seconds_of
 from swarm.basics.names import DISK_FULL
-from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, NODE_STATE_READY, Node, Volume
+from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, NODE_STATE_READY, Node, Service, Volume
 
 from orchestrator.core.queries.node_filters import Demand, Refusals, whole_demand
 from orchestrator.core.store import Snapshot, kinds
@@ -107,11 +107,13 @@ def can_receive(node: Node | None) -> bool:
 
 
 def demands_on(snapshot: Snapshot, volume: Volume) -> Sequence[Demand]:
-    """The demands of all services that use the volume.
+    """The demands of all services that use the volume."""
+    return [demand_on(snapshot, each) for each in users_of(snapshot, volume)]
 
-    Without keys and plugins: a node lacks those for a moment after it starts, which must not move its copies."""
-    demands = (whole_demand(snapshot, each.id, each.spec.task) for each in users_of(snapshot, volume))
-    return [replace(demand, key=None, plugins=()) for demand in demands]
+
+def demand_on(snapshot: Snapshot, service: Service) -> Demand:
+    """Without keys and plugins: a node lacks those for a moment after it starts, which must not move its copies."""
+    return replace(whole_demand(snapshot, service.id, service.spec.task), key=None, plugins=())
 
 
 def can_run(node: Node, demands: Sequence[Demand]) -> bool:

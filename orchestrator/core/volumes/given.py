@@ -92,7 +92,7 @@ def _with_role(snapshot: Snapshot, node: Node, names: set[str]) -> set[str]:
 def _chosen_nodes(snapshot: Snapshot, name: str) -> set[str]:
     clone = clone_owning(snapshot, name)
     cloned = {each.node_id for each in clone.copy.volumes if each.name == name} if clone is not None else set()
-    return copy_holders(volume_named(snapshot, name)) | cloned
+    return cloned.union(*map(copy_holders, (volume_named(snapshot, name), *snapshot.volumes.namesakes(name))))
 
 
 def _mounted(snapshot: Snapshot, node_id: str, tasks: Iterable[Task]) -> Iterator[str]:

@@ -33,7 +33,7 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.core.queries.advice import origin_of
-from orchestrator.core.store import Snapshot, kinds
+from orchestrator.core.store import Change, Create, Snapshot, Update, kinds
 from orchestrator.core.volumes.contents import (
     Candidate,
     best_first,
@@ -66,10 +66,9 @@ def volumes_with_primary(snapshot: Snapshot, task: TaskSpec, service: str = "", 
     """The volumes of a task that have a primary node, or will have one as soon as a task uses them.
 
     With the name of the service and a slot, also those with names like `data-{{.Task.Slot}}`."""
-    volumes = snapshot.table(kinds.VOLUME)
     for mount in volume_mounts(task):
         # By name, because it may have been declared after the service was created.
-        volume = volumes.by_name(in_slot(mount.source, service, slot))
+        volume = snapshot.volumes.in_slot(in_slot(mount.source, service, slot), service, slot)
         if volume is not None and has_primary(volume):
             yield volume
 
@@ -87,12 +86,15 @@ def volume_sets(snapshot: Snapshot, service: Service) -> Iterator[list[Volume]]:
 def uses(snapshot: Snapshot, service: Service, volume: Volume) -> bool:
     """Whether a slot of the service mounts the volume. It need not be declared."""
     spec = service.spec
+    if volume.HasField("namesake"):
+        return spec.name in volume.namesake.services
     return any(volume.spec.name in volume_names(spec.task, spec.name, slot) for slot in slots_of(snapshot, service))
 
 
 def slots_of(snapshot: Snapshot, service: Service) -> list[int]:
     """One slot for each set of volumes that tasks of the service have."""
-    slots = snapshot.tasks.slots(service.id) if has_slot_volumes(service.spec.task) else ()
+    differ = has_slot_volumes(service.spec.task) or snapshot.volumes.namesakes_of(service.spec.name)
+    slots = snapshot.tasks.slots(service.id) if differ else ()
     return sorted({tasks[0].slot for _, tasks in slots}) or [0]
 
 
@@ -231,6 +233,10 @@ def left_behind(snapshot: Snapshot, volume: Volume, node: Node) -> str:
             if is_plain and volume.home.node_id in holders and node.id not in holders:
                 return mount.source
     return ""
+
+
+def written(snapshot: Snapshot, volume: Volume) -> Change:
+    return Update(volume) if volume.id in snapshot.volumes else Create(volume)
 
 
 def set_primary(

@@ -221,9 +221,13 @@ def why_not_on_primary(snapshot: Snapshot, task: Task, volumes: Sequence[Volume]
         return Waiting(message, TASK_CAUSE_NO_SUITABLE_NODE)
     moving = next((volume for volume in volumes if volume.home.next_node_id), None)
     if moving is not None and stops_service(moving.home, task.service_id):
-        target = snapshot.nodes.name_of(moving.home.next_node_id)
-        return Waiting(f"waits for its volume {moving.spec.name}, which moves to {target}")
+        return _waits_for_move(snapshot, moving)
     return None
+
+
+def _waits_for_move(snapshot: Snapshot, volume: Volume) -> Waiting:
+    target = snapshot.nodes.name_of(volume.home.next_node_id)
+    return Waiting(f"waits for its volume {volume.spec.name}, which moves to {target}")
 
 
 def _why_apart(snapshot: Snapshot, task: Task, volumes: Sequence[Volume], where: Sequence[str]) -> Waiting:
@@ -235,6 +239,8 @@ def _why_apart(snapshot: Snapshot, task: Task, volumes: Sequence[Volume], where:
     for volume in volumes:
         if conflict := conflict_on(snapshot, volume.spec.name, snapshot.nodes[volume.home.node_id]):
             return waits_for_choice(snapshot, volume.spec.name, conflict)
+    if moving := next((volume for volume in volumes if volume.home.next_node_id), None):
+        return _waits_for_move(snapshot, moving)
     reason = f"its volumes are on different nodes ({', '.join(where)})"
     return awaits_data(reason, Way.TOGETHER, swarmctl("service move {} NODE", to_move(snapshot, task)))
 

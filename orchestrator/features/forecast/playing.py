@@ -77,6 +77,7 @@ class Play:
         self.is_complete = True
         self._began = self.now = now
         self._core = ControlCore(id_source(random.Random(f"forecast {before.index}")), image_holders=_SameHolders())
+        self._core.volume_primaries.max_idle_moves = 0  # no task depends on them, and a node may have hundreds
         self._down_since: dict[str, float] = {}
         # The tasks that agents must look at.
         self._changed = {task.id for node_id in node_ids for task in before.tasks.on_node(node_id)}

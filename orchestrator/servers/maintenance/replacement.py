@@ -146,7 +146,6 @@ def _promotion(new: Node, state: Maintenance) -> Step | None:
 
 
 def _drain(old: Node, state: Maintenance) -> Step | None:
-    """It repeats the drain, because a volume stays if no node could take it at that time."""
     if old.spec.availability == AVAILABILITY_DRAIN and not state.remains:
         return None
     why = next((f": {text}" for text in (*state.holds, *state.remains)), "")

@@ -120,6 +120,7 @@ ALLOWED: dict[str, frozenset[Role]] = {
             "UpdateNode", "RemoveNode", "CreateService", "UpdateService", "RemoveService", "CreateNetwork", "RemoveNetwork",
             "CheckImages", "CheckStack", "CheckLogin", "TransferLeadership", "VerifyImage",
             "CreateObject", "UpdateObject", "RemoveObject", "RotateAuthority", "SetServiceStopped", "RebalanceServices",
+            "MoveVolume", "ListDepartures",
             "RemoveVolume", "TransferVolume", "PromoteVolume", "MoveService", "ListBackups", "RequestBackup",
             "DeployStack", "StageReleaseFile", "RollBackStack", "ApproveStack", "ForgetStack", "AbandonDeployment",
             "RestoreStack", "CreateOneOff", "RemoveVolumeCopy", "PublishImage", "UnpublishImage",

@@ -64,6 +64,11 @@ def fit_description(whole: NodeDescription) -> NodeDescription:
     return fitted
 
 
+def is_cut(description: NodeDescription) -> bool:
+    """Whether its lists lack entries."""
+    return any(problem.kind == INCOMPLETE for problem in description.problems)
+
+
 def lasting_bytes(description: NodeDescription) -> int:
     """Its size without the entries that may follow later."""
     return description.ByteSize() - sum(each.ByteSize() for each in description.images)

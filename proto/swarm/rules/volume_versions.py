@@ -32,6 +32,7 @@ MAX_BRANCHES = 200  # the metadata of a volume fits one block, so a full disk ca
 MAX_REPORTED_BRANCHES = 12  # a node's description has a limited size
 MAX_SUPERSEDED = 8
 OPEN = 1 << 62  # the position that a node reports while containers write: it is past that of any copy
+NAMESAKE = "namesake-"  # begins the id of a `Volume` that stands for only one of several volumes with its name
 _TAG = "contents="  # of a backup
 
 
@@ -88,8 +89,12 @@ def compare(ours: Versioned, other: Versioned) -> Relation:
     if (contains(theirs, mine) and mine.branches) or supersedes(theirs, mine.term):
         return Relation.NEWER
     shares_a_branch = {each.id for each in mine.branches} & {each.id for each in theirs.branches}
-    # Contents that had a primary node were once the only valid ones, so they never merely share the name.
-    return Relation.DIVERGED if shares_a_branch or other.volume_id else Relation.UNRELATED
+    return Relation.DIVERGED if shares_a_branch or _held_the_name(other) else Relation.UNRELATED
+
+
+def _held_the_name(contents: Versioned) -> bool:
+    """Whether the contents were once the only valid ones of their name. Then they never merely share it."""
+    return bool(contents.volume_id) and not contents.volume_id.startswith(NAMESAKE)
 
 
 def conflicts_with(ours: Versioned, other: Versioned) -> bool:
@@ -125,7 +130,7 @@ def _has_forgotten(version: ContentsVersion, other: ContentsVersion) -> bool:
 
 def _compare_generations(ours: Versioned, other: Versioned) -> Relation:
     if not other.volume_id or ours.volume_id != other.volume_id:
-        return Relation.DIVERGED if other.volume_id and other.version.branches else Relation.UNRELATED
+        return Relation.DIVERGED if _held_the_name(other) and other.version.branches else Relation.UNRELATED
     if ours.generation != other.generation:
         return Relation.SUPERSEDED if other.generation < ours.generation else Relation.NEWER
     # One node wrote all contents of a generation. So its clock orders the copies, and its own volume is ahead of them.

@@ -129,7 +129,7 @@ def test_a_deployment_warns_of_an_interval_that_was_not_met() -> None:
     assert warning.startswith('volume "data" gets a copy only every 1m40s, not every 15s')
 
 
-@case("volume:moving", "service move", SERVICE="db")
+@case("volume:moving", "volume move")
 def the_target_of_a_move_is_unreachable(*, drains: bool = False) -> World:
     world = FailingCopies(1)
     world.run(10)

@@ -61,11 +61,6 @@ class QuorumWorld(StackWorld):
         self.deploy(self.stack(version, image, **update))
         self.finish()
 
-    def set_availability(self, node_id: str, availability) -> None:
-        changed = copy_of(node := self.snapshot.nodes[node_id])
-        changed.spec.availability = availability
-        self._api([Update(changed), *moves.follow_drain(self.snapshot, node, changed.spec, self.now, ids=self.new_id)])
-
     def rebalance(self, *names: str, rounds: int = 12) -> None:
         for _ in range(rounds):
             if begun := plan_of(self.snapshot, names, self.now).begin:

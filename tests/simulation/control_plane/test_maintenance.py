@@ -10,7 +10,6 @@ from swarm.basics.clock import timestamp
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Maintenance
 
-from orchestrator.api.volumes.moves import follow_drain
 from orchestrator.core.controllers.slots import DRAIN_GRACE_PERIOD
 from orchestrator.core.store import Create, Remove, Update, copy_of, kinds
 from orchestrator.features.forecast.maintenance import maintenance_of
@@ -27,10 +26,8 @@ def state(world: World, node_id: str) -> Maintenance:
 
 
 def drain(world: World, node_id: str) -> None:
-    node = copy_of(world.snapshot.nodes[node_id])
-    node.spec.availability = types.AVAILABILITY_DRAIN
-    moves = follow_drain(world.snapshot, world.snapshot.nodes[node_id], node.spec, world.now, ids=world.new_id)
-    world.commit("api", [Update(node), *moves])
+    world.set_availability(node_id, types.AVAILABILITY_DRAIN)
+    world.run(1)
 
 
 def send_ahead(world: World) -> None:
@@ -70,13 +67,13 @@ def test_two_drains_move_one_member_at_a_time() -> None:
     assert len(world.ready()) == 2
 
 
-def test_a_repeated_drain_moves_a_volume_that_had_no_target() -> None:
+def test_a_drain_moves_a_volume_as_soon_as_it_has_a_target() -> None:
     world = Members()
     drain(world, "n1")
     world.run(60)
     assert state(world, "n1").remains == ["volume db-1 is still on n1"]
     world.add_node(4)
-    drain(world, "n1")
+    world.run(1)
     assert [each.home.next_node_id for each in world.snapshot.table(kinds.VOLUME)] == ["n4"]
 
 

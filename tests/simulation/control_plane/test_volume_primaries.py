@@ -21,6 +21,7 @@ from swarm.v1.types_pb2 import (
 from orchestrator.core.controllers.volumes import primaries
 from orchestrator.core.store import Update, copy_of
 from orchestrator.core.store.states import is_live
+from orchestrator.core.volumes import failover
 from tests.simulation.control_plane.copying import CopyingWorld
 
 
@@ -258,7 +259,7 @@ def test_a_leader_that_counts_the_grace_period_as_waiting_is_noticed(monkeypatch
         return self._leaving.elapsed(volume.id, volume.home.leaving_since.seconds or None, steady)
 
     monkeypatch.setattr(primaries.VolumePrimaries, "_waited", since_leaving)
-    monkeypatch.setattr(primaries, "failover_time", lambda *_: 0.0)
+    monkeypatch.setattr(failover, "failover_time", lambda *_: 0.0)
     with pytest.raises(AssertionError, match="use the volume at once"):
         for seed in range(12):
             cut_off_while_stopping(seed)

@@ -14,6 +14,7 @@ from swarm.v1.control_pb2 import PromoteVolumeRequest, SetServiceStoppedRequest
 from swarm.v1.types_pb2 import (
     AVAILABILITY_ACTIVE,
     AVAILABILITY_DRAIN,
+    AVAILABILITY_PAUSE,
     FAILURE_ACTION_ROLLBACK,
     MOUNT_TYPE_VOLUME,
     NODE_STATE_DOWN,
@@ -153,8 +154,10 @@ def waits(world: World, service_id: str) -> str:
     return task.status.message
 
 
-def test_a_task_waits_for_its_volume_while_the_node_is_drained() -> None:
+def test_a_task_waits_for_its_volume_while_no_node_can_take_it_from_a_drained_one() -> None:
     world, db, primary = a_database()
+    for other in set(world.snapshot.nodes.ids()) - {primary}:
+        world.set_availability(other, AVAILABILITY_PAUSE)
     world.set_availability(primary, AVAILABILITY_DRAIN)
     world.run(3600)
     assert f"its volume data is on {primary}, which is drained; to continue elsewhere with its data" in waits(world, db)

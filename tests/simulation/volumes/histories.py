@@ -14,7 +14,7 @@ from swarm.v1.types_pb2 import AVAILABILITY_ACTIVE, AVAILABILITY_DRAIN, NODE_STA
 from orchestrator.api.nodes import changes as nodes
 from orchestrator.api.volumes import moves, promotion
 from orchestrator.core.queries.lookup import find_node
-from orchestrator.core.store import Update, copy_of, kinds
+from orchestrator.core.store import kinds
 from orchestrator.core.volumes.removal import check_dispensable, check_idle
 from orchestrator.core.volumes.usage import services_using
 from tests.simulation.volumes.hosts import Disk
@@ -62,15 +62,9 @@ class Operator:
 
     def drain(self):
         if node_id := self._target():
-            self._set_availability(node_id, AVAILABILITY_DRAIN)
+            self.world.set_availability(node_id, AVAILABILITY_DRAIN)
             self.world.run(self.rng.choice((1, 40)))
-            self._set_availability(node_id, AVAILABILITY_ACTIVE)
-
-    def _set_availability(self, node_id, availability):
-        world, old = self.world, self.world.snapshot.nodes[node_id]
-        new = copy_of(old)
-        new.spec.availability = availability
-        self._commit([Update(new), *moves.follow_drain(world.snapshot, old, new.spec, world.now, ids=world.new_id)])
+            self.world.set_availability(node_id, AVAILABILITY_ACTIVE)
 
     def redeploy(self):
         world = self.world

@@ -58,6 +58,7 @@ CLOSED = {  # a refusal of the method
     "Control": """UpdateCluster GetJoinTokens RotateJoinToken RotateAuthority GetUnlockKey RotateUnlockKey IssueCertificate
         RevokeCertificate RenewSiteCertificate TestSiteCertificate
         SaveSnapshot UpdateNode RemoveNode TransferLeadership RebalanceServices
+        MoveVolume ListDepartures
         MoveService CheckLogin VerifyImage RemoveVolumeCopy TransferVolume ReportRestore PromoteVolume
         CheckPlugin InstallPlugin UpdatePlugin RemovePlugin GetPlugin ListPlugins""",
     "Overview": "RecordEvent Notify ListAudit ReportAudit SetMonitoring GetMaintenance",

@@ -95,10 +95,10 @@ BY_ROLE = {
         Heartbeat: lease_request
         NodeDescription: missing_volumes
         HeldVolume: name generation contents_at problem moved_bytes size_bytes sent_ahead_to froze volume_id leased settled
-        HeldVolume: shortest_interval compared_with compared_bytes
+        HeldVolume: shortest_interval compared_with compared_bytes labels
         CopyComparison: began_at finished_at differing found_at found example not_set_aside unreadable
         VolumeRoom: name size_bytes room_bytes
-        UsedVolume: name used_at by_hand empty size_bytes differing_files
+        UsedVolume: name used_at by_hand empty size_bytes differing_files in_container
         Contents: name volume_id generation contents_at compared
         ContentsVersion: forgotten
         ContentsVersion.Branch: id position

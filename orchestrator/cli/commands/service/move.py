@@ -1,37 +1,37 @@
-"""`swarmctl service move` and `swarmctl node drain`."""
+"""`swarmctl service move`, and how all commands that move volumes wait for them."""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Annotated
 
 import typer
 from swarm.basics.clock import seconds_of
-from swarm.basics.errors import Conflict, DeadlineExceeded, FailedPrecondition, InvalidArgument, SwarmError
+from swarm.basics.errors import Conflict, DeadlineExceeded, FailedPrecondition, InvalidArgument, NotFound, SwarmError
 from swarm.basics.names import task_name
 from swarm.rules.copy_comparisons import differing_files, file_count, kept_volumes, where_kept
 from swarm.specs.scheduling.modes import mode_name
-from swarm.specs.storage.volumes import binds
+from swarm.specs.storage.volumes import has_contents
 from swarm.specs.syntax.quantities import byte_count
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
-from swarm.v1.overview_pb2 import ForecastRequest, GetStatusRequest
+from swarm.v1.overview_pb2 import GetStatusRequest
 
 from orchestrator.cli import completion
 from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.findings import finding_lines, text_width
-from orchestrator.cli.formatting.forecasts import print_forecast
-from orchestrator.cli.invocation import Managers, Node, session
+from orchestrator.cli.invocation import Managers, session
 from orchestrator.cli.objects.generic import ObjectCommands
-from orchestrator.cli.objects.volumes import all_volumes, summary_of
+from orchestrator.cli.objects.volumes import summary_of
 from orchestrator.cli.progress import wait
 from orchestrator.cli.progress.flags import WaitFlags, wait_seconds
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.authors import last_author
-from orchestrator.client.objects import change_node, get_node, get_service, resolve_self
+from orchestrator.client.objects import get_node, get_service
 from orchestrator.wording import words
 
 POLL_INTERVAL = 0.5  # seconds
@@ -46,6 +46,12 @@ class MoveFlags(WaitFlags):
         str,
         typer.Option("--rate", metavar="BYTES", help="Bytes per second for each volume while tasks run, such as 20m"),
     ] = "0"
+
+    def bytes_per_second(self) -> int:
+        """Raises InvalidArgument."""
+        if 0 < (rate := byte_count(self.rate, "--rate")) < MIN_RATE:
+            raise InvalidArgument(f"--rate {self.rate} is too slow; write at least 64k, or 0 for no limit")
+        return rate
 
 
 @takes(MoveFlags)
@@ -66,9 +72,7 @@ def move(
     The volumes are copied and compared while the tasks run. Then the tasks stop, the last differences follow, and the tasks
     start on the other node. If anything fails before that, they keep running where they were.
     """
-    seconds, rate = wait_seconds(options), byte_count(options.rate, "--rate")
-    if 0 < rate < MIN_RATE:
-        raise InvalidArgument(f"--rate {options.rate} is too slow; write at least 64k, or 0 for no limit")
+    seconds, rate = wait_seconds(options), options.bytes_per_second()
     managers = session(context).control()
     request = control.MoveServiceRequest(reference=service, node=node, dry_run=options.dry_run, rate=rate)
     response = managers.call(lambda stub: stub.MoveService, request)
@@ -76,69 +80,41 @@ def move(
     moving += [f"volume {volume.spec.name}" for volume in response.volumes]
     for name in moving:
         output.line(f"{name} → {node}")
-    for volume in response.volumes:
-        if any(node in (each.node_id, each.node_name) for each in summary_of(managers, volume.spec.name).nodes):
-            output.note(
-                f"This replaces the older contents on {node}. They become the volume {volume.spec.name}.before-TIME, "
-                "which is removed by itself only if nothing is lost with it"
-            )
+    note_older_contents(managers, response.volumes, node)
     if not moving:
         output.note(f"{service} is on {node} already, and stays there")
     if not moving or options.dry_run:
         return
-    _note_holds(context, response.service.spec.name)
+    note_holds(context, response.service.spec.name)
     if options.detach:
         return
     deadline = time.monotonic() + seconds if seconds is not None else float("inf")
     wait_for_volumes(context, response.volumes, deadline, quiet=options.quiet)
     wait.wait(managers, response.service, quiet=options.quiet, timeout=seconds)
-    if response.volumes and (downtime := _downtime(managers, response.service, "The service")):
-        output.line(downtime)
+    if response.volumes and (said := downtime(managers, response.service, "The service")):
+        output.line(said)
 
 
-@dataclass
-class DrainFlags(WaitFlags):
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Show what would break, and move nothing")] = False
-
-
-@takes(DrainFlags)
-def drain(context: typer.Context, node: Node, *, options: DrainFlags) -> None:
-    """Move all tasks away from a node, and wait for those that take volumes along.
-
-    `swarmctl node update --availability active NODE` ends the drain.
-    """
-    managers, seconds = session(context).control(), wait_seconds(options)
-    if options.dry_run:
-        print_forecast(session(context).overview(), ForecastRequest(drain=resolve_self(managers, node)))
-        return
-    deadline = time.monotonic() + seconds if seconds is not None else float("inf")
-    drained = change_node(managers, node, lambda spec: setattr(spec, "availability", types.AVAILABILITY_DRAIN))
-    moving = []
-    for volume in all_volumes(managers, [control.Filter(key="node", value=drained.id)], sizes=False):
-        if volume.home.node_id == drained.id and volume.home.next_node_id:
-            moving.append(volume)
-            output.line(
-                f"volume {volume.spec.name} → {get_node(managers, volume.home.next_node_id).description.hostname}"
-            )
-        elif volume.services and volume.home.node_id in ("", drained.id) and binds(volume.spec):
-            if (users := [each.node_id for each in volume.nodes if each.tasks]) and drained.id not in users:
-                continue  # only older contents are here
+def note_older_contents(managers: Managers, volumes: Sequence[types.Volume], node: str) -> None:
+    for volume in volumes:
+        if any(node in (each.node_id, each.node_name) for each in summary_of(managers, volume.spec.name).nodes):
             output.note(
-                f"The volume {volume.spec.name} stays on {node}; tasks that need it stop until that node is active again, "
-                "and `swarmctl status` names them"
+                f"This replaces the older contents on {node}. They become the volume {volume.spec.name}.before-TIME, "
+                "which is removed by itself only if nothing is lost with it"
             )
-    _note_holds(context)
-    if not options.detach:
-        wait_for_volumes(context, moving, deadline, quiet=options.quiet)
-        for name in sorted({name for volume in moving for name in volume.services}):
+
+
+def wait_for_services(managers: Managers, names: Iterable[str], seconds: float | None, *, quiet: bool) -> None:
+    """Waits for the services whose volumes have moved, and says how long each was down. A user may remove one meanwhile."""
+    for name in sorted(names):
+        with suppress(NotFound):
             service = get_service(managers, name)
-            if mode_name(service.spec) == "replicated" and not service.stopped:
-                wait.wait(managers, service, quiet=options.quiet, timeout=seconds)
-                output.line(_downtime(managers, service, name) or f"{name} was down for 0.0s")
-    output.line(node)
+            if mode_name(service.spec) == "replicated" and not service.stopped and not service.removing:
+                wait.wait(managers, service, quiet=quiet, timeout=seconds)
+                output.line(downtime(managers, service, name) or f"{name} was down for 0.0s")
 
 
-def _note_holds(context: typer.Context, service: str = "") -> None:
+def note_holds(context: typer.Context, service: str = "") -> None:
     """Says which tasks stay for now. The change has begun, so this does not fail if the managers are busy."""
     with suppress(SwarmError):
         for each in session(context).overview().call(lambda stub: stub.GetStatus, GetStatusRequest()).findings:
@@ -147,9 +123,9 @@ def _note_holds(context: typer.Context, service: str = "") -> None:
                     output.note(line)
 
 
-def _state(managers: Managers, name: str, primary: types.VolumeHome) -> str:
-    """The progress of a move."""
-    held = _report(managers, primary.node_id, name)
+def progress(node_of: Callable[[str], types.Node], name: str, primary: types.VolumeHome) -> str:
+    """How far a move is. `node_of` takes an id."""
+    held = _report(node_of(primary.node_id), name)
     if held.problem:
         return f"{held.problem}; retrying"
     if primary.HasField("leaving_since"):
@@ -161,17 +137,25 @@ def _state(managers: Managers, name: str, primary: types.VolumeHome) -> str:
     if held.compared_bytes:
         total = f", of {words.size(max(held.compared_bytes, held.size_bytes))}" if held.size_bytes else ""
         state = f"{words.size(held.compared_bytes)} compared{total}"
-        differing = _report(managers, primary.next_node_id, name).comparison.differing
+        differing = _report(node_of(primary.next_node_id), name).comparison.differing
         return f"{state}; sending {file_count(differing)} again" if differing else state
     return f"{words.size(held.moved_bytes)} sent, of {words.size(held.size_bytes)}" if held.size_bytes else "copying"
 
 
-def _report(managers: Managers, node_id: str, name: str) -> types.HeldVolume:
-    reports = get_node(managers, node_id).description.volumes
-    return next((each for each in reports if each.name == name), types.HeldVolume())
+def _report(node: types.Node, name: str) -> types.HeldVolume:
+    return next((each for each in node.description.volumes if each.name == name), types.HeldVolume())
 
 
-def _note_differences(managers: Managers, name: str, primary: types.VolumeHome) -> None:
+def home_of(managers: Managers, planned: types.Volume) -> types.VolumeHome:
+    """The home of a volume that began to move. The object of a namesake goes with the end of its move."""
+    with suppress(NotFound):
+        volume: types.Volume = _VOLUMES.get(managers, planned.id)
+        return volume.home
+    has_arrived = has_contents(get_node(managers, planned.home.next_node_id), planned)
+    return types.VolumeHome(node_id=planned.home.next_node_id if has_arrived else planned.home.node_id)
+
+
+def note_differences(managers: Managers, name: str, primary: types.VolumeHome) -> None:
     """Says what the comparison of a finished move has found."""
     comparison = primary.comparison
     if comparison.found and seconds_of(comparison.found_at) >= seconds_of(comparison.began_at):
@@ -185,7 +169,7 @@ def _note_differences(managers: Managers, name: str, primary: types.VolumeHome) 
 
 def wait_for_volumes(
     context: typer.Context,
-    volumes: Sequence[types.Volume | control.VolumeSummary],
+    volumes: Sequence[types.Volume],
     deadline: float,
     *,
     quiet: bool,
@@ -200,10 +184,10 @@ def wait_for_volumes(
         while moving:
             time.sleep(POLL_INTERVAL)
             for volume in tuple(moving):
-                name, primary = volume.spec.name, _VOLUMES.get(managers, volume.id).home
+                name, primary = volume.spec.name, home_of(managers, volume)
                 if primary.node_id == volume.home.next_node_id:
                     moving.remove(volume)
-                    _note_differences(managers, name, primary)
+                    note_differences(managers, name, primary)
                 elif (target := primary.next_node_id or primary.node_id) not in (
                     volume.home.node_id,
                     volume.home.next_node_id,
@@ -214,12 +198,12 @@ def wait_for_volumes(
                     raise FailedPrecondition(_failure_message(managers, name, volume.home))
                 elif time.monotonic() > deadline:
                     raise DeadlineExceeded(f"volume {name} is still being copied; the move continues")
-                elif not quiet and (state := _state(managers, name, primary)) != shown.get(name):
+                elif not quiet and (state := progress(partial(get_node, managers), name, primary)) != shown.get(name):
                     shown[name] = state
                     output.note(f"volume {name}: {state}")
     except KeyboardInterrupt:
         output.note(
-            "Stopped waiting; the move continues. To abort it, end the drain, or move the service to the node where it is"
+            "Stopped waiting; the move continues. To abort it, move the service or the volume to the node where it is"
         )
         raise
 
@@ -237,7 +221,7 @@ def _failure_message(managers: Managers, name: str, planned: types.VolumeHome) -
     return f"volume {name} did not move, and the service keeps running where it was; {why}"
 
 
-def _downtime(managers: Managers, service: types.Service, subject: str) -> str:
+def downtime(managers: Managers, service: types.Service, subject: str) -> str:
     """Says how long the slot of the service's newest task had no running task. Empty if that is not known.
 
     `subject` names the service. If other replicas kept running, the sentence names the slot instead."""

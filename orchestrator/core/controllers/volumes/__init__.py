@@ -1,1 +1,3 @@
-"""Carries out the moves and failovers of volumes, which stop tasks. `core.volumes` has all other decisions about volumes."""
+"""Begins and carries out the moves of volumes, and times their failovers. Begin with `primaries`.
+
+`core.volumes` has all other decisions about volumes."""

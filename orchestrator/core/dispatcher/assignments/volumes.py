@@ -63,5 +63,7 @@ class VolumeLocations:
     def _nodes_of(self, volume: types.Volume) -> frozenset[str]:
         if not volume.HasField("home") and not is_single_writer(volume.spec):
             return frozenset()
+        if volume.HasField("namesake"):
+            return frozenset({volume.namesake.source_node_id, volume.home.node_id, volume.home.next_node_id}) - {""}
         nodes = {volume.home.node_id, volume.home.next_node_id, *(copy.node_id for copy in volume.copies)}
         return frozenset(nodes | self._holders.get(volume.spec.name, set())) - {""}

@@ -19,13 +19,13 @@ from swarm.text.advice import swarmctl
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.core.controllers.volumes.primaries import successor_copy
 from orchestrator.core.queries.advice import origin_of, reference, references
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.faults import STRICT, Faults
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.contents import candidates, conflict_on, nodes_with, on_node
 from orchestrator.core.volumes.copies import awaited_until, can_receive
+from orchestrator.core.volumes.failover import successor_copy
 from orchestrator.core.volumes.homes import (
     Copy,
     copies_of,
@@ -152,7 +152,7 @@ def _moving(snapshot: Snapshot, volume: types.Volume) -> Finding:
     source, target = map(snapshot.nodes.name_of, (volume.home.node_id, volume.home.next_node_id))
     problem, node = _problem(snapshot, volume), snapshot.nodes.get(volume.home.node_id)
     here = references(snapshot, [volume.home.node_id])
-    back, held = swarmctl("service move SERVICE {}", here), report_of(node, volume)
+    back, held = swarmctl("volume move {} {}", volume.spec.name, here), report_of(node, volume)
     moves = f"moves from {source} to {target}"
     if held.compared_bytes and held.size_bytes and not held.compared_with and not volume.home.HasField("leaving_since"):
         moves += f"; {min(100, 100 * held.compared_bytes // held.size_bytes)}% of the copy there is compared"

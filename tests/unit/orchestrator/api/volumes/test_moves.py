@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import count
+
 import pytest
 from swarm.basics.clock import timestamp
 from swarm.basics.errors import FailedPrecondition, InUse
@@ -11,9 +13,11 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.api.volumes import moves, promotion
+from orchestrator.core.controllers.volumes.evictions import Evictions
 from orchestrator.core.controllers.volumes.primaries import decide_primary
 from orchestrator.core.objects import volumes as declarations
-from orchestrator.core.store import Change, Create, Snapshot, Update, kinds
+from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of
+from orchestrator.core.store.faults import STRICT
 from orchestrator.core.volumes.admission import why_refused
 from orchestrator.core.volumes.copies import choose_copies
 from orchestrator.core.volumes.remedies import remedy_commands, why_not_on_primary
@@ -154,9 +158,11 @@ def test_a_volume_in_use_can_get_copies_but_no_options() -> None:
 
 def drain(snapshot: Snapshot) -> dict[str, str]:
     """Drains n1. Returns where each volume goes."""
-    spec = types.NodeSpec(availability=types.AVAILABILITY_DRAIN)
-    changes = moves.follow_drain(snapshot, snapshot.nodes["n1"], spec, 2000.0, ids=iter("abc").__next__)
-    return {each.spec.name: each.home.next_node_id for each in snapshot.with_changes(changes).table(kinds.VOLUME)}
+    drained = copy_of(snapshot.nodes["n1"])
+    drained.spec.availability = types.AVAILABILITY_DRAIN
+    evictions = Evictions(snapshot.with_changes([Update(drained)]), 2000.0, map(str, count()).__next__)
+    evictions.decide(STRICT)
+    return {each.spec.name: each.home.next_node_id for each in evictions.snapshot.volumes}
 
 
 def test_a_drain_sends_all_volumes_of_a_service_to_one_node() -> None:
@@ -170,7 +176,7 @@ def test_a_drain_sends_all_volumes_of_a_service_to_one_node() -> None:
 def test_a_drain_leaves_volumes_that_cannot_move() -> None:
     assert not drain(world(node(1), node(2, down=True), service(), task(1, "n1")))
     assert not drain(world(node(1, down=True), node(2), service(), task(1, "n1")))
-    assert not drain(world(node(1), node(2), node(3), service(), task(1, "n1"), task(2, "n2")))
+    assert not drain(world(node(1), node(2), service(), task(1, "n1"), task(2, "n2")))
 
 
 def test_a_drain_sends_no_volume_to_a_node_with_the_maximum_of_replicas() -> None:
@@ -195,11 +201,15 @@ def test_a_missing_volume_does_not_move() -> None:
 
 
 def test_a_move_ends_with_the_drain_or_with_a_move_back() -> None:
-    drained, leaving = node(1), volume()
-    drained.spec.availability, leaving.home.next_node_id = types.AVAILABILITY_DRAIN, "n2"
+    leaving = volume()
+    leaving.home.next_node_id = "n2"
     snapshot = world(node(1), node(2), service(), task(1, "n1"), leaving)
-    for changes in (moves.follow_drain(snapshot, drained, node(1).spec, 0, ids=str), move(snapshot, where="w1")[0]):
-        assert not snapshot.with_changes(changes).table(kinds.VOLUME)["v"].home.next_node_id
+    assert not snapshot.with_changes(move(snapshot, where="w1")[0]).volumes["v"].home.next_node_id
+    for for_drain in (True, False):
+        decided = copy_of(leaving)
+        decided.home.for_drain = for_drain
+        decide_primary(snapshot, decided, 2000, 0)
+        assert decided.home.next_node_id == ("" if for_drain else "n2")
 
 
 def test_a_copy_goes_to_a_node_that_can_run_the_tasks_as_soon_as_there_is_one() -> None:

@@ -9,7 +9,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.api.volumes.moves import follow_drain
 from orchestrator.core.scheduler.spread import Spread
 from tests.support.effort import at_most_lines
 from tests.unit.orchestrator.api.volumes import test_moves as make
@@ -49,9 +48,7 @@ def targets(places: list[str], replicas: list[str], *, source: str = "data-{{.Ta
     service.spec.mode.replicated.replicas = len(replicas)
     service.spec.task.placement.spread.append("node.labels.rack")
     tasks = [make.task(slot, node_id) for slot, node_id in enumerate(replicas, 1)]
-    drained, ids = types.NodeSpec(availability=types.AVAILABILITY_DRAIN), iter("uvwxyz")
-    changes = follow_drain(make.world(*hosts, service, *tasks), hosts[0], drained, 2000.0, ids=ids.__next__)
-    return Counter(change.object.home.next_node_id for change in changes)
+    return Counter(make.drain(make.world(*hosts, service, *tasks)).values())
 
 
 @pytest.mark.parametrize(

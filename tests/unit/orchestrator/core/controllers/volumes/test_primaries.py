@@ -7,10 +7,12 @@ from swarm.basics.clock import timestamp
 from swarm.rules import volume_versions as versions
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.controllers.volumes.primaries import decide_primary, drain_target, successor_copy
-from orchestrator.core.store import Create, Store, Update
+from orchestrator.core.controllers.volumes.primaries import VolumePrimaries, decide_primary
+from orchestrator.core.store import Create, Store, Update, merge_changes
+from orchestrator.core.store.faults import STRICT
 from orchestrator.core.volumes.contents import conflict_on
 from orchestrator.core.volumes.copies import choose_copies
+from orchestrator.core.volumes.failover import successor_copy
 from orchestrator.core.volumes.homes import default_copy
 from orchestrator.core.volumes.remedies import remedy_commands
 from tests.unit.orchestrator.api.volumes import test_moves as make
@@ -79,8 +81,8 @@ def test_only_an_empty_volume_joins_its_sibling_without_a_copy(home: dict, prima
 
 
 def test_a_drained_volume_goes_to_its_sibling_rather_than_to_its_copy() -> None:
-    snapshot, (data, _) = make.apart(make.node(1), make.node(2), make.node(3, copy_at=1000))
-    assert drain_target(snapshot, data) == "n2"
+    snapshot, _ = make.apart(make.node(1), make.node(2), make.node(3, copy_at=1000))
+    assert make.drain(snapshot)["data"] == "n2"
 
 
 def test_a_set_fails_over_to_a_node_with_copies_of_all_its_volumes() -> None:
@@ -200,7 +202,9 @@ def test_a_drain_waits_for_a_silent_target(seconds: float, has_stopped: bool, sh
     source, data = make.node(1), make.volume()
     source.spec.availability, source.description.shutting_down = types.AVAILABILITY_DRAIN, shuts_down
     data.home.MergeFrom(types.VolumeHome(next_node_id="n2", leaving_since=timestamp(NOW - 30) if has_stopped else None))
-    wake_at = decide_primary(make.world(source, silent(2, seconds), make.node(3), data), data, NOW, 0)
+    snapshot = make.world(source, silent(2, seconds), make.node(3), data)
+    decision = VolumePrimaries().step(snapshot, NOW, 0, STRICT, str)
+    data, wake_at = snapshot.with_changes(merge_changes(decision.changes)).volumes[data.id], decision.wake_at
     waits = target == "n2"
     assert (data.home.next_node_id, data.home.HasField("leaving_since")) == (target, has_stopped and waits)
     assert (wake_at is not None) == waits

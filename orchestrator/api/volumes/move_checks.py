@@ -1,0 +1,112 @@
+"""Finds the node that a volume would leave, and refuses the moves that could not end well."""
+
+from __future__ import annotations
+
+from swarm.basics.errors import FailedPrecondition, NotFound
+from swarm.basics.names import some_of
+from swarm.rules.stay_causes import why_stays
+from swarm.specs.storage.volumes import binds
+from swarm.text.advice import swarmctl
+from swarm.v1 import control_pb2 as control
+from swarm.v1.types_pb2 import Node, Service
+
+from orchestrator.api.volumes.checks import check_not_global, check_ready
+from orchestrator.api.volumes.promotion import advice_without_primary, is_managed
+from orchestrator.core.queries.advice import reference
+from orchestrator.core.queries.node_filters import Refusals, explain_one, whole_demand
+from orchestrator.core.queries.tallies import tally
+from orchestrator.core.store import Snapshot, copy_of
+from orchestrator.core.store.tables import node_name
+from orchestrator.core.volumes.contents import conflict_on, nodes_with, reported_by
+from orchestrator.core.volumes.groups import Group, Member, is_superseded
+from orchestrator.core.volumes.homes import is_lost, to_allow, where_lost
+from orchestrator.core.volumes.remedies import remedy_commands, volume_named
+from orchestrator.core.volumes.targets import Targets
+from orchestrator.core.volumes.users import Users
+from orchestrator.core.volumes.waits import Way
+
+
+def holder_of(snapshot: Snapshot, users: Users, name: str) -> Node:
+    """The one node that has the volume of this name. Raises NotFound, FailedPrecondition."""
+    volume = volume_named(snapshot, name)
+    if not binds(volume.spec, *(each.spec for each in users.mounts(name))):
+        raise FailedPrecondition(f'volume "{name}" is a cache, or has options or a plugin, so it never moves')
+    check_not_global(snapshot, name)
+    used = {user.node_id for user in users.of(name) if user.node_id in snapshot.nodes}
+    node_ids = {volume.home.node_id} - {""} or used or _with_files(snapshot, name)
+    if not node_ids:
+        raise NotFound(
+            f'no node has a volume "{name}" that could move; caches and volumes with options never do. '
+            "`swarmctl volume ls` lists what is there"
+        )
+    if len(node_ids) > 1:
+        nodes = some_of(sorted(map(snapshot.nodes.name_of, node_ids)))
+        way = "to move one: swarmctl service move SERVICE.SLOT NODE" if used else "a drain moves the one of its node"
+        raise FailedPrecondition(f'the volumes "{name}" on {nodes} are different ones; {way}')
+    return ready_source(snapshot, name, node_ids.pop(), next((user.service for user in users.of(name)), None))
+
+
+def _with_files(snapshot: Snapshot, name: str) -> set[str]:
+    """The nodes with current contents. Empty ones count only if there are no others."""
+    nodes = [node for node in nodes_with(snapshot, name) if not is_superseded(snapshot, name, node)]
+    filled = [node for node in nodes if not any(each.is_empty for each in reported_by(node, name))]
+    return {node.id for node in filled or nodes}
+
+
+def ready_source(snapshot: Snapshot, name: str, node_id: str, user: Service | None) -> Node:
+    """Raises FailedPrecondition if the node is lost, or has lost the volume."""
+    volume = copy_of(snapshot.volumes.on_node(name, node_id) or volume_named(snapshot, name))
+    volume.home.node_id = node_id
+    if is_lost(snapshot, volume):
+        if user is None or is_managed(snapshot, name):
+            remedy = remedy_commands(snapshot, volume)
+        else:
+            remedy = advice_without_primary(snapshot, user, name)
+        raise FailedPrecondition(f'volume "{name}" {where_lost(snapshot, volume)}; wait for it, or: {remedy}')
+    check_ready(snapshot.nodes[node_id])
+    return snapshot.nodes[node_id]
+
+
+def check_move(snapshot: Snapshot, users: Users, group: Group, target: Node) -> None:
+    """Raises FailedPrecondition if the group cannot leave its node, or the target cannot take it."""
+    for member in group.members:
+        _check_free(snapshot, group.node, member)
+    for service in group.services or [Service()]:
+        _check_runs(snapshot, service, target)
+    if name := Targets(snapshot, users, group).taken_name(target):
+        remove = swarmctl("volume rm --node {} {}", reference(snapshot, target), name)
+        raise FailedPrecondition(
+            f'node "{node_name(target)}" has another volume "{name}", which a move never overwrites; '
+            f"choose another node, or if you no longer need that volume: {remove}"
+        )
+
+
+def _check_free(snapshot: Snapshot, node: Node, member: Member) -> None:
+    name = member.name
+    check_not_global(snapshot, name)
+    if member.cause == control.STAY_CAUSE_MISSING:
+        raise FailedPrecondition(
+            f'volume "{name}" is missing on {node_name(node)}; `swarmctl status` says how to continue'
+        )
+    if member.cause and (conflict := conflict_on(snapshot, name, node)):
+        remedy = remedy_commands(snapshot, volume_named(snapshot, name))
+        raise FailedPrecondition(f'volume "{name}" {conflict}{Way.CHOOSE}{remedy}')
+    if member.cause:
+        raise FailedPrecondition(f'volume "{name}" cannot leave {node_name(node)}: {why_stays(member.cause)}')
+
+
+def _check_runs(snapshot: Snapshot, service: Service, node: Node) -> None:
+    """Raises FailedPrecondition if the node cannot run the service's tasks. A blank service stands for any."""
+    if allow := to_allow(service, node):
+        raise FailedPrecondition(
+            f'constraints keep service "{service.spec.name}" off "{node_name(node)}", and it must move too; '
+            f"to allow it: {allow}"
+        )
+    refusals, demand = Refusals(), whole_demand(snapshot, service.id, service.spec.task)
+    if reason := demand.static_refusal(node, refusals):
+        raise FailedPrecondition(f'node "{node_name(node)}" {explain_one(reason, refusals, demand)}')
+    if names := tally(snapshot, node).conflicts(service.spec.name, demand.avoid):
+        raise FailedPrecondition(
+            f'node "{node_name(node)}" runs service "{names[0]}", which must stay apart from "{service.spec.name}"; '
+            "move that first"
+        )

@@ -1,0 +1,154 @@
+"""`swarmctl node drain`. The managers decide what moves; this command follows that, and names what stays."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from functools import cache, partial
+from typing import Annotated
+
+import typer
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition
+from swarm.basics.names import some_of
+from swarm.rules.stay_causes import why_stays
+from swarm.text.advice import swarmctl
+from swarm.v1 import control_pb2 as control
+from swarm.v1 import types_pb2 as types
+from swarm.v1.overview_pb2 import ForecastRequest
+
+from orchestrator.cli.commands.service.move import (
+    POLL_INTERVAL,
+    home_of,
+    note_differences,
+    note_holds,
+    progress,
+    wait_for_services,
+)
+from orchestrator.cli.formatting import output
+from orchestrator.cli.formatting.forecasts import print_forecast
+from orchestrator.cli.invocation import Managers, Node, session
+from orchestrator.cli.progress.flags import WaitFlags, wait_seconds
+from orchestrator.cli.startup.lazy import takes
+from orchestrator.client.objects import change_node, get_node, resolve_self
+
+BEGIN_TIMEOUT = 2.0  # seconds that --detach waits to learn the first targets
+
+
+@dataclass
+class DrainFlags(WaitFlags):
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Show what would break, and move nothing")] = False
+
+
+@takes(DrainFlags)
+def drain(context: typer.Context, node: Node, *, options: DrainFlags) -> None:
+    """Move all tasks and volumes away from a node, and wait for the volumes.
+
+    It names the volumes that stay, and exits with 10 if data is left behind.
+    `swarmctl node update --availability active NODE` ends the drain.
+    """
+    managers, seconds = session(context).control(), wait_seconds(options)
+    if options.dry_run:
+        print_forecast(session(context).overview(), ForecastRequest(drain=resolve_self(managers, node)))
+        return
+    drained = change_node(managers, node, lambda spec: setattr(spec, "availability", types.AVAILABILITY_DRAIN))
+    watch = _Watch(managers, drained, node, options.quiet or options.detach)
+    watch.await_beginning()
+    note_holds(context)
+    if not options.detach:
+        watch.await_end(time.monotonic() + seconds if seconds is not None else float("inf"))
+    left = watch.note_staying()
+    if not options.detach:
+        stuck = {name for each in watch.departures if each.name not in watch.begun for name in each.services}
+        wait_for_services(managers, watch.services - stuck, seconds, quiet=options.quiet)
+    if left:
+        raise FailedPrecondition(
+            f"{node} is drained, but still has data: {some_of(left)}. Do not remove or wipe it. "
+            "A volume follows as soon as it can; until then, its tasks wait"
+        )
+    output.line(node)
+
+
+@dataclass
+class _Watch:
+    """Follows the volumes of a drained node. `name` is the user's word for it."""
+
+    managers: Managers
+    node: types.Node
+    name: str
+    quiet: bool
+    departures: Sequence[control.VolumeDeparture] = ()
+    begun: dict[str, types.Volume] = field(default_factory=dict)  # as each was last seen moving
+    services: set[str] = field(default_factory=set)  # of those
+    _shown: dict[str, str] = field(default_factory=dict)  # the progress of the moves that are under way
+
+    def await_beginning(self) -> None:
+        deadline = time.monotonic() + BEGIN_TIMEOUT
+        self._look()
+        while self._leaving() and not self.begun and time.monotonic() < deadline:
+            time.sleep(POLL_INTERVAL / 5)
+            self._look()
+
+    def await_end(self, deadline: float) -> None:
+        """Raises DeadlineExceeded, and FailedPrecondition if a user ends the drain."""
+        try:
+            while leaving := self._leaving():
+                if self.node.spec.availability != types.AVAILABILITY_DRAIN:
+                    raise FailedPrecondition(f"the drain of {self.name} was ended, so {some_of(leaving)} did not move")
+                if time.monotonic() > deadline:
+                    raise DeadlineExceeded(f"{some_of(leaving)} did not leave {self.name} yet; the drain continues")
+                time.sleep(POLL_INTERVAL)
+                self._look()
+        except KeyboardInterrupt:
+            end = swarmctl("node update --availability active {}", self.name)
+            output.note(f"Stopped waiting; the drain continues. To end it: {end}")
+            raise
+
+    def note_staying(self) -> list[str]:
+        """Names what stays, except the old contents of this drain's moves. Returns the data that is left behind."""
+        staying: dict[str, list[str]] = {}
+        left = []
+        for each in self.departures:
+            is_stranded = not each.cause and self._is_stranded(each)
+            name = each.name or "further volumes"
+            if is_stranded or (each.cause and (each.left_behind or each.name not in self.begun)):
+                staying.setdefault(f"{self.name} is down" if is_stranded else why_stays(each.cause), []).append(name)
+            if is_stranded or each.left_behind:
+                left.append(name)
+        for why, names in staying.items():
+            output.note(f"Stays on {self.name}: {', '.join(names)} ({why})")
+        return left
+
+    def _leaving(self) -> list[str]:
+        return [each.name for each in self.departures if not each.cause and not self._is_stranded(each)]
+
+    def _is_stranded(self, departure: control.VolumeDeparture) -> bool:
+        """A move that has begun outlasts a short silence of the node."""
+        return self.node.status.state == types.NODE_STATE_DOWN and not departure.HasField("moving")
+
+    def _look(self) -> None:
+        node_of = cache(partial(get_node, self.managers))
+        request = control.GetRequest(reference=self.node.id)
+        self.departures = self.managers.call(lambda stub: stub.ListDepartures, request).departures
+        self.node = node_of(self.node.id)
+        moving = {each.name: each for each in self.departures if each.HasField("moving")}
+        for name in sorted(self._shown.keys() - moving.keys()):
+            del self._shown[name]
+            if (home := home_of(self.managers, self.begun[name])).node_id != self.node.id:
+                note_differences(self.managers, name, home)
+        for name, each in moving.items():
+            home = each.moving.home
+            if home.next_node_id != self.begun.get(name, types.Volume()).home.next_node_id:
+                output.line(f"volume {name} → {node_of(home.next_node_id).description.hostname}")
+            self.begun[name] = each.moving
+            self.services.update(each.services)
+            # Hundreds of idle volumes would drown the rest.
+            state = progress(node_of, name, home)
+            is_news = state != self._shown.get(name) and (each.services or _has_problem(self.node, name))
+            if is_news and not self.quiet:
+                output.note(f"volume {name}: {state}")
+            self._shown[name] = state
+
+
+def _has_problem(node: types.Node, name: str) -> bool:
+    return any(held.name == name and held.problem for held in node.description.volumes)

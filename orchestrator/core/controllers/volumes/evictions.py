@@ -1,0 +1,156 @@
+"""Begins the moves that no user asks for by name. Pure.
+
+* A drained node that is up loses every volume that may move (`volumes.departures`), whenever a target is there.
+* A task that waits for its data gets it, if its constraints exclude the node or its volumes are on several nodes. But no other
+  slot may use that data.
+
+The volumes of tasks all begin at once, because a task keeps running on a drained node only while its volume moves. The node
+itself limits how many it sends at a time. Idle volumes take turns.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from swarm.specs.storage.volumes import volume_mounts
+from swarm.v1.types_pb2 import NODE_STATE_READY, TASK_STATE_PENDING, Node, Service, Task, TaskSpec
+
+from orchestrator.core.controllers.volumes.ranking import best_target
+from orchestrator.core.store import Change, ObjectChange, Snapshot, kinds
+from orchestrator.core.store.faults import Faults
+from orchestrator.core.store.states import is_live, is_wanted
+from orchestrator.core.volumes.contents import has_unknown_backups
+from orchestrator.core.volumes.copies import demand_on
+from orchestrator.core.volumes.departures import MEANT_TO_STAY, drained_groups, move_of
+from orchestrator.core.volumes.groups import Group, groups_of
+from orchestrator.core.volumes.homes import report_of, written
+from orchestrator.core.volumes.moves import sent_to
+from orchestrator.core.volumes.targets import Targets
+from orchestrator.core.volumes.users import Owner, Users
+
+MAX_IDLE_MOVES = 8  # groups that leave one node at a time, if no task needs them
+STEP = "the controller of drains"
+
+
+def concerns_moves(snapshot: Snapshot, change: ObjectChange, *, is_blocked: bool) -> bool:
+    """Whether a change may begin or end a move. `is_blocked`: in the last round, a volume should have moved and could not."""
+    old, new = change.old, change.new
+    if change.kind is kinds.TASK:
+        if isinstance(new, Task) and _waits_with_mounts(snapshot, new):
+            return True
+        return is_blocked and isinstance(old, Task) and is_wanted(old) != (isinstance(new, Task) and is_wanted(new))
+    if isinstance(old, Node) and isinstance(new, Node):
+        return is_blocked and old.description.problems != new.description.problems
+    if change.kind is kinds.SERVICE:
+        return is_blocked or (isinstance(old, Service) and _constraints(old) != _constraints(new))
+    return is_blocked and change.kind is kinds.CLUSTER
+
+
+def _constraints(obj: object) -> list[str]:
+    task = obj.spec.task if isinstance(obj, Service) else TaskSpec()
+    return list(task.placement.constraints) if task.container.mounts else []
+
+
+def _waits_with_mounts(snapshot: Snapshot, task: Task) -> bool:
+    """Whether the scheduler has refused a task that may have volumes."""
+    if task.node_id or task.status.state != TASK_STATE_PENDING or not task.status.message or not is_live(task):
+        return False
+    revision = snapshot.revisions.get(task.revision_id)
+    return bool(task.sidecars) or (revision is not None and bool(volume_mounts(revision.spec.task)))
+
+
+@dataclass
+class Evictions:
+    """One round. `snapshot` follows the changes."""
+
+    snapshot: Snapshot
+    now: float
+    new_id: Callable[[], str]
+    max_idle_moves: int = MAX_IDLE_MOVES
+    changes: list[Change] = field(default_factory=list)
+    is_blocked: bool = False  # a volume should move, but cannot
+
+    def __post_init__(self) -> None:
+        self._users = Users(self.snapshot)  # no move that begins changes where a slot has its data
+
+    def decide(self, faults: Faults) -> None:
+        for node in sorted(self.snapshot.nodes.drained(), key=lambda each: each.id):
+            if node.status.state == NODE_STATE_READY:
+                with faults.guard(STEP):
+                    self._drain(node)
+        waiting = (task for task in self.snapshot.tasks.unplaced() if _waits_with_mounts(self.snapshot, task))
+        for owner in sorted({(task.service_id, task.slot) for task in waiting if task.slot}):
+            with faults.guard(STEP):
+                self._follow(owner)
+
+    def _drain(self, node: Node) -> None:
+        waiting, room = [], self.max_idle_moves
+        for group, causes in drained_groups(self.snapshot, self._users, node):
+            moves = [move_of(self.snapshot, name, node) for name in group.names]
+            if all(moves):
+                room -= group.is_idle and not any(report_of(node, each).problem for each in moves if each)
+            elif any(causes):
+                self.is_blocked |= not MEANT_TO_STAY.issuperset(causes)
+            else:
+                waiting.append(group)
+        for group in sorted(waiting, key=lambda each: each.is_idle):
+            if not group.is_idle or room > 0:
+                has_begun = self._begin(group, best_target(self.snapshot, self._users, group))
+                room -= has_begun and group.is_idle
+
+    def _follow(self, owner: Owner) -> None:
+        """Brings the volumes of a waiting slot to one node that its constraints allow."""
+        service, places = self.snapshot.services.get(owner[0]), self._places(owner)
+        nodes = [node for node_id in sorted(places) if (node := self.snapshot.nodes.get(node_id))]
+        if service is None or len(nodes) < len(places) or any(node.status.state != NODE_STATE_READY for node in nodes):
+            return
+        constraints = demand_on(self.snapshot, service).constraints
+        allowed = {node.id for node in nodes if all(each.allows(node) for each in constraints)}
+        if len(nodes) == len(allowed) <= 1:
+            return
+        groups = [group for node in nodes for group in groups_of(self.snapshot, self._users, node, places[node.id])]
+        if any(move_of(self.snapshot, name, group.node) for group in groups for name in group.names):
+            return
+        fixed = [group for group in groups if not _is_free(group, owner)]
+        anchor = next((group.node for group in (*fixed, *groups) if group.node.id in allowed), None)
+        if any(group.node is not anchor for group in fixed):
+            self.is_blocked = True
+            return
+        for group in groups:
+            if group.node is not anchor:
+                anchor = anchor or best_target(self.snapshot, self._users, group)
+                targets = Targets(self.snapshot, self._users, group)
+                suits = anchor is not None and targets.is_able(anchor) and not targets.taken_name(anchor)
+                self._begin(group, anchor if suits else None)
+
+    def _places(self, owner: Owner) -> Mapping[str, Sequence[str]]:
+        """The names of a slot's volumes, by the node that has them."""
+        places: dict[str, list[str]] = {}
+        for name in self._users.names_of(*owner):
+            for user in self._users.of(name):
+                if user.owner == owner and user.node_id:
+                    places.setdefault(user.node_id, []).append(name)
+        return places
+
+    def _begin(self, group: Group, target: Node | None) -> bool:
+        """Returns whether the group moves now."""
+        snapshot = self.snapshot
+        declared = filter(None, map(snapshot.volumes.by_name, group.names))
+        if target is None or any(has_unknown_backups(snapshot, volume) for volume in declared):
+            self.is_blocked = True
+            return False
+        changes = []
+        for volume in sent_to(snapshot, self._users, group, target.id, self.now, ids=self.new_id):
+            moving = move_of(snapshot, volume.spec.name, group.node)
+            if moving is None or moving.home.next_node_id != target.id:
+                changes.append(written(snapshot, volume))
+        self.snapshot = snapshot.with_changes(changes)
+        self.changes += changes
+        return True
+
+
+def _is_free(group: Group, owner: Owner) -> bool:
+    """Whether the group may move, and no other slot uses it."""
+    others = (user for user in group.users if user.owner != owner and user.is_kept and user.node_id)
+    return not any(each.cause for each in group.members) and not any(others)

@@ -1,0 +1,169 @@
+"""Carries out the move of a volume. Pure.
+
+`next_node_id` names the new primary, which gets a copy while the tasks run. When it has a recent copy, and the old primary
+has compared that with the volume, `leaving_since` stops the tasks. The old primary sends the rest, and the new one reports a
+complete copy (`settled`). Then it becomes the primary. If anything fails before that, the old primary stays, and the tasks
+start there again. A move does not wait for the comparison while the old primary is unfit or shuts down. It outlasts a short
+silence of either node. Slow services stop before the others (`stopping`). While the tasks stop, the lease is still renewed
+(`keeps_lease`), unless the old primary is lost or unfit.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+
+from google.protobuf.timestamp_pb2 import Timestamp
+from swarm.basics.clock import seconds_of, timestamp
+from swarm.basics.errors import InvalidArgument
+from swarm.specs.storage.volumes import check_volume_spec, has_lost
+from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, Node, Task, Volume, VolumeSpec
+
+from orchestrator.core.controllers.disruption import holding_on
+from orchestrator.core.controllers.volumes.stopping import stop_time, stopping_first
+from orchestrator.core.queries.gaps import gap_ends
+from orchestrator.core.queries.quorums import is_member
+from orchestrator.core.store import Snapshot
+from orchestrator.core.volumes.copies import can_receive, demands_on, siblings
+from orchestrator.core.volumes.groups import has_other_files
+from orchestrator.core.volumes.homes import (
+    recent_for,
+    report_of,
+    set_primary,
+    users_of,
+)
+from orchestrator.core.volumes.moves import give_up_move
+from orchestrator.core.volumes.writers import volume_names
+
+# Seconds for a stopped volume to reach its new primary. Then the tasks restart on the old one.
+FINAL_SYNC_TIMEOUT = 600.0
+FAILING_SYNC_TIMEOUT = 30.0  # the same if the old primary reports a problem
+SILENT_TARGET_TIMEOUT = 15.0  # the same from when the new primary is down because it is silent
+HOLD_CHECK_INTERVAL = 2.0  # seconds; changes of tasks do not trigger a look at the volumes
+
+
+def awaits_target(snapshot: Snapshot, volume: Volume, node: Node, now: float) -> float | None:
+    """Until when a move waits for its silent target. None if it does not."""
+    primary, target = volume.home, snapshot.nodes.get(volume.home.next_node_id)
+    if node.description.shutting_down or primary.conflict:
+        return None
+    return gap_ends(target, now, SILENT_TARGET_TIMEOUT) if primary.HasField("leaving_since") else gap_ends(target, now)
+
+
+def continue_move(snapshot: Snapshot, volume: Volume, node: Node, now: float, waited: float) -> float | None:
+    """Takes the next step of a move from `node`, or gives it up. Returns when to decide again."""
+    primary = volume.home
+    target = snapshot.nodes.get(primary.next_node_id)
+    if target is None or _is_pointless(snapshot, volume, node, target):
+        give_up_move(primary)  # also if the old primary came back before a copy took over
+        return None
+    primary.for_drain = node.spec.availability == AVAILABILITY_DRAIN
+    _take_labels(volume, node)
+    is_empty = primary.HasField("contents_at") and not primary.contents_at.ToNanoseconds() and not primary.filled
+    if is_empty and any(other.home.node_id != node.id for other in siblings(snapshot, volume)):
+        # No task could start with it, so there is nothing to send.
+        set_primary(snapshot, volume, target.id, now, Timestamp())
+        return None
+    if not primary.HasField("leaving_since"):
+        together = [other for other in siblings(snapshot, volume) if other.home.next_node_id == target.id]
+        if not all(
+            _has_arrived(node, target, each, now) and not _awaits_comparison(node, target, each)
+            for each in (volume, *together)
+        ):
+            primary.ClearField("stopping_first")
+            return None
+        if _is_held(snapshot, node, [volume, *together], now):
+            primary.ClearField("stopping_first")
+            return now + HOLD_CHECK_INTERVAL
+        return _stop_tasks(snapshot, volume, node, together, now)
+    return _settle(snapshot, volume, node, target, now=now, waited=waited)
+
+
+def _is_pointless(snapshot: Snapshot, volume: Volume, node: Node, target: Node) -> bool:
+    """Whether a move has lost its reason, or could not end well."""
+    if volume.home.conflict or (volume.home.for_drain and node.spec.availability != AVAILABILITY_DRAIN):
+        return True
+    constraints = (each for demand in demands_on(snapshot, volume) for each in demand.constraints)
+    is_allowed = can_receive(target) and all(each.allows(target) for each in constraints)
+    return not is_allowed or has_other_files(snapshot, volume.spec.name, target, node)
+
+
+def _take_labels(volume: Volume, node: Node) -> None:
+    """Only its node knows the labels of an idle volume. They must not get lost on the way."""
+    if not volume.spec.labels and (labels := report_of(node, volume).labels):
+        with suppress(InvalidArgument):
+            check_volume_spec(
+                VolumeSpec(labels=labels, copies=volume.spec.copies if volume.spec.copies.count else None)
+            )
+            volume.spec.labels.update(labels)
+
+
+def _is_held(snapshot: Snapshot, node: Node, volumes: Sequence[Volume], now: float) -> bool:
+    """Whether the tasks of these volumes must keep serving for now: in a drain, or as members of a quorum."""
+    is_drain = node.spec.availability == AVAILABILITY_DRAIN
+    return any(
+        holding_on(snapshot, task, now)
+        for volume in volumes
+        for task in _tasks_with(snapshot, volume, node.id)
+        if is_drain or is_member(snapshot, snapshot.services[task.service_id])
+    )
+
+
+def _tasks_with(snapshot: Snapshot, volume: Volume, node_id: str) -> Iterator[Task]:
+    """The tasks of the node whose slots use the volume."""
+    users = {service.id: service.spec for service in users_of(snapshot, volume)}
+    for task in snapshot.tasks.on_node(node_id):
+        if (spec := users.get(task.service_id)) and volume.spec.name in volume_names(spec.task, spec.name, task.slot):
+            yield task
+
+
+def _stop_tasks(snapshot: Snapshot, volume: Volume, node: Node, together: Sequence[Volume], now: float) -> float:
+    """Stops the next services of a volume that is ready to move. With the last ones, it begins to leave."""
+    primary = volume.home
+    primary.stopping_first[:] = [] if _is_emergency(node) else stopping_first(snapshot, [volume, *together])
+    if primary.stopping_first:
+        return now + HOLD_CHECK_INTERVAL
+    primary.leaving_since.CopyFrom(timestamp(now))
+    primary.keeps_lease = may_keep_lease(snapshot, volume, node, 0.0)
+    return now + FINAL_SYNC_TIMEOUT
+
+
+def may_keep_lease(snapshot: Snapshot, volume: Volume, node: Node | None, waited: float) -> bool:
+    """Whether the volume's tasks stop for a move, as planned, and their grace periods last."""
+    primary = volume.home
+    if node is None or has_lost(node, volume) or node.status.HasField("unfit") or primary.promoted_node_id:
+        return False
+    is_moving = bool(primary.next_node_id) and primary.HasField("leaving_since")
+    return is_moving and volume.spec.copies.HasField("failover") and waited < stop_time(snapshot, volume)
+
+
+def _settle(snapshot: Snapshot, volume: Volume, node: Node, target: Node, *, now: float, waited: float) -> float | None:
+    """Finishes a move whose tasks were marked for shutdown, when the target has everything or the timeout expires."""
+    primary, held, problem = volume.home, report_of(target, volume), report_of(node, volume).problem
+    if held.HasField("settled") and held.settled == primary.leaving_since:
+        set_primary(snapshot, volume, target.id, now)
+        return None
+    stopping = (seconds_of(each.spec.task.container.stop_grace_period) for each in users_of(snapshot, volume))
+    timeout = FAILING_SYNC_TIMEOUT if problem else FINAL_SYNC_TIMEOUT
+    timeout += 2 * max(stopping, default=0.0)  # once for the connections of a task, and once for its process
+    if waited >= timeout:
+        give_up_move(primary)
+        return None
+    return now + (HOLD_CHECK_INTERVAL if primary.keeps_lease else timeout - waited)
+
+
+def _has_arrived(node: Node, target: Node, volume: Volume, now: float) -> bool:
+    """Whether the target has a recent copy, so that little is left to send."""
+    held, recent = report_of(target, volume), recent_for(volume)
+    is_recent = held.generation == volume.home.generation and seconds_of(held.contents_at) > now - recent
+    own = report_of(node, volume)
+    return (is_recent or own.sent_ahead_to == target.id) and not own.problem
+
+
+def _awaits_comparison(node: Node, target: Node, volume: Volume) -> bool:
+    """Whether the tasks must keep running on `node`, until it has compared the target's copy with the volume."""
+    return not _is_emergency(node) and report_of(node, volume).compared_with != target.id
+
+
+def _is_emergency(node: Node) -> bool:
+    return node.status.HasField("unfit") or node.description.shutting_down

@@ -1,0 +1,55 @@
+"""Chooses the node to which a group of volumes moves. Pure."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from swarm.v1.types_pb2 import Node, Volume
+
+from orchestrator.core.scheduler.members import ranking_for_move
+from orchestrator.core.store import Snapshot
+from orchestrator.core.volumes.copies import can_run, demands_on
+from orchestrator.core.volumes.groups import Group
+from orchestrator.core.volumes.homes import copies_of, others_in_set
+from orchestrator.core.volumes.targets import Targets
+from orchestrator.core.volumes.users import Users
+
+
+def best_target(snapshot: Snapshot, users: Users, group: Group) -> Node | None:
+    """None if no node may get the group.
+
+    It prefers the node with the other volumes of these tasks, then one apart from their peers and other replicas, then the one
+    with the newest copy, and then the one with the fewest volumes."""
+    targets, leaving = Targets(snapshot, users, group), [(user.service.id, user.slot) for user in group.users]
+    if not (able := list(targets.able())):
+        return None
+    rankings = [ranking_for_move(snapshot, service, leaving) for service in group.services]
+    copies = [copy.node.id for volume in targets.volumes for copy in copies_of(snapshot, volume)]
+    chosen = {copy.node_id for volume in targets.volumes for copy in volume.copies}
+    in_set = (other for volume in targets.volumes for other in others_in_set(snapshot, volume))
+    of_set = [demand for other in in_set for demand in demands_on(snapshot, other)]
+    arriving, beside = Counter(each.home.next_node_id for each in snapshot.volumes), _beside(snapshot, users, group)
+
+    def rank(node: Node) -> tuple[bool, list[int], int, bool, bool, int, str]:
+        held = max(len(node.description.used_volumes), len(snapshot.volumes.with_primary(node.id)))
+        return (
+            node.id not in beside,
+            max((crowding(node) for crowding in rankings), default=[]),
+            copies.index(node.id) if node.id in copies else len(copies),
+            not can_run(node, of_set),
+            node.id not in chosen,
+            held + arriving[node.id],
+            node.id,
+        )
+
+    return next((node for node in sorted(able, key=rank) if not targets.taken_name(node)), None)
+
+
+def _beside(snapshot: Snapshot, users: Users, group: Group) -> set[str]:
+    """The nodes where the volumes of the group's slots are, or will be."""
+    found = set()
+    for user in group.users:
+        for name in users.names_of(*user.owner):
+            volume = snapshot.volumes.in_slot(name, user.service.spec.name, user.slot) or Volume()
+            found.add(volume.home.next_node_id or volume.home.node_id)
+    return found

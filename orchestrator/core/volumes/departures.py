@@ -1,0 +1,127 @@
+"""Says of each volume with files on a node whether a drain moves it, or why it stays.
+
+It starts from the volumes that the node reports, so it also finds those that nothing uses. The answer is the same whether or
+not the node is drained, or up. Caches, empty volumes that no task needs, and volumes with options or a plugin are left out.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+
+from swarm.basics.names import is_superseded_volume
+from swarm.rules.reports import is_cut
+from swarm.v1 import control_pb2 as control
+from swarm.v1.types_pb2 import Node, UsedVolume, Volume
+
+from orchestrator.core.queries.clones import clone_owning
+from orchestrator.core.store import Snapshot
+from orchestrator.core.volumes.directories import directories_on
+from orchestrator.core.volumes.groups import MOVES, Cause, Group, Member, groups_of, is_superseded
+from orchestrator.core.volumes.slots import has_no_files
+from orchestrator.core.volumes.targets import Targets
+from orchestrator.core.volumes.users import Users
+
+MEANT_TO_STAY = frozenset(
+    {
+        control.STAY_CAUSE_SNAPSHOT,
+        control.STAY_CAUSE_SUPERSEDED,
+        control.STAY_CAUSE_CLONE,
+        control.STAY_CAUSE_STANDALONE,
+        control.STAY_CAUSE_GLOBAL,
+        control.STAY_CAUSE_MISSING,
+    }
+)
+
+
+@dataclass(frozen=True)
+class Departure:
+    name: str
+    cause: Cause  # `MOVES`, or why it stays
+    services: Sequence[str] = ()  # the names of those that have it
+    moving: Volume | None = None  # once its move has begun
+
+    @property
+    def is_data(self) -> bool:
+        """Whether it must leave before the node may go."""
+        return self.cause not in MEANT_TO_STAY
+
+    @property
+    def is_left_behind(self) -> bool:
+        return self.is_data and self.cause != MOVES
+
+
+def departures(snapshot: Snapshot, node: Node) -> list[Departure]:
+    """Sorted by name. It includes the directories of the host that bind slots."""
+    users, found = Users(snapshot), []
+    for group, causes in drained_groups(snapshot, users, node):
+        obstacle = MOVES if any(causes) else _why_no_target(Targets(snapshot, users, group))
+        for member, cause in zip(group.members, causes, strict=True):
+            services = sorted({user.service.spec.name for user in member.users if user.is_kept})
+            moving = move_of(snapshot, member.name, node)
+            found.append(Departure(member.name, MOVES if moving else cause or obstacle, services, moving))
+    bound = {str(each): each.service.spec.name for each in directories_on(snapshot, node.id)}
+    found += (Departure(name, control.STAY_CAUSE_DIRECTORY, [service]) for name, service in bound.items())
+    if _may_have_more(snapshot, node):
+        found.append(Departure("", control.STAY_CAUSE_UNREPORTED))
+    return sorted(found, key=lambda each: each.name)
+
+
+def drained_groups(snapshot: Snapshot, users: Users, node: Node) -> Iterator[tuple[Group, list[Cause]]]:
+    """The node's groups, each with the causes of its members. A group needs a target if they all are `MOVES`."""
+    reported = {used.name: used for used in node.description.used_volumes}
+    for group in groups_of(snapshot, users, node, _names(snapshot, users, node)):
+        is_empty = all(reported.get(name, UsedVolume()).empty for name in group.names)  # the quicker check
+        if is_empty and group.is_idle and all(has_no_files(snapshot, node, name) for name in group.names):
+            continue
+        causes = [_why_stays(snapshot, each, reported.get(each.name, UsedVolume())) for each in group.members]
+        yield group, [cause or control.STAY_CAUSE_LINKED for cause in causes] if any(causes) else causes
+
+
+def move_of(snapshot: Snapshot, name: str, node: Node) -> Volume | None:
+    """The object of the node's volume, if that is moving away."""
+    volume = snapshot.volumes.on_node(name, node.id)
+    return volume if volume is not None and volume.home.node_id == node.id and volume.home.next_node_id else None
+
+
+def _names(snapshot: Snapshot, users: Users, node: Node) -> list[str]:
+    """The node's report may be late, or cut to size. So these include the volumes of its tasks."""
+    names = {used.name for used in node.description.used_volumes}
+    names.update(volume.spec.name for volume in snapshot.volumes.with_primary(node.id))
+    for owner in {(task.service_id, task.slot) for task in snapshot.tasks.on_node(node.id)}:
+        names.update(
+            name
+            for name in users.names_of(*owner)
+            if name not in names and any(user.node_id == node.id and user.is_kept for user in users.of(name))
+        )
+    return sorted(names)
+
+
+def _why_stays(snapshot: Snapshot, member: Member, used: UsedVolume) -> Cause:
+    is_needed = any(user.is_kept for user in member.users)
+    if member.cause in (control.STAY_CAUSE_SUPERSEDED, control.STAY_CAUSE_GLOBAL):
+        return member.cause
+    if not is_needed and (is_superseded_volume(member.name) or used.differing_files):
+        return control.STAY_CAUSE_SNAPSHOT
+    if clone_owning(snapshot, member.name):
+        return control.STAY_CAUSE_CLONE
+    if not is_needed and (used.by_hand or used.in_container):
+        return control.STAY_CAUSE_STANDALONE
+    return member.cause
+
+
+def _why_no_target(targets: Targets) -> Cause:
+    cause = control.STAY_CAUSE_NO_TARGET
+    for node in targets.able():
+        if not targets.taken_name(node):
+            return MOVES
+        cause = control.STAY_CAUSE_NAME_TAKEN
+    return cause
+
+
+def _may_have_more(snapshot: Snapshot, node: Node) -> bool:
+    """Whether the node's report may lack volumes. It lists superseded contents last."""
+    used = node.description.used_volumes
+    if not used or not is_cut(node.description):
+        return False
+    return not is_superseded_volume(used[-1].name) and not is_superseded(snapshot, used[-1].name, node)

@@ -1,0 +1,153 @@
+"""Decides which contents take over from a lost primary node, and when.
+
+The newest copy is promoted if the operator requests it (`promoted_node_id`), or after the volume's
+failover time. Removing the node changes neither. With a failover time, the old primary may still run tasks
+with it, and its lease must expire first. So `leaving_since` is committed as soon as the node is down: from then on no
+manager renews the lease. `TAKEOVER_DELAY` seconds later the lease has certainly expired.
+The tasks stay wanted meanwhile (`outages`). If the node returns first, `leaving_since` is withdrawn, and they continue.
+A copy with a known difference gives way to another one that is almost as new.
+An unfit primary may still stop its tasks and send the rest. Then the copy takes over at once, as in a move.
+A primary that is up is lost too if it once reported the contents (`filled`) and no longer does. Then the operator decides.
+
+No automatic decision discards newer or diverged contents, except those of the lost primary and of a copy that gave way.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+from swarm.basics.clock import seconds_of, timestamp
+from swarm.rules import volume_versions as versions
+from swarm.specs.scheduling.leases import TAKEOVER_DELAY
+from swarm.v1.types_pb2 import Node, Volume
+
+from orchestrator.core.store import Snapshot
+from orchestrator.core.volumes.contents import (
+    Candidate,
+    candidates,
+    is_current,
+    on_node,
+)
+from orchestrator.core.volumes.copies import can_run, demands_on, siblings
+from orchestrator.core.volumes.homes import (
+    Copy,
+    avoided_for,
+    copies_of,
+    has_difference,
+    others_in_set,
+    report_of,
+    set_primary,
+)
+from orchestrator.core.volumes.members import quorum_using
+from orchestrator.core.volumes.promotion import take_promoted
+from orchestrator.core.volumes.sets import failover_time
+
+
+class LossClock(NamedTuple):
+    now: float  # the wall-clock time
+    waited: float  # the seconds for which the volume has certainly been leaving its primary
+    doubt_ends: Callable[[], float]  # until when the managers themselves may be the ones that are cut off
+
+
+def leave_unfit(snapshot: Snapshot, volume: Volume, node: Node, clock: LossClock) -> float | None:
+    """Like `replace_lost`, for a node that is out of service but may still send the rest."""
+    copy, primary = successor_copy(snapshot, volume), volume.home
+    if copy is None:  # so the lease continues, and the tasks serve as well as they can
+        return None
+    if primary.HasField("leaving_since") and copy.held.settled == primary.leaving_since:
+        set_primary(snapshot, volume, copy.node.id, clock.now)
+        return None
+    return replace_lost(snapshot, volume, node, clock)
+
+
+def replace_lost(snapshot: Snapshot, volume: Volume, node: Node | None, clock: LossClock) -> float | None:
+    """Changes `volume.home` if a copy or the operator's choice is due to take over. Returns when to decide again."""
+    primary, now, waited = volume.home, clock.now, clock.waited
+    if primary.next_node_id:  # this node may have the newest copy
+        if primary.next_node_id not in [copy.node_id for copy in volume.copies]:
+            volume.copies.add(node_id=primary.next_node_id)
+        primary.next_node_id = ""
+    found, promoted = candidates(snapshot, volume.spec.name), primary.promoted_node_id
+    if not promoted and node is None and (back := _joined_again(volume, found)):
+        set_primary(snapshot, volume, back.node_id, now, keeps_own=True, given_up=[back])
+        return None
+    if not promoted and not copies_of(snapshot, volume):
+        return None
+    fails_over = volume.spec.copies.HasField("failover")
+    is_leased = fails_over if node is None else report_of(node, volume).leased
+    if is_leased and not primary.HasField("leaving_since"):
+        primary.leaving_since.CopyFrom(timestamp(now))
+        return now + TAKEOVER_DELAY
+    due = now + TAKEOVER_DELAY - waited if is_leased else now
+    if not promoted:
+        if not (fails_over and is_leased):
+            return None  # the operator has to decide
+        since = primary.leaving_since if node is None else node.status.since
+        due = max(due, seconds_of(since) + failover_time(snapshot, volume), clock.doubt_ends())
+    if due > now:
+        return due
+    if promoted:
+        take_promoted(snapshot, volume, now)
+    elif copy := successor_copy(snapshot, volume):
+        lost = [
+            each for each in found if each.node_id in (primary.node_id, copy.node.id) and _is_replaced(each, volume)
+        ]
+        set_primary(snapshot, volume, copy.node.id, now, copy.held.contents_at, given_up=lost)
+    return None
+
+
+def _is_replaced(candidate: Candidate, volume: Volume) -> bool:
+    """Whether the candidate is the primary's own volume, or a copy on another node."""
+    return candidate.is_own == (candidate.node_id == volume.home.node_id)
+
+
+def _joined_again(volume: Volume, found: Sequence[Candidate]) -> Candidate | None:
+    """The contents of a removed primary whose host has joined again."""
+    for each in found:
+        is_that_host = each.node is not None and each.node.description.hostname == volume.home.removed.hostname
+        is_its_volume = each.contents.version.term == volume.home.removed.contents.version.term
+        if is_that_host and is_its_volume and each.is_own and each.is_reachable and is_current(each, found):
+            return each
+    return None
+
+
+def successor_copy(snapshot: Snapshot, volume: Volume) -> Copy | None:
+    """The copy that takes over from a lost primary automatically. None if that would discard other contents, or
+    put the member of a quorum back."""
+    primary, found = volume.home, candidates(snapshot, volume.spec.name)
+    lost = on_node(found, primary.node_id, own=True)
+    last = primary.removed.contents if lost is None else lost.contents
+    others, copies = [each for each in found if each is not lost], copies_of(snapshot, volume)
+
+    def may_take_over(copy: Copy) -> bool:
+        reported = on_node(others, copy.node.id, own=False)
+        assert reported is not None
+        was_passed_over = versions.supersedes(last.version, reported.contents.version.term)
+        is_behind = versions.contains(last.version, reported.contents.version)
+        avoided = (on_node(others, each.node.id, own=False) for each in avoided_for(snapshot, volume, copy, copies))
+        ignored = [each for each in avoided if each and each.contents.version.term == reported.contents.version.term]
+        counted = [each for each in others if each not in ignored]
+        return copy.is_reachable and is_current(reported, counted) and (is_behind or not was_passed_over)
+
+    beside, demands = _nodes_of_siblings(snapshot, volume), demands_on(snapshot, volume)
+    fit = [] if primary.conflict or quorum_using(snapshot, volume) else filter(may_take_over, copies)
+
+    def distance(copy: Copy) -> tuple[bool, bool, int, bool]:
+        left_out = sum(not _can_join(snapshot, each, volume, copy.node) for each in others_in_set(snapshot, volume))
+        differs = has_difference(snapshot, volume, copy.node)
+        return not can_run(copy.node, demands), copy.node.id not in beside, left_out, differs
+
+    return min(fit, key=distance, default=None)
+
+
+def _can_join(snapshot: Snapshot, other: Volume, lost: Volume, node: Node) -> bool:
+    """Whether another volume of a lost volume's set can continue on the node, or does so already."""
+    if other.home.node_id != lost.home.node_id:
+        return other.home.node_id == node.id
+    has_copy = any(copy.node.id == node.id for copy in copies_of(snapshot, other))
+    return has_copy and can_run(node, demands_on(snapshot, other))
+
+
+def _nodes_of_siblings(snapshot: Snapshot, volume: Volume) -> set[str]:
+    return {other.home.next_node_id or other.home.node_id for other in siblings(snapshot, volume)}

@@ -1,0 +1,43 @@
+"""Finds the first primary node of a volume that tasks have used before it got copies or backups."""
+
+from __future__ import annotations
+
+from swarm.v1.types_pb2 import Volume
+
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import has_run, is_live
+from orchestrator.core.volumes.contents import (
+    candidates,
+    is_current,
+)
+from orchestrator.core.volumes.homes import (
+    uses,
+    volumes_with_primary,
+)
+
+
+def first_primary(snapshot: Snapshot, volume: Volume) -> str:
+    """The node where tasks use the volume, or else the only one with current contents. Empty if there is none."""
+    found = [each for each in candidates(snapshot, volume.spec.name) if not each.is_empty]
+    current = [each for each in found if each.is_own and is_current(each, found)]
+    node_id = _last_user(snapshot, volume)
+    if not found or any(each.node_id == node_id for each in current):
+        return node_id
+    current = [each for each in current if not each.is_standalone] or current
+    return current[0].node_id if len(current) == 1 else ""
+
+
+def _last_user(snapshot: Snapshot, volume: Volume) -> str:
+    """The node of the newest task that uses the volume. It had no copies before. Empty if there is no such task."""
+    users = [
+        task
+        for service in snapshot.services
+        if uses(snapshot, service, volume)
+        for task in snapshot.tasks.of_service(service.id)
+        if task.node_id in snapshot.nodes
+        and (has_run(task) or is_live(task))
+        and volume.id
+        in [used.id for used in volumes_with_primary(snapshot, service.spec.task, task.service_name, task.slot)]
+    ]
+    newest = max(users, key=lambda task: (task.status.HasField("running_since"), task.meta.created_index), default=None)
+    return newest.node_id if newest is not None else ""

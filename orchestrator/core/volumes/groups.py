@@ -1,0 +1,182 @@
+"""Sorts the volumes of a node into groups that move together or not at all, and says what keeps a volume where it is.
+
+A task needs all its volumes on one node. So two volumes are in one group if a slot uses both, also through further volumes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import TypeAlias
+
+from swarm.rules import volume_versions as versions
+from swarm.rules.volume_versions import Relation
+from swarm.specs.storage.volumes import binds, has_primary
+from swarm.v1 import control_pb2 as control
+from swarm.v1.types_pb2 import Node, Service, Volume
+
+from orchestrator.core.store import Snapshot
+from orchestrator.core.volumes.contents import (
+    Candidate,
+    candidates,
+    conflict_on,
+    ignored_nodes,
+    may_conflict,
+    on_node,
+    reported_by,
+)
+from orchestrator.core.volumes.directories import directories_of
+from orchestrator.core.volumes.homes import is_gone
+from orchestrator.core.volumes.slot_data import in_place_of
+from orchestrator.core.volumes.users import Owner, User, Users
+
+NAMESAKES_SINCE = 11  # the feature level that `Volume.namesake` needs
+
+Cause: TypeAlias = control.StayCause.ValueType
+MOVES = control.STAY_CAUSE_UNSPECIFIED
+
+
+@dataclass(frozen=True)
+class Member:
+    """The volume that one node has under a name."""
+
+    name: str
+    users: Sequence[User]  # the slots that have this volume, or will get it
+    cause: Cause  # why it cannot move, even if a user asks for that
+    is_namesake: bool = False  # other nodes keep volumes of their own under this name
+
+
+@dataclass(frozen=True)
+class Group:
+    node: Node
+    members: Sequence[Member]
+
+    @property
+    def names(self) -> list[str]:
+        return [each.name for each in self.members]
+
+    @property
+    def users(self) -> list[User]:
+        return list({(user.service.id, user.slot): user for each in self.members for user in each.users}.values())
+
+    @property
+    def services(self) -> list[Service]:
+        return list({user.service.id: user.service for user in self.users}.values())
+
+    @property
+    def is_idle(self) -> bool:
+        return not any(user.is_live for user in self.users)
+
+
+def groups_of(snapshot: Snapshot, users: Users, node: Node, names: Iterable[str]) -> Iterator[Group]:
+    """The groups of the node's volumes with these names, in their order. Caches and volumes with options are in none."""
+    seen: set[str] = set()
+    for first in names:
+        members, linked = [], [first]
+        owners: set[Owner] = set()
+        for name in linked:  # the list grows
+            if name in seen or not _binds(snapshot, users, name):
+                continue
+            member = _member(snapshot, users, node, name)
+            if name != first and not any(user.owner in owners and user.node_id == node.id for user in member.users):
+                continue  # the slot has this one elsewhere, or not yet
+            seen.add(name)
+            members.append(member)
+            for owner in sorted({user.owner for user in member.users} - owners):
+                owners.add(owner)
+                linked += users.names_of(*owner)
+        if members:
+            yield Group(node, sorted(members, key=lambda each: each.name))
+
+
+def _binds(snapshot: Snapshot, users: Users, name: str) -> bool:
+    return binds((snapshot.volumes.by_name(name) or Volume()).spec, *(each.spec for each in users.mounts(name)))
+
+
+def _member(snapshot: Snapshot, users: Users, node: Node, name: str) -> Member:
+    volume, mounts = snapshot.volumes.on_node(name, node.id) or Volume(), users.mounts(name)
+    is_home = volume.home.node_id == node.id
+    if not is_home and is_superseded(snapshot, name, node):
+        return Member(name, (), control.STAY_CAUSE_SUPERSEDED)
+    is_used_elsewhere = any(user.node_id not in ("", node.id) for user in users.of(name))
+    here = [user for user in users.of(name) if user.node_id == node.id or not is_used_elsewhere]
+    is_namesake = volume.HasField("namesake") or (
+        not is_home and (is_used_elsewhere or (not here and _has_namesakes(snapshot, name, node)))
+    )
+    if any(each.is_global for each in mounts):
+        cause = control.STAY_CAUSE_GLOBAL
+    elif name in node.description.missing_volumes or (is_home and is_gone(snapshot, volume)):
+        cause = control.STAY_CAUSE_MISSING
+    elif not all(each.follows_slot for each in mounts):
+        cause = control.STAY_CAUSE_PLACEHOLDER
+    elif not is_home and (volume.home.node_id or (is_namesake and not _may_move_alone(snapshot, volume, here))):
+        cause = control.STAY_CAUSE_SHARED_NAME
+    elif any(user.is_kept and _has_directory(snapshot, user, node) for user in here):
+        cause = control.STAY_CAUSE_LINKED
+    elif _is_in_doubt(snapshot, volume, name, node):
+        cause = control.STAY_CAUSE_CONFLICT
+    elif any(used.name == name and used.in_container for used in node.description.used_volumes):
+        cause = control.STAY_CAUSE_IN_CONTAINER
+    else:
+        cause = MOVES
+    return Member(name, here, cause, is_namesake)
+
+
+def is_superseded(snapshot: Snapshot, name: str, node: Node) -> bool:
+    """Whether other contents have taken the place of the node's volume."""
+    if not may_conflict(snapshot, name, node.id):
+        return False
+    found, volume = candidates(snapshot, name, also=node.id), snapshot.volumes.by_name(name)
+    if (own := on_node(found, node.id, own=True)) is None:
+        return False
+    moved = (each for each in (volume, *snapshot.volumes.namesakes(name)) if each and each.id == own.contents.volume_id)
+    return (
+        versions.is_left_behind(own.contents)
+        or any(each.home.node_id != node.id and own.contents.generation < each.home.generation for each in moved)
+        or any(each.is_own and _replaces(each, own) for each in found if each is not own)
+    )
+
+
+def _replaces(new: Candidate, old: Candidate) -> bool:
+    is_earlier = versions.compare(new.contents, old.contents) in (Relation.OLDER, Relation.SUPERSEDED)
+    return is_earlier and versions.conflicts_with(old.contents, new.contents)
+
+
+def has_other_files(snapshot: Snapshot, name: str, node: Node, source: Node) -> bool:
+    """Whether the node has files under this name that are no earlier contents of the volume on `source`."""
+    own = on_node(list(reported_by(node, name)), node.id, own=True)
+    if own is None or own.is_empty:
+        return False
+    ours = on_node(list(reported_by(source, name)), source.id, own=True)
+    volume = snapshot.volumes.on_node(name, source.id)
+    was_primary = volume is not None and own.contents.volume_id == volume.id
+    relation = Relation.UNRELATED if ours is None else versions.compare(ours.contents, own.contents)
+    return not was_primary and relation not in (Relation.OLDER, Relation.SUPERSEDED)
+
+
+def _has_namesakes(snapshot: Snapshot, name: str, node: Node) -> bool:
+    """Whether tasks have filled unrelated volumes of this name on other nodes."""
+    ignored = ignored_nodes(snapshot, name)
+    others = (each for each in snapshot.nodes.with_volume(name) if each.id != node.id and each.id not in ignored)
+    return any(
+        has_other_files(snapshot, name, other, node)
+        and not any(each.is_standalone for each in reported_by(other, name))
+        for other in others
+    )
+
+
+def _may_move_alone(snapshot: Snapshot, declared: Volume, here: Collection[User]) -> bool:
+    is_known = snapshot.cluster is not None and snapshot.cluster.feature_level >= NAMESAKES_SINCE
+    return is_known and not has_primary(declared) and len({user.owner for user in here}) <= 1
+
+
+def _has_directory(snapshot: Snapshot, user: User, node: Node) -> bool:
+    service = snapshot.services[user.owner[0]]
+    return any(each.data.node_id == node.id for each in directories_of(snapshot, in_place_of(service, user.slot)))
+
+
+def _is_in_doubt(snapshot: Snapshot, volume: Volume, name: str, node: Node) -> bool:
+    if volume.home.node_id != node.id and node.id in ignored_nodes(snapshot, name):
+        return True
+    conflict = conflict_on(snapshot, name, node)
+    return conflict is not None and not (conflict.may_be_late_report and volume.home.next_node_id)

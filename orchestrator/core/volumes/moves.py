@@ -1,0 +1,85 @@
+"""Begins and gives up the moves of volumes. `controllers.volumes.moving` carries them out.
+
+A volume gets its object and its primary node with its first move. A namesake has an object only while it moves. Afterwards the
+record of its slot (`slot_data`) says where it is.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarm.basics.ids import IdSource
+from swarm.rules.volume_versions import NAMESAKE
+from swarm.specs.storage.volumes import DRIVER, has_contents
+from swarm.v1.types_pb2 import NODE_STATE_READY, Namesake, SlotData, UsedVolume, Volume, VolumeHome, VolumeSpec
+
+from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, kinds
+from orchestrator.core.volumes.contents import reported_by
+from orchestrator.core.volumes.groups import Group, Member
+from orchestrator.core.volumes.homes import set_primary
+from orchestrator.core.volumes.slot_data import with_data
+from orchestrator.core.volumes.users import Users
+
+
+def sent_to(
+    snapshot: Snapshot, users: Users, group: Group, node_id: str, now: float, *, ids: IdSource
+) -> Iterator[Volume]:
+    """The objects of the group's volumes, as they are when they begin to move to that node."""
+    for member in group.members:
+        known = snapshot.volumes.on_node(member.name, group.node.id)
+        if known is not None and (known.home.node_id or not member.is_namesake):
+            volume = copy_of(known)
+        else:
+            volume = _new_object(users, group, member, ids())
+        if not volume.home.node_id:
+            set_primary(snapshot, volume, group.node.id, now, keeps_own=True)
+        give_up_move(volume.home)
+        volume.home.next_node_id = node_id
+        if volume.HasField("namesake"):
+            volume.namesake.source_node_id = group.node.id
+        yield volume
+
+
+def _new_object(users: Users, group: Group, member: Member, id_: str) -> Volume:
+    labels = next((each.spec.labels for each in users.mounts(member.name)), None)
+    volume = Volume(id=id_, spec=VolumeSpec(name=member.name, driver=DRIVER, labels=labels))
+    if member.is_namesake:
+        used = next((each for each in group.node.description.used_volumes if each.name == member.name), UsedVolume())
+        volume.id = NAMESAKE + id_
+        volume.namesake.CopyFrom(Namesake(source_node_id=group.node.id, used_at=used.used_at))
+        for user in member.users:
+            volume.namesake.slot = user.slot
+            volume.namesake.services.append(user.service.spec.name)
+    return volume
+
+
+def give_up_move(home: VolumeHome) -> None:
+    home.next_node_id, home.rate, home.for_drain = "", 0, False
+    home.ClearField("leaving_since")
+
+
+def end_namesake(snapshot: Snapshot, volume: Volume) -> list[Change]:
+    """Removes the object of a namesake whose move has ended, and records where its slot has the volume now.
+
+    Empty while the object is still needed."""
+    node, namesake = snapshot.nodes.get(volume.home.node_id), volume.namesake
+    removal: list[Change] = [Remove(kinds.VOLUME, volume.id)]
+    if node is not None and volume.home.next_node_id:
+        return []
+    if node is None or volume.home.keeps_own:  # it has not moved
+        return removal
+    is_gone = node.status.state == NODE_STATE_READY and not any(reported_by(node, volume.spec.name))
+    if not is_gone and (not has_contents(node, volume) or _has_yet_to_hear(snapshot, volume)):
+        return []
+    entry = SlotData(slot=namesake.slot, kind=SlotData.KIND_VOLUME, name=volume.spec.name, node_id=node.id)
+    services = filter(None, map(snapshot.services.by_name, () if is_gone else namesake.services))
+    return [*removal, *(Update(with_data(snapshot, service, [entry])) for service in services)]
+
+
+def _has_yet_to_hear(snapshot: Snapshot, volume: Volume) -> bool:
+    """Whether the old node of a namesake is up, and does not know yet that its contents are superseded."""
+    source = snapshot.nodes.get(volume.namesake.source_node_id)
+    if source is None or source.status.state != NODE_STATE_READY or source.id == volume.home.node_id:
+        return False
+    own = (each.contents for each in reported_by(source, volume.spec.name) if each.is_own)
+    return any(each.volume_id == volume.id and not each.successor.HasField("term") for each in own)

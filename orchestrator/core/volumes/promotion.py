@@ -1,0 +1,33 @@
+"""Carries out the choice that `volume promote` has written into `Volume.home`."""
+
+from __future__ import annotations
+
+from google.protobuf.timestamp_pb2 import Timestamp
+from swarm.v1.types_pb2 import Volume
+
+from orchestrator.core.store import Snapshot
+from orchestrator.core.volumes.contents import (
+    candidates,
+    on_node,
+)
+from orchestrator.core.volumes.homes import (
+    note_rewind,
+    set_primary,
+)
+
+
+def take_promoted(snapshot: Snapshot, volume: Volume, now: float) -> None:
+    """Carries out the operator's choice, which supersedes all other known contents. It waits while their node is down."""
+    primary = volume.home
+    found = candidates(snapshot, volume.spec.name, also=primary.promoted_node_id)
+    node_id, chosen = primary.promoted_node_id, on_node(found, primary.promoted_node_id, own=primary.promoted_own)
+    if primary.promoted_empty:
+        set_primary(snapshot, volume, node_id, now, Timestamp(), given_up=found)
+    elif chosen is None:
+        primary.promoted_node_id = ""
+    elif chosen.is_reachable:
+        at = None if chosen.is_own else chosen.contents.contents_at
+        is_earlier = 0 < chosen.contents.generation < primary.generation  # a move or a failover left it behind
+        set_primary(snapshot, volume, node_id, now, at, keeps_own=chosen.is_own, given_up=found)
+        if is_earlier and chosen.used is not None:
+            note_rewind(volume, chosen.used.used_at)

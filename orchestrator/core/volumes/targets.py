@@ -1,0 +1,63 @@
+"""Finds the nodes to which a group of volumes may move."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import cached_property
+
+from swarm.v1.types_pb2 import AVAILABILITY_PAUSE, Node, Service, Volume
+
+from orchestrator.core.queries.node_filters import Demand
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import is_wanted
+from orchestrator.core.volumes.copies import can_receive, can_run, demand_on
+from orchestrator.core.volumes.groups import Group, has_other_files
+from orchestrator.core.volumes.homes import volume_sets
+from orchestrator.core.volumes.users import Users
+
+
+class Targets:
+    """The nodes that may get a group."""
+
+    def __init__(self, snapshot: Snapshot, users: Users, group: Group) -> None:
+        self._snapshot, self._users, self._group = snapshot, users, group
+
+    def able(self) -> Iterator[Node]:
+        """The other nodes that can run the group's tasks."""
+        return filter(self.is_able, self._snapshot.nodes)
+
+    def taken_name(self, node: Node) -> str:
+        """The name of a volume of the group under which the node has other files, or gets them. Empty if there is none."""
+        snapshot, source = self._snapshot, self._group.node
+        for each in self._group.members:
+            others = (other.home for other in snapshot.volumes.namesakes(each.name) if other.home.node_id != source.id)
+            is_used = each.is_namesake and any(user.node_id == node.id for user in self._users.of(each.name))
+            is_promised = any(node.id in (home.node_id, home.next_node_id) for home in others)
+            if is_used or is_promised or has_other_files(snapshot, each.name, node, source):
+                return each.name
+        return ""
+
+    @cached_property
+    def volumes(self) -> list[Volume]:
+        """The objects that the group's volumes have so far."""
+        found = (self._snapshot.volumes.on_node(name, self._group.node.id) for name in self._group.names)
+        return [volume for volume in found if volume is not None]
+
+    @cached_property
+    def _demands(self) -> list[Demand]:
+        return [demand_on(self._snapshot, service) for service in self._group.services]
+
+    def is_able(self, node: Node) -> bool:
+        is_open = node.spec.availability != AVAILABILITY_PAUSE and not node.description.shutting_down
+        if node.id == self._group.node.id or not (is_open and can_receive(node) and can_run(node, self._demands)):
+            return False
+        return not any(self._is_full(service, node.id) for service in self._group.services)
+
+    def _is_full(self, service: Service, node_id: str) -> bool:
+        """Whether the service has its maximum of replicas on the node, with those whose volumes move there."""
+        snapshot, own = self._snapshot, {volume.id for volume in self.volumes}
+        if not (limit := service.spec.task.placement.max_replicas_per_node):
+            return False
+        there = sum(task.service_id == service.id and is_wanted(task) for task in snapshot.tasks.on_node(node_id))
+        others = (each for each in volume_sets(snapshot, service) if own.isdisjoint(used.id for used in each))
+        return there + sum(any(used.home.next_node_id == node_id for used in each) for each in others) >= limit

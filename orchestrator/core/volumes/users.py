@@ -1,0 +1,131 @@
+"""Finds the slots that use a volume, starting from its name, and the node where each of them has its data."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+
+from swarm.specs.scheduling.modes import mode_name
+from swarm.specs.storage.volumes import volume_mounts
+from swarm.specs.templates import expanded, in_slot, values_of
+from swarm.v1.types_pb2 import Service, Task, VolumeSpec
+
+from orchestrator.core.queries.pods import main_of
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import is_live, is_wanted
+from orchestrator.core.volumes.contents import nodes_with
+from orchestrator.core.volumes.slots import primary_of, volumes_of
+
+RELEASED = "released"  # in place of a node, for a slot that has given up its volume and is about to get a new one
+Owner = tuple[str, int]  # the id of a service and a slot; a sidecar has those of its pod
+
+
+@dataclass(frozen=True)
+class User:
+    """A slot that uses a volume."""
+
+    service: Service
+    slot: int
+    owner: Owner
+    node_id: str  # where it has the volume; empty: it has none yet
+    is_live: bool  # it has a task that runs, or waits to
+    is_kept: bool  # False for a replica that the service no longer has, and for a job that has ended
+
+
+@dataclass(frozen=True)
+class Mounted:
+    """A volume in the spec of a service."""
+
+    service: Service
+    spec: VolumeSpec
+    slot: int = 0  # 0: all slots have this name
+    follows_slot: bool = True  # False if the name has placeholders of the node or the task
+
+    @property
+    def is_global(self) -> bool:
+        return mode_name(self.service.spec).startswith("global")
+
+
+class Users:
+    """Answers for one snapshot. It reads the specs once, and the tasks only of the volumes in question."""
+
+    def __init__(self, snapshot: Snapshot) -> None:
+        self._snapshot = snapshot
+        self._users: dict[str, Sequence[User]] = {}
+
+    def mounts(self, name: str) -> Sequence[Mounted]:
+        return self._mounts.get(name, ())
+
+    def names_of(self, service_id: str, slot: int) -> list[str]:
+        """The sorted names of the volumes that a slot uses, with those of its sidecars."""
+        return sorted({*self._by_owner.get((service_id, 0), ()), *self._by_owner.get((service_id, slot), ())})
+
+    def of(self, name: str) -> Sequence[User]:
+        """The slots that use a volume of this name, on any node. Global services have no slots."""
+        if name not in self._users:
+            mounts = {(each.service.id, each.slot): each for each in self.mounts(name) if not each.is_global}
+            self._users[name] = [user for _, each in sorted(mounts.items()) for user in self._slots(each, name)]
+        return self._users[name]
+
+    @cached_property
+    def _mounts(self) -> Mapping[str, Sequence[Mounted]]:
+        found = defaultdict(list)
+        for service in self._snapshot.services:
+            for name, mounted in () if service.removing else self._mounted_by(service):
+                found[name].append(mounted)
+        return found
+
+    @cached_property
+    def _by_owner(self) -> Mapping[Owner, Sequence[str]]:
+        found = defaultdict(list)
+        for name, mounts in self._mounts.items():
+            for each in mounts:
+                found[self._owner(each.service, each.slot)].append(name)
+        return found
+
+    def _owner(self, service: Service, slot: int) -> Owner:
+        return (main_of(self._snapshot, service.id) or service).id, slot
+
+    def _mounted_by(self, service: Service) -> Iterator[tuple[str, Mounted]]:
+        for mount in volume_mounts(service.spec.task):
+            if "{{" not in mount.source:
+                yield mount.source, Mounted(service, mount.volume.spec)
+                continue
+            for _, (*_, task) in self._snapshot.tasks.slots(service.id):
+                name = in_slot(mount.source, service.spec.name, task.slot)
+                if "{{" not in name:
+                    yield name, Mounted(service, mount.volume.spec, task.slot)
+                elif node := self._snapshot.nodes.get(self._node_of(task, service, name)):
+                    name = expanded(name, values_of(task, service.spec, node.description))
+                    yield name, Mounted(service, mount.volume.spec, task.slot, follows_slot=False)
+
+    def _slots(self, mounted: Mounted, name: str) -> Iterator[User]:
+        service = mounted.service
+        slots = sorted(self._snapshot.tasks.slots(service.id), key=lambda each: each[1][-1].meta.created_index)
+        last = {tasks[-1].slot: tasks for _, tasks in slots}  # of a job, those of its last run
+        is_replicated = mode_name(service.spec) == "replicated"
+        is_paused = not any(is_wanted(task) for tasks in last.values() for task in tasks)
+        for slot, tasks in sorted(last.items()):
+            if mounted.slot in (0, slot):
+                has_task = any(map(is_live, tasks))
+                is_kept = has_task or (is_replicated and (is_paused or any(map(is_wanted, tasks))))
+                node_id = self._node_of(tasks[-1], service, name)
+                yield User(service, slot, self._owner(service, slot), node_id, has_task, is_kept)
+        if not last:
+            yield User(service, 1, self._owner(service, 1), "", is_live=False, is_kept=False)
+
+    def _node_of(self, task: Task, service: Service, name: str) -> str:
+        volume = self._snapshot.volumes.in_slot(name, service.spec.name, task.slot)
+        if volume is not None and volume.home.node_id:
+            return volume.home.node_id
+        for each in volumes_of(self._snapshot, task, service.spec.task):
+            if each.name == name:
+                return each.node_id or RELEASED
+        primary = primary_of(self._snapshot, task, service.spec.task)
+        if primary is None or not primary.volume:
+            return task.node_id if is_live(task) and not task.status.cause else ""
+        if primary.volume != name and len(holders := nodes_with(self._snapshot, name)) == 1:
+            return holders[0].id  # a new slot finds each of its volumes where it was left
+        return primary.node_id
