@@ -21,7 +21,7 @@ from swarm.specs.templates import Values, expand_container, expanded, has_placeh
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import HostAccess
 
-from agent.containers import settings
+from agent.containers import host_files, settings
 from agent.containers.host_paths import Loss
 from agent.containers.launch import Launch
 from agent.host.layout import Owner
