@@ -120,6 +120,9 @@ class Launch(ABC):
         """The kind and the name of each CDI device that the container gets."""
         return [(each.kind, each.wanted_id) for each in self.spec.reservations.shared]
 
+    async def choose_volumes(self) -> None:  # noqa: B027 – only tasks inherit any
+        """Sets `paths.lasting`."""
+
     async def provide_volume(self, volume: VolumeMount, spec: types.VolumeSpec, content: Path | None) -> None:
         """Provides a volume for the container. `content` fills the volume if it is new."""
         if path := self.backends.volumes.bound_path(spec):
@@ -181,6 +184,10 @@ async def mount_rootfs(launch: Launch) -> None:
     launch.paths = replace(launch.paths, rootfs=rootfs)
 
 
+async def choose_volumes(launch: Launch) -> None:
+    await launch.choose_volumes()
+
+
 async def resolve_settings(launch: Launch) -> None:
     launch.settings = await launch.settings_for(launch.image)
 
@@ -200,7 +207,8 @@ async def provide_mounts(launch: Launch) -> None:
         if mount.type in (types.MOUNT_TYPE_BIND, types.MOUNT_TYPE_UNSPECIFIED):
             subject = f"the bind mount {mount.source}"
             await launch.provide_host_path(subject, Path(mount.source), mount.target, create=mount.create_source)
-    for volume in settings.volumes_of(launch.id, container, launch.image.config):
+    for own in settings.volumes_of(launch.id, container, launch.image.config):
+        volume = replace(own, name=launch.paths.lasting.get(own.name, own.name))
         spec = types.VolumeSpec()
         spec.CopyFrom(volume.options.spec)
         spec.name = volume.name
@@ -266,6 +274,7 @@ async def finish_network(launch: Launch) -> None:
 Step = Callable[[Launch], Awaitable[None]]
 FILE_STEPS: tuple[Step, ...] = (
     mount_rootfs,
+    choose_volumes,
     resolve_settings,
     check_user,
     provide_mounts,

@@ -7,7 +7,7 @@ reads no files; the caller passes the paths of volumes and `/etc` files.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import Any
@@ -134,6 +134,7 @@ class HostPaths:
     rootfs: Path = Path("/nonexistent")  # until it is mounted
     network_namespace: Path | None = None  # None: the host's network
     host_copies: Path | None = None  # if set, it has the sources of the bind mounts, numbered like the spec's mounts
+    lasting: Mapping[str, str] = field(default_factory=dict)  # anonymous volumes → those that are mounted instead
 
 
 def arguments_of(container: types.ContainerSpec, image: ImageConfig) -> tuple[str, ...]:
@@ -222,7 +223,7 @@ def mounts_of(
                 )
             )  # fmt: skip
     for volume in volumes_of(container_id, container, image):
-        source = paths.volumes / volume.name / volume.options.subpath
+        source = paths.volumes / paths.lasting.get(volume.name, volume.name) / volume.options.subpath
         mounts.append(BindMount(source, volume.target, volume.read_only))
     for number, (target, _) in enumerate(files_of(container)):
         mounts.append(BindMount(paths.files / str(number), target, read_only=True))

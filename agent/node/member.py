@@ -77,6 +77,7 @@ from agent.tasks.host import TaskHost
 from agent.tasks.records import TaskRecords
 from agent.tasks.supervisor import TaskSupervisor
 from agent.tasks.team_limits import TeamLimits
+from agent.volumes.discarding import Discarder
 from agent.volumes.leases import Leases
 from agent.volumes.replication.comparison.receiver import ComparedCopies
 from agent.volumes.replication.generations import protect_copy
@@ -186,6 +187,7 @@ class Member:
             host_name=self._options.hostname,
             is_leased=self._leases.holds,
         )
+        self._discarder = Discarder(self.volumes)
         self._volume_reporter = VolumeReporter(self.volumes, self.session.report_volumes)
         self.kept_images = ImageKeeper(
             parts.images,
@@ -275,6 +277,7 @@ class Member:
             "session": self.session.run,
             "volume copies": self.primaries.run,
             "volume reports": self._volume_reporter.run,
+            "discarded volumes": self._discarder.run,
             "kept images": partial(self.kept_images.run, self.assigned.ready.wait),
             "volume leases": self._leases.run,
             "plugins": self.plugins.run,
@@ -366,6 +369,7 @@ class Member:
     def _volumes_changed(self) -> None:
         self.primaries.changed()
         self._volume_reporter.changed()
+        self._discarder.changed()
 
     def _listen(self, host: str) -> RpcServer | None:
         """Opens the agent port. A node also works without it, but others cannot reach its logs and images."""
@@ -561,6 +565,7 @@ class Member:
         self._parts.images.logins.use(settings.logins)
         self.defaults_level = settings.defaults_level
         self.plugins.use(settings.plugins)
+        self._discarder.use(settings.node.discarded)
         self.role.settings(settings)
         self._fitness.take_verdict(is_unfit=is_out_of_service(settings.node))
         self.firewall.use(settings.firewall)

@@ -16,6 +16,7 @@ from swarm.basics.names import HOST_GATEWAY, OWNER_LABEL, RAW_SOCKETS, STACK_LAB
 from swarm.specs.containers import devices
 from swarm.specs.networking.networks import partner_of
 from swarm.specs.networking.ports import port_key
+from swarm.specs.storage.anonymous import keeps_anonymous_volumes
 from swarm.specs.storage.volumes import binds, is_directory, plugin_of
 from swarm.specs.templates import Values, expand_container, expanded, has_placeholders, values_of
 from swarm.v1 import types_pb2 as types
@@ -31,7 +32,7 @@ from agent.network.dns.host_files import on_host
 from agent.network.interface import ContainerNetwork
 from agent.runtime.interface import ContainerSettings
 from agent.runtime.order import Rank
-from agent.tasks import files, sidecars
+from agent.tasks import anonymous, files, sidecars
 from agent.tasks.events import PrepareProgress
 from agent.tasks.host import TaskHost
 from agent.tasks.pods import pod_id
@@ -69,6 +70,7 @@ class TaskLaunch(Launch):
         self._partner: sidecars.Partner | None = None
         super().__init__(task.id, self._filled_in(), host.backends)
         self.slot = host.starts
+        self.anonymous = anonymous.Choice()
         self._reported_loss: Loss | None = None
         if task.team_limits.copies_host_paths:
             self.paths = replace(self.paths, host_copies=self.paths.etc / "host-paths")  # it is removed with that
@@ -194,11 +196,19 @@ class TaskLaunch(Launch):
         """The kind and the name of each CDI device that the scheduler chose."""
         return [(each.kind, id_) for each in self._task.resources if devices.is_cdi_kind(each.kind) for id_ in each.ids]
 
+    async def choose_volumes(self) -> None:
+        volumes = settings.volumes_of(self.id, self.spec.container, self.image.config)
+        if volumes and keeps_anonymous_volumes(self._service):
+            store = self.backends.volumes
+            self.anonymous = await asyncio.to_thread(anonymous.choose, self._task, volumes, self.paths.rootfs, store)
+            self.paths = replace(self.paths, lasting=self.anonymous.names)
+
     async def provide_volume(self, volume: settings.VolumeMount, spec: types.VolumeSpec, content: Path | None) -> None:
         """Provides a volume, and applies what the managers know: the declaration, and the current generation."""
         objects, volumes = self._host.objects, self.backends.volumes
         if volume.declared:
             spec = await self._spec_of(volume)
+        spec.labels.update(self.anonymous.labels.get(volume.name, {}))
         if plugin := plugin_of(spec):
             await self._wait_for_plugin(plugin, volume.name)
         if (known := objects.volume_named(volume.name)) is not None:  # it may have been declared after the service

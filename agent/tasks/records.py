@@ -31,7 +31,7 @@ from agent.tasks.machine import is_final
 log = logging.getLogger(__name__)
 
 SCHEMA_VERSION = 1
-_WRITES = ("anonymous_data", "changed_directories", "network_directories")  # fields of the status
+_WRITES = ("changed_directories", "network_directories")  # fields of the status
 
 
 @dataclass(frozen=True)
@@ -153,6 +153,7 @@ def _encode(record: TaskRecord) -> dict[str, object]:
         "data": int(status.data),
         "open_ports": list(status.open_ports),
         **{name: list(getattr(status, name)) for name in _WRITES},
+        "anonymous_volumes": [[each.target, each.name, each.is_unused] for each in status.anonymous_volumes],
         "memory_kills": [status.memory_kills.count, seconds_of(status.memory_kills.last_at)],
         "running_since": seconds_of(status.running_since) if status.HasField("running_since") else None,
         "container": {
@@ -196,6 +197,9 @@ def _decode(value: dict[str, object]) -> TaskRecord:
     for name in _WRITES:
         if isinstance(paths := value.get(name), list):
             getattr(status, name).extend(paths)
+    if isinstance(volumes := value.get("anonymous_volumes"), list):
+        for target, name, is_unused in volumes:
+            status.anonymous_volumes.add(target=target, name=name, is_unused=is_unused)
     if isinstance(kills := value.get("memory_kills"), list) and kills[0]:
         status.memory_kills.CopyFrom(types.MemoryKills(count=kills[0], last_at=timestamp(kills[1])))
     add_task_cause(status)

@@ -219,6 +219,8 @@ class TaskSupervisor:
             if task_id not in self._unconfirmed and (worker is None or worker.machine.finished):
                 log.info("removing the leftovers of task %s", task_id)
                 try:
+                    if worker is not None:  # its final report may still be under way
+                        await worker.keep_anonymous_data()
                     await self._engine.remove_leftover(task_id, Owner.TASK)
                 except (SwarmError, OSError) as error:
                     log.warning("the leftovers of task %s stay for now: %s", task_id, error)

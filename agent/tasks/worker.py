@@ -39,6 +39,7 @@ from agent.runtime.observation import KILLED
 from agent.runtime.secret_variables import SecretVariables
 from agent.session.mirror import Mirror
 from agent.tasks import events, failures, sidecars, views
+from agent.tasks.anonymous import AnonymousVolumes
 from agent.tasks.closed_ports import ExpectedPorts
 from agent.tasks.data import DataUpgrade, examining
 from agent.tasks.events import Command, Event, folded
@@ -108,6 +109,7 @@ class TaskWorker:
         self._networks: dict[str, types.Network] = {}
         self._upgrade: DataUpgrade | None = None
         self._writes = TaskWrites(self.container, host.backends)
+        self._anonymous = AnonymousVolumes(self.container, host.backends)
         self._restarts = InPlaceRestarts(host, self.container)
         self._may_start = asyncio.Event()
         self._has_short_grace = asyncio.Event()
@@ -158,6 +160,7 @@ class TaskWorker:
         """Posts the first event: the task is new, or an earlier agent process recorded it and left `found`."""
         for status in (self.status, self.task.status):  # a power cut may have left an older record
             self._writes.recall(status)
+            self._anonymous.recall(status)
         if self.task.HasField("upgrade") and not is_final(self.status.state):
             is_resumed = bool(self.status.state) and self.task.desired_state != types.TASK_STATE_READY
             self._upgrade = DataUpgrade(self.task, self.container, self._backends, is_resumed=is_resumed)
@@ -241,6 +244,7 @@ class TaskWorker:
                 self._spawn(self._record_ports, failures.unhealthy)
                 self._spawn(self._record_project_files, failures.unhealthy)
                 self._spawn(self._record_writes, failures.unhealthy)
+                self._spawn(self._watch_anonymous_volumes, failures.unhealthy)
             case events.WatchReadiness():
                 self._spawn(partial(self._watch_readiness, command.was_running), failures.unhealthy)
             case events.WatchHealth():
@@ -272,7 +276,9 @@ class TaskWorker:
             status.data = await self._upgrade.conclude(status)
         if is_final(status.state):
             await self._settle_writes()
-        status = self._writes.added_to(status)
+            with suppress(OSError, SwarmError):  # `_release` tries again, and removes nothing if that fails
+                await self.keep_anonymous_data()
+        status = self._anonymous.added_to(self._writes.added_to(status))
         if status.HasField("running_since") and not before.HasField("running_since"):
             self._host.counters.starts.observe(self._backends.clock.monotonic() - self._assigned_at)
         self.record = replace(self.record, status=status)
@@ -314,6 +320,8 @@ class TaskWorker:
             await self.client.wait()
         container, image = launch.spec.container, launch.image
         check = settings.health_check(container, image.config)
+        if launch.anonymous.labels or task.inherited:
+            await self._anonymous.look(task, self.spec)  # the managers must know them before it has run
         self.record = replace(self.record, stop_signal=settings.stop_signal(container, image.config), health=check)
         self._post(events.Prepared(image.digest, check is not None, launch.notices, self._has_readiness))
 
@@ -339,7 +347,7 @@ class TaskWorker:
             await self._host.leases.admit_task(self.task_id)
 
     async def _start(self) -> None:
-        if self.spec is not None and self.spec.task.container.mounts:
+        if self.task.inherited or (self.spec is not None and self.spec.task.container.mounts):
             await self._others.wait_for_old_writers(self.task)
         if self.task.lease:  # an earlier agent process may have prepared it
             await self._host.leases.admit_task(self.task_id)
@@ -477,6 +485,11 @@ class TaskWorker:
         await self._resume_writes()
         await self._writes.report(lambda: self._note(self._writes.added_to(self.status), urgent=True))
 
+    async def _watch_anonymous_volumes(self) -> None:
+        async for _ in self._anonymous.watch(self.task, self.spec, self._writes.in_volume):
+            if (status := self._anonymous.added_to(self.status)) != self.status:
+                await self._note(status, urgent=True)
+
     async def _resume_writes(self) -> None:
         if (spec := self.spec) is not None:
             await self._writes.resume(lambda: TaskLaunch(self.task, spec, self._host, self._post, lambda _: None))
@@ -550,8 +563,13 @@ class TaskWorker:
         await self.container.retry("its clean-up failed", self.container.clean_up, Exception)
         self._post(events.CleanedUp())
 
+    async def keep_anonymous_data(self) -> None:
+        """Call this before anything removes the volumes of the stopped task. Raises OSError, SwarmError."""
+        await self._anonymous.look(self.task, self.spec, has_stopped=True)
+
     async def _release(self) -> None:
         try:
+            await self.keep_anonymous_data()
             await self.container.release()
         except (SwarmError, OSError) as error:
             log.warning("task %s: some of its files stay until the agent's next start: %s", self.task_id, error)

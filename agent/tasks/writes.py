@@ -1,7 +1,7 @@
 """Finds out where a task writes data outside of named volumes: in directories of the host, and in anonymous volumes.
 
 The managers keep a slot with that data. An update or a drain may follow right after a write. So a change is reported at once,
-and the final status has all of them.
+and the final status has all of them. For an anonymous volume it only wakes `anonymous`, which looks at the files.
 """
 
 from __future__ import annotations
@@ -48,18 +48,17 @@ class TaskWrites:
         self._mounts: dict[Place, set[_DataMount]] = {}
         self._is_watching = False  # the current run
         self._has_news = asyncio.Event()
+        self.in_volume = asyncio.Event()  # set at the first write to each new anonymous volume
 
     def recall(self, status: types.TaskStatus) -> None:
         """Takes over what an earlier agent process has found."""
         self._directories.update(status.changed_directories)
         self._shared.update(status.network_directories)
-        self._volumes.update(status.anonymous_data)
 
     def added_to(self, status: types.TaskStatus) -> types.TaskStatus:
         status = deepcopy(status)
         status.changed_directories[:] = sorted(self._directories)
         status.network_directories[:] = sorted(self._shared)
-        status.anonymous_data[:] = sorted(self._volumes)
         return status
 
     async def begin(self, launch: Launch) -> None:
@@ -110,7 +109,7 @@ class TaskWrites:
         for volume in settings.volumes_of(launch.id, container, image):
             is_own = volume.name.startswith(settings.anonymous_volume(launch.id, "")) and not volume.options.shared_as
             mount = types.Mount(type=types.MOUNT_TYPE_VOLUME, target=volume.target, volume=volume.options)
-            if is_own and not volume.read_only and holds_data(mount):
+            if is_own and not volume.read_only and holds_data(mount) and volumes.path(volume.name).exists():
                 yield _DataMount(str(volumes.path(volume.name) / volume.options.subpath), volume.target, is_volume=True)
 
     async def _places(self, mounts: list[_DataMount]) -> AsyncIterator[tuple[Place, _DataMount]]:
@@ -145,6 +144,7 @@ class TaskWrites:
         for mount in self._mounts[place]:
             if mount.is_volume:
                 self._volumes.add(mount.target)
+                self.in_volume.set()
             else:
                 self._directories.add(mount.source)
-        self._has_news.set()
+                self._has_news.set()

@@ -173,12 +173,11 @@ class VolumeStore(VolumeUses):
 
     def accept_options(self, task_id: str, wanted: types.VolumeSpec, at: float) -> None:
         """Lets the volume accept the options that a task has run with until `at`. Reads and writes files."""
-        existing, created_at = self._spec(wanted.name), 0.0
+        existing = self._spec(wanted.name)
         if not differences(wanted, existing) or wanted.name not in self._names():
             return
-        with suppress(FileNotFoundError):
-            created_at = self._spec_file(wanted.name).stat().st_mtime
-        if created_at <= at or wanted.name in self.used_by(task_id):  # else the task had another volume of this name
+        is_older = self.created_at(wanted.name) <= at
+        if is_older or wanted.name in self.used_by(task_id):  # else the task had another volume of this name
             self._accepted.add(wanted, existing)
 
     async def fill_if_empty(self, container_id: str, wanted: types.VolumeSpec, subpath: str, image: Path) -> None:
@@ -228,6 +227,12 @@ class VolumeStore(VolumeUses):
 
     def labels(self, name: str) -> dict[str, str]:
         return dict(self._spec(name).labels)
+
+    def created_at(self, name: str) -> float:
+        """When the volume had got the image's files, by the clock of its file system. 0 if that is not known."""
+        with suppress(FileNotFoundError):
+            return self._spec_file(name).stat().st_mtime
+        return 0.0
 
     def is_directory(self, name: str) -> bool:
         """False if a file server, a plugin or a path of the host has the volume's files."""
@@ -308,10 +313,16 @@ class VolumeStore(VolumeUses):
                     await self._unmount(name)
             self.swarm.changed()
         self._provided.discard(container_id)
-        for volume in self._directory.glob("anonymous.*"):  # a pattern with the id would be compiled for each container
-            if volume.name.startswith(f"anonymous.{container_id}.") and f".{SHARED_PREFIX}" not in volume.name:
-                await self._remove_anonymous(volume)
+        for name in self.anonymous_of(container_id):
+            await self._remove_anonymous(self.path(name))
         self._released.beat()
+
+    def anonymous_of(self, container_id: str) -> list[str]:
+        """The names of the volumes that are removed with the container. Reads files."""
+        names = (path.name for path in self._directory.glob("anonymous.*"))  # a pattern with the id would be compiled
+        return [
+            each for each in names if each.startswith(f"anonymous.{container_id}.") and f".{SHARED_PREFIX}" not in each
+        ]
 
     async def remove_shared(self, lasting: Callable[[], Container[str]]) -> None:
         """Removes the unused shared volumes, except those of the pods whose ids `lasting` returns."""
@@ -626,7 +637,7 @@ class VolumeStore(VolumeUses):
                 await chown_tree(content, *owner, timeout=COPY_TIMEOUT)
             if mode:
                 content.chmod(mode)
-            if (image or owner or mode) and not spec.name.startswith("anonymous."):  # those do not outlive a boot
+            if (image or owner or mode) and not spec.name.startswith("anonymous."):  # most go with their task
                 await durable.sync_trees(content)
             await run_shielded(asyncio.to_thread(self._write_spec, spec))
             if (lost := self.history.read(spec.name)) is not None and lost.version.branches:

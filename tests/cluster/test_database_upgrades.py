@@ -16,7 +16,6 @@ version=$1; shift
 server="/$version/bin/mysqld --no-defaults --user=root --basedir=/$version --datadir=/data/mysql --mysqlx=0"
 server="$server --performance-schema=0 --innodb-redo-log-capacity=8M"
 [ -d /data/mysql ] || $server --initialize-insecure
-echo forgotten >/anonymous/file
 [ -z "$PEER" ] || python3 -c 'import urllib.request as r; r.urlopen("http://peer/")'
 exec $server "$@"
 """
@@ -29,7 +28,7 @@ services:
     environment: {{PEER: "{peer}"}}
     stop_grace_period: 60s
     configs: [start]
-    volumes: ["data:/data", "/anonymous", "{old}:/8.0:ro", "{new}:/8.4:ro"]
+    volumes: ["data:/data", "{old}:/8.0:ro", "{new}:/8.4:ro"]
     healthcheck: {{test: /8.0/bin/mysqladmin -h 127.0.0.1 ping, interval: 3s, start_period: {start_period}}}
   peer: {{image: web}}
 volumes: {{data: }}
@@ -65,7 +64,6 @@ def test_mysql_survives_failed_upgrades_with_its_rows(lab: TestLab, tmp_path: Pa
         code, said = deploy(f"8.0 {FLAG}", start_period="300s")
         assert code == 0 and "shop_db counts as a database" in said
         sql("CREATE DATABASE shop; CREATE TABLE shop.orders (id int); INSERT INTO shop.orders VALUES (1), (2)")
-        eventually(lambda: "has data in an anonymous volume at /anonymous" in status(), timeout=120, period=2)
 
         code, said = deploy(f"8.4 {FLAG}")  # its health check fails throughout the conversion
         assert code == 7 and "its data returned to the snapshot" in said

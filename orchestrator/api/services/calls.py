@@ -30,9 +30,7 @@ from orchestrator.api.images.trust import TrustCalls
 from orchestrator.api.listing import fitting
 from orchestrator.api.progress import comparison, needed_of_user, shown_progress, summarize, watched_progress
 from orchestrator.api.services import port_conflicts, requests
-from orchestrator.api.services.image_configs import read_config
 from orchestrator.api.services.image_ports import set_image_ports
-from orchestrator.api.services.image_volumes import needs_volume_check, volume_warnings
 from orchestrator.api.services.images import OwnResolver, check_images, fits_no_node, pin_image, pin_steps
 from orchestrator.api.services.one_offs import create_one_off
 from orchestrator.api.services.port_conflicts import check_ports_free, check_proxy_ports
@@ -58,6 +56,7 @@ from orchestrator.core.store import Change, Snapshot
 from orchestrator.core.store.threads import in_thread
 from orchestrator.core.teams.builds import rights_of
 from orchestrator.core.teams.sight import seen_by, seen_service_ids
+from orchestrator.core.volumes.anonymous import written_path
 from orchestrator.features.findings.routes.proxies import missing_proxies
 
 COMPARE_INTERVAL = 1.0  # seconds between two readings of the proxies for one watcher
@@ -135,7 +134,7 @@ class ServiceCalls(TrustCalls):
             notices = port_conflicts.notices(snapshot, service)
             summary = summarize(TaskCounts(snapshot), service)
             if order := default_order(snapshot, service):
-                summary.safe_order = order
+                summary.safe_order = types_pb2.UPDATE_ORDER_STOP_FIRST if written_path(snapshot, service) else order
             return control_pb2.GetServiceResponse(summary=summary, notices=notices)
 
         return await self._shown(request, show)
@@ -354,16 +353,6 @@ class ServiceCalls(TrustCalls):
         warnings += await set_image_ports(
             snapshot, request.spec, before, self.agent_channel, node_id=self.node_id, auth=auth(task.container.image)
         )
-        if needs_volume_check(request.spec, before.spec):
-            config = await read_config(
-                snapshot,
-                task.container,
-                before.id,
-                self.agent_channel,
-                node_id=self.node_id,
-                auth=auth(task.container.image),
-            )
-            warnings += volume_warnings(request.spec, config)
         for own in found:
             warnings += own.warnings
             if own.publish_as is not None and not (

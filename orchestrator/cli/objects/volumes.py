@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from swarm.basics.names import is_superseded_volume
+from swarm.specs.storage.anonymous import owner_of_anonymous
 from swarm.specs.storage.volumes import plugin_of
 from swarm.v1 import control_pb2 as control
 
@@ -111,5 +112,6 @@ def summary_of(managers: Managers, name: str) -> control.VolumeSummary:
 
 
 def of_service(managers: Managers, service: str) -> list[str]:
-    """The names of the volumes that a service uses."""
-    return [volume.spec.name for volume in all_volumes(managers, [], sizes=False) if service in volume.services]
+    """The names of the volumes that a service uses. Its anonymous ones are left out, because they are removed with it."""
+    names = (volume.spec.name for volume in all_volumes(managers, [], sizes=False) if service in volume.services)
+    return [name for name in names if not owner_of_anonymous(name)]

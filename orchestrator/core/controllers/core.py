@@ -19,6 +19,7 @@ from dataclasses import dataclass, field
 from swarm.specs.https.routes import route_secrets
 from swarm.specs.scheduling.declarations import quorum_of
 from swarm.specs.scheduling.modes import current_replicas
+from swarm.specs.storage.anonymous import owner_of_anonymous
 from swarm.v1.teams_pb2 import Team, TeamSpec
 from swarm.v1.types_pb2 import (
     TASK_STATE_ASSIGNED,
@@ -66,6 +67,7 @@ from orchestrator.core.store.snapshot import apply_changes
 from orchestrator.core.store.states import is_serving
 from orchestrator.core.store.task_table import SlotKey, slot_key
 from orchestrator.core.volumes.contents import may_conflict
+from orchestrator.core.volumes.discarding import discard_volumes
 from orchestrator.core.volumes.given import before_forgetting
 
 MAX_ADDED = 200  # replicas of all services in one round; all other writes wait while its entry is applied
@@ -95,6 +97,8 @@ class ControlCore:
     _networks: bool = True
     _attachments: bool = True  # standalone containers may lack an address
     _versions: bool = True  # there may be unused old versions of secrets and configs
+    _discards: bool = True  # nodes may have anonymous volumes that they must remove
+    _placing_at: float | None = None  # when a waiting task may get another node
     _team_limits: bool = True  # tasks may have outdated limits
     _volumes_at: float | None = 0.0  # when to look at the primary nodes of volumes
     _mesh_at: float | None = 0.0  # when to look at the mesh
@@ -118,7 +122,7 @@ class ControlCore:
         self._nodes.update(snapshot.nodes.ids())
         self._nodes.update(snapshot.tasks.node_ids())
         self.task_leases.touch(self._nodes)
-        self._networks = self._versions = self._attachments = self._team_limits = True
+        self._networks = self._versions = self._attachments = self._team_limits = self._discards = True
         self._volumes_at = self._mesh_at = 0.0
         self.image_holders.touch_all()
 
@@ -146,6 +150,7 @@ class ControlCore:
             self._versions |= bool(change.kind.versioned) or (change.kind is kinds.REVISION and change.new is None)
             if change.kind is kinds.SERVICE:
                 self.task_leases.touch_writers()
+                self._discards = True
                 self._touch_services([change.id, *_in_quorum_with(snapshot, change.old)])
                 self._versions |= isinstance(change.old, Service) and any(route_secrets(change.old.spec.routes))
             elif isinstance(obj, Network):
@@ -182,6 +187,7 @@ class ControlCore:
     def _touch_contents(self, snapshot: Snapshot, change: ObjectChange) -> None:
         """Touches the volumes of a changed node, and the services whose contents may now conflict."""
         old, new = _volume_reports(change.old), _volume_reports(change.new)
+        self._discards |= old != new
         if _matters(change) or old != new:
             self._volumes_at = 0.0
         for name in {name for name, *_ in old ^ new}:
@@ -249,6 +255,7 @@ class ControlCore:
             snapshot, effects = apply_changes(snapshot, moved, None)
             self.touch(snapshot, effects)
             services |= self._with_related(snapshot, self._services)
+        snapshot, discarded = _applied(snapshot, self._discard_volumes(snapshot))
         parts = {**self._keep_mesh(snapshot, now), **self._control(snapshot, services, nodes, now)}
         provisional, controlled = _applied(snapshot, parts | self._reap_versions(snapshot))
         provisional, moves = _applied(provisional, self._rebalance(provisional, now, nodes_changed=bool(nodes)))
@@ -258,17 +265,19 @@ class ControlCore:
             looked_at = set(provisional.services.ids()) if networks else services | self._waiting
             provisional, allocated, pending = self._allocate(provisional, looked_at, now)
             changes += allocated
+        self._placing_at = None
         if provisional.tasks.unplaced_count():
             for kind, id_ in map(key_of_change, [each for each in changes if not isinstance(each, Create | Update)]):
                 if kind is kinds.TASK and id_ in snapshot.tasks:  # a task that this round stops counts less on its node
                     self.node_cache.touch(snapshot.tasks[id_].node_id)
-            changes += scheduler.step(provisional, now, self.node_cache, pending, self.faults).changes
+            placed = scheduler.step(provisional, now, self.node_cache, pending, self.faults)
+            changes, self._placing_at = [*changes, *placed.changes], placed.wake_at
         with self.faults.guard("the keeper of images"):
             changes += self.image_holders.step(snapshot, now)
         with self.faults.guard(VOLUMES_STEP):
             changes += before_forgetting(snapshot, provisional, controlled)
         self._retry_faults(now)
-        merged = sorted(merge_changes([*moved, *changes]), key=_commit_order)
+        merged = sorted(merge_changes([*moved, *discarded, *changes]), key=_commit_order)
         return Decision(tuple(merged), self.wake_at())
 
     def _retry_faults(self, now: float) -> None:
@@ -306,6 +315,13 @@ class ControlCore:
         with self.faults.guard("the controller of singletons"):
             return self.task_leases.step(snapshot, now, steady)
         return ()
+
+    def _discard_volumes(self, snapshot: Snapshot) -> _Parts:
+        parts: _Parts = {}
+        if self._discards:
+            with (guard := self.faults.guard(VOLUMES_STEP)):
+                parts[guard], self._discards = list(discard_volumes(snapshot)), False
+        return parts
 
     def _reap_versions(self, snapshot: Snapshot) -> _Parts:
         parts: _Parts = {}
@@ -364,7 +380,7 @@ class ControlCore:
         self._nodes |= nodes
         self._networks |= networks
         self._versions |= versions
-        self._attachments = True
+        self._attachments = self._discards = True
         self._volumes_at = self._mesh_at = 0.0
         self.image_holders.touch_all()
 
@@ -372,6 +388,7 @@ class ControlCore:
         """The wall-clock time at which the next round is due even if nothing changes."""
         others = (
             self._rebalance_at,
+            self._placing_at,
             self._volumes_at,
             self._mesh_at,
             self.image_holders.wake_at(),
@@ -521,6 +538,8 @@ def _volume_reports(obj: object) -> set[tuple[str, bytes, bool]]:
 
 def _users(snapshot: Snapshot, volume: str) -> Iterable[str]:
     """The services that may mount the volume of this name."""
+    if owner := owner_of_anonymous(volume):
+        yield owner.service_id
     for service in snapshot.services:
         if any(mount.source == volume or "{{" in mount.source for mount in service.spec.task.container.mounts):
             yield service.id

@@ -33,6 +33,7 @@ from swarm.v1.types_pb2 import (
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot
 from orchestrator.core.services.restarts import allows_restart
 from orchestrator.core.store.states import is_ended, is_live, is_serving
+from orchestrator.core.store.task_table import slot_key
 from orchestrator.core.volumes.directories import directories_of
 from orchestrator.core.volumes.homes import volumes_with_primary
 from orchestrator.core.volumes.shared_storage import shared_storage_of
@@ -140,7 +141,7 @@ def _is_allowed(state: ServiceState, node: Node) -> bool:
 
 def _has_data(state: ServiceState, task: Task) -> bool:
     has_volumes = any(local_volumes(state.snapshot, state.whole_spec, with_fresh=False))
-    return has_volumes or any(directories_of(state.snapshot, task))
+    return has_volumes or state.has_anonymous_data_in(slot_key(task)) or any(directories_of(state.snapshot, task))
 
 
 def _keeps_volumes(state: ServiceState, task: Task) -> bool:

@@ -24,6 +24,7 @@ from orchestrator.core.services.revisions import KEPT_REVISIONS
 from orchestrator.core.store import Change, Decision, Remove, SetDesiredState, Snapshot, kinds
 from orchestrator.core.store.states import has_run, is_confirmed_stopped, is_wanted
 from orchestrator.core.store.task_table import SlotKey
+from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.directories import binds_slot
 from orchestrator.core.volumes.slot_data import data_of
 from orchestrator.core.volumes.slots import volumes_of
@@ -105,7 +106,8 @@ def _showing_data(snapshot: Snapshot, service: Service, task: Task) -> set[str]:
         return set()
     others = (each for each in data_of(snapshot, task) if binds_slot(service, each))
     found = (*volumes_of(snapshot, task, service.spec.task), *others)
-    return {each.task_id for each in found if not each.hostname}
+    holders = {each.holder.id for each in anonymous.of_task(snapshot, task) if each.holder.node_id in snapshot.nodes}
+    return holders | {each.task_id for each in found if not each.hostname}
 
 
 def _is_noise(service: Service, task: Task) -> bool:

@@ -160,7 +160,7 @@ class _Movable:
             return None
         state = ServiceState(snapshot, service, revision, now)
         spec = state.whole_spec
-        if keeps_data(spec) or partner_of(spec):
+        if keeps_data(spec) or state.written_path or partner_of(spec):
             return None
         slots = [slot for slot in state.slots() if slot.current]
         if any(state.is_dirty(slot.newest) for slot in slots):

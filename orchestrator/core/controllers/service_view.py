@@ -54,6 +54,7 @@ from orchestrator.core.services.watching import watched_until
 from orchestrator.core.store import Change, Create, SetDesiredState, Snapshot, copy_of
 from orchestrator.core.store.states import is_confirmed_stopped, is_ended, is_wanted
 from orchestrator.core.store.task_table import SlotKey, slot_key
+from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.contents import conflict_on
 from orchestrator.core.volumes.homes import has_slot_volumes, stops_service, volumes_with_primary
 from orchestrator.core.volumes.shared_storage import may_still_write
@@ -170,13 +171,32 @@ class ServiceState:
         return slot
 
     @cached_property
+    def has_anonymous_data(self) -> bool:
+        return anonymous.has_anonymous_data(self.snapshot, self.service)
+
+    @cached_property
+    def written_path(self) -> str:
+        """Where its tasks write to an anonymous volume. Empty if they do not."""
+        return anonymous.written_path(self.snapshot, self.service)
+
+    def why_stop_first(self, key: SlotKey) -> str:
+        """Empty unless the slot's next task may have to inherit a volume. A task's status knows before the nodes' reports."""
+        own = (each.volume.target for each in anonymous.of_slot(self.snapshot, self.service, key) if each.binds)
+        path = next(own, "") or self.written_path
+        return path and f"it continues with the data at {path}"
+
+    def has_anonymous_data_in(self, key: SlotKey) -> bool:
+        return any(each.binds for each in anonymous.of_slot(self.snapshot, self.service, key))
+
+    @cached_property
     def _has_slot_volumes(self) -> bool:
-        return has_slot_volumes(self.whole_spec) or bool(self.snapshot.volumes.namesakes_of(self.service.spec.name))
+        has_namesakes = bool(self.snapshot.volumes.namesakes_of(self.service.spec.name))
+        return has_slot_volumes(self.whole_spec) or has_namesakes or self.has_anonymous_data
 
     def _moving(self, slot: int) -> dict[str, bool]:
         """The nodes that volumes of the slot will leave, each with whether the tasks there have to stop now."""
         spec = self.whole_spec
-        if not spec.container.mounts:
+        if not (spec.container.mounts or self.has_anonymous_data):
             return {}
         primaries = [volume.home for volume in volumes_with_primary(self.snapshot, spec, self.service.spec.name, slot)]
         leaving = {primary.node_id: False for primary in primaries if primary.next_node_id}

@@ -23,6 +23,7 @@ from orchestrator.core.controllers.slots import reconcile_slot
 from orchestrator.core.controllers.updates import UpdateDecision, reconcile_update
 from orchestrator.core.queries.pods import main_of
 from orchestrator.core.store import Create, Decision, Snapshot, Update, copy_of, earliest
+from orchestrator.core.volumes.anonymous import pass_over
 
 
 def reconcile_service(
@@ -114,6 +115,7 @@ def _reconcile_slots(view: ServiceView, slots: list[Slot], agenda: Agenda) -> De
     wakes: list[float | None] = [wake_at, update.wake_at, canary.wake_at]
     limiter = HandoverLimiter(view, stay)
     for slot in stay:
+        changes += pass_over(slot.tasks)
         if slot.key not in update.begun:
             decision = reconcile_slot(view, slot, limiter)
             changes += decision.changes

@@ -12,6 +12,9 @@ can continue it.
 * *Immediate* (failed tasks, lost nodes): the old task is marked for shutdown. The successor's desired state is RUNNING,
   or READY while another task of the slot is still stopping. `outages` has the exceptions for nodes that may return.
 
+A task with data in an anonymous volume always stops first. If that data appears before its successor has taken over, even
+as late as the task's stop, the successor is replaced by one that inherits it.
+
 In a full network, a successor can neither be prepared nor started first. The old task stops when the limiter allows it, and the
 successor gets its address.
 
@@ -64,6 +67,7 @@ from orchestrator.core.store.states import (
     is_unplaceable,
     needs_old_address,
 )
+from orchestrator.core.volumes import anonymous
 
 DRAIN_GRACE_PERIOD = 30.0  # seconds that a task on a drained node may keep serving while its successor is prepared
 
@@ -113,15 +117,23 @@ def reconcile_slot(view: ServiceView, slot: Slot, limiter: HandoverLimiter) -> D
         plan.changes += [stop(newest), _successor(view, slot, newest, older, newest.consecutive_failures)]
     elif condition is NodeCondition.DRAINING:
         _replace_draining(view, slot, newest, older, plan)
+    else:
+        _take_over(view, slot, older, plan, limiter)
+    return plan.decision()
+
+
+def _take_over(view: ServiceView, slot: Slot, older: list[Task], plan: _Plan, limiter: HandoverLimiter) -> None:
+    """Brings the newest task, whose node is in order, one step closer to having the slot alone."""
+    newest = slot.newest
+    if _would_lose_data(view, slot, older):
+        plan.changes += [stop(newest)] if older else [stop(newest), _successor(view, slot, newest, older, 0)]
     elif older:
         _hand_over(view, newest, older, plan, limiter)
     elif newest.desired_state == TASK_STATE_READY and newest.node_id and any(map(view.awaits_node_of, slot.leaving)):
-        plan.changes += _replace_successor(
-            view, slot, _revision_for(view, newest)
-        )  # by one whose status says why it waits
+        # The status of the next one says why it waits.
+        plan.changes += _replace_successor(view, slot, _revision_for(view, newest))
     elif newest.desired_state == TASK_STATE_READY and not slot.leaving and not plan.changes:
         plan.changes.append(SetDesiredState(newest.id, TASK_STATE_RUNNING))
-    return plan.decision()
 
 
 def is_quiet(view: ServiceView, slot: Slot) -> bool:
@@ -149,6 +161,14 @@ def _still_useful(view: ServiceView, slot: Slot, plan: _Plan) -> Iterator[Task]:
             plan.changes.append(stop(task))
         else:
             yield task
+
+
+def _would_lose_data(view: ServiceView, slot: Slot, older: list[Task]) -> bool:
+    """Whether the newest task has not taken over yet, and the old one has written to an anonymous volume meanwhile."""
+    newest = slot.newest
+    if newest.desired_state == TASK_STATE_RUNNING:
+        return bool(older) and view.has_anonymous_data_in(slot.key)
+    return newest.status.state >= TASK_STATE_ASSIGNED and anonymous.misses_data(view.snapshot, newest, view.now)
 
 
 def _is_abandoned(view: ServiceView, slot: Slot) -> bool:
@@ -298,7 +318,7 @@ def _successor(view: ServiceView, slot: Slot, old: Task, older: list[Task], fail
     """Creates the task that replaces `old`, which is marked for shutdown."""
     desired: TaskState.ValueType = TASK_STATE_RUNNING
     if older:
-        desired = _retry_state(old)
+        desired = _retry_state(view, slot, old)
     elif slot.leaving or any(_may_run(view, task) for task in slot.current):
         desired = TASK_STATE_READY
     return view.new_task(slot.key, revision_id=_revision_for(view, old), desired=desired, consecutive_failures=failures)
@@ -313,6 +333,11 @@ def _prepared(view: ServiceView, slot: Slot, revision_id: str, order: UpdateOrde
     runs_once = view.runs_once or any(task.lease for task in slot.current)
     if order != UPDATE_ORDER_START_FIRST or runs_once or any(map(must_stop_first, view.sidecars)):
         return [view.new_task(slot.key, revision_id=revision_id, desired=TASK_STATE_READY)]
+    if reason := view.why_stop_first(slot.key):
+        prepared = view.new_task(slot.key, revision_id=revision_id, desired=TASK_STATE_READY)
+        assert isinstance(prepared.object, Task)
+        prepared.object.stop_first_reason = reason
+        return [prepared]
     if slot.leaving:
         return []  # wait for the stopping container, so that a slot never has three
     return [view.new_task(slot.key, revision_id=revision_id)]
@@ -322,12 +347,17 @@ def _replace_successor(view: ServiceView, slot: Slot, revision_id: str) -> list[
     """Replaces the newest task, which has not taken over yet, by another successor."""
     newest = slot.newest
     if newest.desired_state == TASK_STATE_READY:
-        return [stop(newest), view.new_task(slot.key, revision_id=revision_id, desired=_retry_state(newest))]
+        return [
+            stop(newest),
+            view.new_task(slot.key, revision_id=revision_id, desired=_retry_state(view, slot, newest)),
+        ]
     return [stop(newest)]  # it may run already, so the next successor has to wait until it has stopped
 
 
-def _retry_state(successor: Task) -> TaskState.ValueType:
+def _retry_state(view: ServiceView, slot: Slot, successor: Task) -> TaskState.ValueType:
     """The desired state for another try: RUNNING with the order start-first, even if there was no room for both tasks."""
+    if view.why_stop_first(slot.key):
+        return TASK_STATE_READY
     return TASK_STATE_RUNNING if successor.stop_first_reason else successor.desired_state
 
 

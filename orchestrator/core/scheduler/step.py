@@ -8,6 +8,8 @@ A task with volumes or host directories returns to the node where its slot ran l
 cannot run it, a task with data there waits, and others get another node (`slots`). No constraint changes that. A new task
 joins the services that volumes link it to, or waits for room there (`companions`).
 
+A task also returns to the anonymous volumes of its slot, and inherits them. If their node is down, it waits only for a while.
+
 Volumes with copies or backups have one primary node for all tasks (`volumes.placement`). The first task's node becomes it.
 
 The members of a quorum prefer nodes and zones without other members (`members`).
@@ -24,6 +26,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import groupby
+from math import isfinite
 from operator import itemgetter
 
 from swarm.basics.clock import timestamp
@@ -63,7 +66,9 @@ from orchestrator.core.store.faults import STRICT, Faults
 from orchestrator.core.store.states import is_live
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.store.task_table import slot_key
+from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.admission import why_refused
+from orchestrator.core.volumes.anonymous_waits import waits_for_last_write, waits_for_node
 from orchestrator.core.volumes.companions import Companions, companions
 from orchestrator.core.volumes.contents import awaited_node
 from orchestrator.core.volumes.directories import directories_of
@@ -105,19 +110,21 @@ def step(
     displaced: set[str] = set()
     members: dict[MemberId, str] = {}
     tried: set[str] = set()  # no task may stop for one that was set aside
+    wakes: list[float] = []
     for revision, tasks in groups:
         with faults.guard(STEP, kinds.SERVICE, revision.service_id), cache.undone_on_error():
             shared = (sharing or companions(snapshot, [revision]))[revision.id]
             group = _Group(snapshot, revision, cache, now, shared, dict(new_primaries), members)
             changes += list(group.place(tasks))
             displaced |= group.displaced
+            wakes += group.wakes
             new_primaries = group.new_primaries
             tried.update(task.id for task in tasks)
     changes += (SetDesiredState(id_, TASK_STATE_SHUTDOWN) for id_ in sorted(displaced))
     changes += map(Update, new_primaries.values())
     with faults.guard(STEP):
         changes += list(break_deadlock(snapshot, [task for task in waiting if task.id in tried], changes, cache))
-    return Decision(tuple(changes))
+    return Decision(tuple(changes), min(filter(isfinite, wakes), default=None))
 
 
 def _groups(snapshot: Snapshot, waiting: Iterable[Task], faults: Faults) -> list[tuple[ServiceRevision, list[Task]]]:
@@ -177,6 +184,7 @@ class _Group:
     def __post_init__(self) -> None:
         self.tallies = self.cache.tallies
         self.displaced: set[str] = set()  # ids of the tasks with low priority that must stop
+        self.wakes: list[float] = []  # when tasks no longer wait for anonymous volumes
         self.at = timestamp(self.now)
         spec = self.revision.spec.task
         self.demand = whole_demand(self.snapshot, self.revision.service_id, spec)
@@ -187,7 +195,7 @@ class _Group:
 
     def place(self, tasks: Sequence[Task]) -> Iterable[Change]:
         spec, others = self.revision.spec.task, []
-        if not spec.container.mounts:
+        if not spec.container.mounts and not any(map(self._follows_anonymous, tasks)):
             yield from self._place_all(tasks)
             return
         writers = OldWriters(self.snapshot)
@@ -200,6 +208,7 @@ class _Group:
                 yield from self._wait(task, Waiting(message))
             elif (
                 reason := why_not_alone(self.snapshot, task, spec)
+                or waits_for_last_write(self.snapshot, task)
                 or why_removed(self.snapshot, task, spec)
                 or why_undecided(self.snapshot, volumes)
             ):
@@ -210,6 +219,35 @@ class _Group:
                 others.append(task)
         yield from self._admitted(others, self._place_all(others))
 
+    def _follows_anonymous(self, task: Task) -> bool:
+        return bool(anonymous.of_task(self.snapshot, task) or waits_for_last_write(self.snapshot, task))
+
+    def _awaited(self, task: Task) -> list[anonymous.Inherited]:
+        """The anonymous volumes that the task waits for. A sidecar's main task has waited for it."""
+        found = [] if task.partner_id else anonymous.awaited(self.snapshot, task, self.now)
+        self.wakes += (anonymous.awaited_until(self.snapshot, each) for each in found)
+        return found
+
+    def _return_to_anonymous(self, task: Task) -> Sequence[Change] | None:
+        """Assigns a task to the node of its slot's anonymous volumes, or lets it wait. None: they do not decide."""
+        awaited, refusals = self._awaited(task), Refusals()
+        preferred = () if self.revision.spec.task.container.mounts else anonymous.of_task(self.snapshot, task)
+        if not (volumes := awaited or preferred) or (found := self.tallies.get(volumes[0].node_id)) is None:
+            return None
+        if (assigned := self._assign_to(task, found, refusals, has_data=True)) is not None:
+            return [assigned]
+        why = explain_one(next(iter(refusals.counts)), refusals, self.demand)
+        spec = self.revision.spec.task
+        return list(self._wait(task, waits_for_node(self.snapshot, task, spec, awaited[0], why))) if awaited else None
+
+    def _why_not_there(self, assigned: Task) -> Waiting | None:
+        """The status of a task that something else has taken away from its anonymous volumes."""
+        for each in self._awaited(assigned):
+            if each.node_id != assigned.node_id:
+                why = f"is not {self.snapshot.nodes.name_of(assigned.node_id)}, where it must run"
+                return waits_for_node(self.snapshot, assigned, self.revision.spec.task, each, why)
+        return None
+
     def _wait(self, task: Task, reason: Waiting) -> Iterable[Change]:
         return waiting_because(self.now, task, reason)
 
@@ -219,7 +257,9 @@ class _Group:
         for change in changes:
             if isinstance(change, Update) and isinstance(assigned := change.object, Task):
                 node = self.snapshot.nodes[assigned.node_id]
-                if refusal := why_refused(self.snapshot, assigned, self.revision.spec.task, node):
+                if refusal := why_refused(
+                    self.snapshot, assigned, self.revision.spec.task, node
+                ) or self._why_not_there(assigned):
                     self.cache.touch(assigned.node_id)  # its tally has counted the task
                     yield from self._wait(waiting[assigned.id], refusal)
                     continue
@@ -255,6 +295,9 @@ class _Group:
         bound = [task for task in tasks if task.node_id]  # global services and rebalancing choose the node themselves
         free = [task for task in tasks if not task.node_id]
         yield from (change for task in bound for change in self._place_bound(task))
+        heirs = {task.id: changes for task in free if (changes := self._return_to_anonymous(task)) is not None}
+        yield from (change for changes in heirs.values() for change in changes)
+        free = [task for task in free if task.id not in heirs]
         if leaves_files(self.revision.spec.task):
             primaries = {task.id: changes for task in free if (changes := self._return_to_primary(task)) is not None}
             yield from (change for changes in primaries.values() for change in changes)
@@ -498,6 +541,9 @@ class _Group:
             # The sidecars take theirs in the next step. Until then no other task of this step may get them.
             found.held += found.choose(Resources(generic=self.demand.resources.generic[len(own.generic) :])) or ()
         assigned.node_id = found.node.id
+        assigned.inherited.extend(
+            each.volume for each in anonymous.of_task(self.snapshot, task) if each.node_id == found.node.id
+        )
         if self.places:
             self.places[member_id(task)] = self.members[member_id(task)] = found.node.id
         status = assigned.status

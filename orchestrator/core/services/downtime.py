@@ -21,8 +21,10 @@ from orchestrator.core.services.update_defaults import (
     parallelism,
     serving_task,
     why_not_twice,
+    would_start_first,
 )
 from orchestrator.core.store import Snapshot
+from orchestrator.core.volumes.anonymous import written_path
 
 _KEYS = "deploy: {update_config: {order: start-first, failure_action: rollback}}"
 _FLAGS = "--update-order start-first --update-failure-action rollback"
@@ -44,12 +46,15 @@ def downtime_warnings(snapshot: Snapshot, spec: types.ServiceSpec) -> list[str]:
     ports = open_ports(snapshot, service)
     if not (spec.routes or spec.ports or ports) or not _stops_all_tasks(snapshot, service):
         return []
-    reason = why_not_twice(snapshot, service) or "its old task stops first"
+    path = written_path(snapshot, service)
+    otherwise = f"it has data in an anonymous volume at {path}" if path else "its old task stops first"
+    reason = why_not_twice(snapshot, service) or otherwise
     warning = f"service {spec.name} will be down for a moment: {reason}."
     mounts = (*spec.task.container.mounts, *stored.spec.task.container.mounts)
     has_single_sidecar = any(map(must_stop_first, sidecars_of(snapshot, service.id)))
     if (
         shared_mounts(mounts)
+        or path
         or is_singleton(spec)
         or ports & DATABASE_PORTS
         or has_single_sidecar
@@ -75,7 +80,8 @@ def _stops_all_tasks(snapshot: Snapshot, service: types.Service) -> bool:
 
     False if the user has chosen stop-first, and so knows it. The other members of a quorum keep serving."""
     spec, config = service.spec, effective_update(snapshot, service)
-    if is_member(snapshot, service) or spec.update.order or config.order == types.UPDATE_ORDER_START_FIRST:
+    is_chosen = spec.update.order and not (would_start_first(snapshot, service) and written_path(snapshot, service))
+    if is_member(snapshot, service) or is_chosen or config.order == types.UPDATE_ORDER_START_FIRST:
         return False
     slots = snapshot.tasks.running(service.id)[0] if (replicas := replicas_of(spec)) is None else replicas
     return 0 < slots <= parallelism(config, slots)

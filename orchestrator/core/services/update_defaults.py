@@ -28,6 +28,7 @@ from orchestrator.core.queries.quorums import is_member
 from orchestrator.core.queries.task_networks import is_ingress
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.states import is_serving
+from orchestrator.core.volumes.anonymous import written_path
 
 DEFAULT_MONITOR = 5.0  # seconds
 
@@ -76,9 +77,15 @@ def effective_update(snapshot: Snapshot, service: types.Service) -> types.Update
     config = deepcopy(service.spec.update)
     config.failure_action = failure_action(snapshot, service.spec)
     config.order = config.order or default_order(snapshot, service)
-    if is_singleton(service.spec):
+    if is_singleton(service.spec) or written_path(snapshot, service):
         config.order = types.UPDATE_ORDER_STOP_FIRST
     return config
+
+
+def would_start_first(snapshot: Snapshot, service: types.Service) -> bool:
+    """Whether its updates start first as long as no task has written to an anonymous volume."""
+    order = service.spec.update.order or default_order(snapshot, service)
+    return order == types.UPDATE_ORDER_START_FIRST and not is_singleton(service.spec)
 
 
 def serving_task(snapshot: Snapshot, service: types.Service) -> types.Task | None:

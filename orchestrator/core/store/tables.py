@@ -16,6 +16,7 @@ from swarm.specs.containers.task_parts import image_users
 from swarm.specs.networking.networks import partner_of
 from swarm.specs.networking.ports import PortKey, port_key
 from swarm.specs.scheduling.declarations import Quorum, quorum_of
+from swarm.specs.storage.anonymous import Owner, owner_of_anonymous
 from swarm.v1.types_pb2 import (
     AVAILABILITY_DRAIN,
     NODE_ROLE_MANAGER,
@@ -191,6 +192,10 @@ class NodeTable(Table[Node]):
         """The nodes that report a volume of this name."""
         return self._find("volume", name)
 
+    def with_anonymous(self, service_id: str = "") -> tuple[Node, ...]:
+        """The nodes that report anonymous volumes of this service. By default of any, or that must remove some."""
+        return self._find("anonymous", service_id)
+
     def with_contents(self, name: str) -> tuple[Node, ...]:
         """The nodes that report a volume of this name, or a copy of it."""
         return self._find("contents", name)
@@ -228,6 +233,8 @@ class NodeTable(Table[Node]):
         keys += [("differing files", name) for name in repaired]
         reported = reported_volumes(obj)
         keys += [("contents", name) for name in reported]
+        owners = {owner.service_id for owner in anonymous_volumes(obj).values()}
+        keys += [("anonymous", id_) for id_ in (*owners, "") if owners or obj.discarded]
         if obj.HasField("given"):
             keys += [("not given", name) for name in reported.difference(obj.given.names)]
         related = (each for each in obj.description.contents if each.volume_id or each.version.superseded)
@@ -245,6 +252,12 @@ def reported_volumes(node: Node) -> set[str]:
         for reports in (description.used_volumes, description.volumes, description.contents)
         for each in reports
     }
+
+
+def anonymous_volumes(node: Node) -> dict[str, Owner]:
+    """The anonymous volumes with data that the node reports, also those whose files are missing."""
+    names = reported_volumes(node).union(node.description.missing_volumes)
+    return {name: owner for name in names if (owner := owner_of_anonymous(name))}
 
 
 class VolumeTable(Table[Volume]):

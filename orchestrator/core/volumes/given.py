@@ -20,7 +20,7 @@ from swarm.v1.types_pb2 import NODE_STATE_READY, GivenVolumes, Node, Task
 from orchestrator.core.queries.clones import clone_owning
 from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.states import has_run
-from orchestrator.core.store.tables import reported_volumes
+from orchestrator.core.store.tables import anonymous_volumes, reported_volumes
 from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.core.volumes.slots import local_volumes
 
@@ -86,6 +86,8 @@ def _with_role(snapshot: Snapshot, node: Node, names: set[str]) -> set[str]:
     if not names:
         return names
     mounted = set(_mounted(snapshot, node.id, snapshot.tasks.on_node(node.id)))
+    slots = {(task.service_id, task.slot) for task in snapshot.tasks.on_node(node.id)}
+    mounted.update(name for name, owner in anonymous_volumes(node).items() if (owner.service_id, owner.slot) in slots)
     return {name for name in names if name in mounted or node.id in _chosen_nodes(snapshot, name)}
 
 

@@ -16,6 +16,7 @@ from swarm.basics.clock import seconds_of, timestamp
 from swarm.rules.copy_comparisons import MAX_PATH
 from swarm.rules.volume_versions import latest
 from swarm.specs.scheduling.constraints import parse_constraint
+from swarm.specs.storage.anonymous import owner_of_anonymous
 from swarm.specs.storage.volumes import binds, has_lost, has_primary, volume_mounts
 from swarm.specs.templates import in_slot
 from swarm.text.advice import Origin, swarmctl
@@ -34,6 +35,7 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.core.queries.advice import origin_of
 from orchestrator.core.store import Change, Create, Snapshot, Update, kinds
+from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.contents import (
     Candidate,
     best_first,
@@ -65,12 +67,25 @@ class Copy:
 def volumes_with_primary(snapshot: Snapshot, task: TaskSpec, service: str = "", slot: int = 0) -> Iterator[Volume]:
     """The volumes of a task that have a primary node, or will have one as soon as a task uses them.
 
-    With the name of the service and a slot, also those with names like `data-{{.Task.Slot}}`."""
+    With the name of the service and a slot, also those with names like `data-{{.Task.Slot}}`, and the anonymous ones.
+    A lost anonymous volume is left out, because its slot waits only for a while."""
     for mount in volume_mounts(task):
         # By name, because it may have been declared after the service was created.
         volume = snapshot.volumes.in_slot(in_slot(mount.source, service, slot), service, slot)
         if volume is not None and has_primary(volume):
             yield volume
+    for name in _anonymous_names(snapshot, service, slot):
+        if (
+            (volume := snapshot.volumes.by_name(name)) is not None
+            and volume.home.node_id
+            and not is_lost(snapshot, volume)
+        ):
+            yield volume
+
+
+def _anonymous_names(snapshot: Snapshot, service: str, slot: int) -> list[str]:
+    found = snapshot.services.by_name(service) if slot else None
+    return [each.name for each in anonymous.of_slot(snapshot, found, slot) if each.binds] if found else []
 
 
 def has_slot_volumes(task: TaskSpec) -> bool:
@@ -85,16 +100,18 @@ def volume_sets(snapshot: Snapshot, service: Service) -> Iterator[list[Volume]]:
 
 def uses(snapshot: Snapshot, service: Service, volume: Volume) -> bool:
     """Whether a slot of the service mounts the volume. It need not be declared."""
-    spec = service.spec
+    spec, name = service.spec, volume.spec.name
     if volume.HasField("namesake"):
         return spec.name in volume.namesake.services
-    return any(volume.spec.name in volume_names(spec.task, spec.name, slot) for slot in slots_of(snapshot, service))
+    if (owner := owner_of_anonymous(name)) and name in _anonymous_names(snapshot, spec.name, owner.slot):
+        return True
+    return any(name in volume_names(spec.task, spec.name, slot) for slot in slots_of(snapshot, service))
 
 
 def slots_of(snapshot: Snapshot, service: Service) -> list[int]:
     """One slot for each set of volumes that tasks of the service have."""
     differ = has_slot_volumes(service.spec.task) or snapshot.volumes.namesakes_of(service.spec.name)
-    slots = snapshot.tasks.slots(service.id) if differ else ()
+    slots = snapshot.tasks.slots(service.id) if differ or anonymous.has_anonymous_data(snapshot, service) else ()
     return sorted({tasks[0].slot for _, tasks in slots}) or [0]
 
 

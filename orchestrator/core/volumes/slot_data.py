@@ -1,4 +1,4 @@
-"""The record of where a slot's data is: its named volumes, its anonymous ones, and the directories of its host.
+"""The record of where a slot's data is: its named volumes, and the directories of its host.
 
 Tasks show most of it: the last one that ran with a volume, or that changed a directory, tells the node. The reaper keeps these
 tasks. What no task can show is stored in `Service.slot_data`: that the node was removed, and that a user has released the slot.
@@ -92,7 +92,6 @@ def _shown_by(snapshot: Snapshot, task: Task) -> Iterator[SlotData]:
     if has_run(task):
         mounts = reversed(volume_mounts(pod.spec.task))
         yield from (entry(SlotData.KIND_VOLUME, each.source) for each in mounts if is_directory(each.volume.spec))
-    yield from (entry(SlotData.KIND_ANONYMOUS, target) for target in task.status.anonymous_data)
     if changed := set(map(normpath, task.status.changed_directories)):
         values = values_of(task, pod.spec, node.description)
         paths = (each for each in sorted(written_paths(pod.spec)) if normpath(expanded(each, values)) in changed)

@@ -24,6 +24,7 @@ from orchestrator.core.queries.node_filters import whole_demand
 from orchestrator.core.queries.pods import main_of, sidecars_of, whole_pod
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
+from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.homes import users_of, volumes_with_primary
 from orchestrator.core.volumes.slot_data import in_place_of, slot_numbers, tasks_of_slot
 from orchestrator.core.volumes.slots import local_volumes, primary_of, volumes_of
@@ -50,6 +51,7 @@ def stranded_volumes(snapshot: Snapshot) -> set[str]:
 
 def _places(snapshot: Snapshot, only: str = "") -> Iterator[Place]:
     for service in snapshot.services:
+        yield from (each for each in _anonymous_places(snapshot, service) if only in ("", each.data.name))
         spec = TaskSpec() if service.removing else _with_sidecars(snapshot, service)
         sources = sorted(local_volumes(snapshot, spec, with_fresh=False))
         sources = [each for each in sources if not only or each == only or "{{" in each]
@@ -59,6 +61,13 @@ def _places(snapshot: Snapshot, only: str = "") -> Iterator[Place]:
                     yield from (
                         Place(service, each) for each in _where(snapshot, in_place_of(service, slot), spec, name)
                     )
+
+
+def _anonymous_places(snapshot: Snapshot, service: Service) -> Iterator[Place]:
+    has_some = not service.removing and anonymous.has_anonymous_data(snapshot, service)
+    for slot in slot_numbers(snapshot, service) if has_some else ():
+        found = (each for each in anonymous.of_slot(snapshot, service, slot) if each.binds)
+        yield from (Place(service, SlotData(slot=slot, name=each.name, node_id=each.node_id)) for each in found)
 
 
 def _with_sidecars(snapshot: Snapshot, service: Service) -> TaskSpec:

@@ -12,6 +12,8 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.states import is_ended
+from orchestrator.core.store.tables import anonymous_volumes
+from orchestrator.core.volumes.anonymous import written_by
 from orchestrator.core.volumes.contents import (
     nodes_with,
 )
@@ -41,8 +43,9 @@ def tasks_using(snapshot: Snapshot, node_id: str = "") -> Mapping[tuple[str, str
     found: dict[tuple[str, str], list[types.Task]] = {}
     for task in snapshot.tasks.on_node(node_id) if node_id else snapshot.tasks:
         spec = spec_with_volumes(task.revision_id)
-        if spec is not None and not is_ended(task):
-            for name in _volumes_of(task, spec, snapshot):
+        if (spec is not None or task.status.anonymous_volumes) and not is_ended(task):
+            names = {each.name for each in written_by(task) if not each.is_unused}
+            for name in names if spec is None else names | _volumes_of(task, spec, snapshot):
                 found.setdefault((task.node_id, name), []).append(task)
     return found
 
@@ -50,7 +53,8 @@ def tasks_using(snapshot: Snapshot, node_id: str = "") -> Mapping[tuple[str, str
 def services_using(snapshot: Snapshot) -> Mapping[str, set[str]]:
     """Maps the name of each volume to the names of the services that use it.
 
-    A stopped service uses the volumes of its last tasks. Only these tasks show which names had placeholders."""
+    A stopped service uses the volumes of its last tasks. Only these tasks show which names had placeholders.
+    A service keeps all its anonymous volumes with data, also those that it has left behind."""
     found: defaultdict[str, set[str]] = defaultdict(set)
     for service in snapshot.services:
         sources = {mount.source for mount in volume_mounts(service.spec.task)}
@@ -60,6 +64,10 @@ def services_using(snapshot: Snapshot) -> Mapping[str, set[str]]:
             )
         for name in sources:
             found[name].add(service.spec.name)
+        for node in snapshot.nodes.with_anonymous(service.id):
+            for name, owner in anonymous_volumes(node).items():
+                if owner.service_id == service.id:
+                    found[name].add(service.spec.name)
     for (_, name), tasks in tasks_using(snapshot).items():
         found[name].update(task.service_name for task in tasks)
     return found

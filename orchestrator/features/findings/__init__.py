@@ -36,9 +36,9 @@ from orchestrator.features.findings.stacks.clones import clone_findings, without
 from orchestrator.features.findings.stacks.releases import release_findings
 from orchestrator.features.findings.stacks.sources import source_findings
 from orchestrator.features.findings.stacks.unfinished import unfinished_findings
+from orchestrator.features.findings.storage.anonymous import anonymous_volume_findings
 from orchestrator.features.findings.storage.backups import backup_findings, restore_findings, set_findings
 from orchestrator.features.findings.storage.comparisons import comparison_findings
-from orchestrator.features.findings.storage.data import anonymous_data_findings
 from orchestrator.features.findings.storage.majorities import majority_findings
 from orchestrator.features.findings.storage.plugins import plugin_findings
 from orchestrator.features.findings.storage.project_files import project_file_findings
@@ -101,7 +101,7 @@ def _checks(snapshot: Snapshot, observed: Observed, now: float) -> dict[str, Cal
         "trust rules": lambda: trust_findings(snapshot),
         "volumes": lambda: volume_findings(snapshot, now, observed.own_faults),
         "comparisons of copies": lambda: comparison_findings(snapshot, now, observed.own_faults),
-        "anonymous volumes": lambda: anonymous_data_findings(snapshot),
+        "anonymous volumes": lambda: anonymous_volume_findings(snapshot),
         "mounts of projects": lambda: project_file_findings(snapshot),
         "backups": lambda: backup_findings(snapshot, now),
         "backup sets": lambda: set_findings(snapshot),

@@ -100,7 +100,7 @@ def fit_status(status: TaskStatus) -> TaskStatus:
         short.container.last_output = _cut(status.container.last_output)
     lists = (
         short.open_ports,
-        short.anonymous_data,
+        short.anonymous_volumes,
         short.changed_directories,
         short.network_directories,
         short.project_files,

@@ -19,7 +19,7 @@ NOT_RUN = {
         node:cloned plugin:plugin-failed service:job-failed service:no-node service:not-ready service:restarting
         service:server-errors service:stalled service:starting volume:copy-in-use""",
     "it has no command: users wait, or repair their program, image or files": """
-        certificate:ca-rotation image:image-lost image:image-one-holder service:anonymous-data service:not-listening
+        certificate:ca-rotation image:image-lost image:image-one-holder service:not-listening
         service:unreachable service:untrusted-image stack:not-removed stack:restoring volume:others-ahead
         service:writes-to-image service:runs-ahead volume:backups-ahead swarm:just-started swarm:not-checked""",
     "it acts on a host, its network or its version": """
@@ -30,6 +30,7 @@ NOT_RUN = {
         nodes:* paths:*""",
 }  # MODULE:* stands for the open kinds of that module
 IN_A_LAB = {  # these cluster tests run the printed advice, and see the finding end
+    "service:files-left-behind": "test_volumes_of_images.py::test_the_volume_of_an_image_follows_its_slot",
     "manager:state-differs": "test_own_faults.py::test_a_swarm_contains_its_own_faults",
     "service:egress-refused": "test_team_limits.py::test_a_task_reaches_only_what_its_team_may",
 }

@@ -16,7 +16,7 @@ from itertools import count, filterfalse, islice
 from swarm.specs.scheduling.declarations import is_singleton
 from swarm.specs.scheduling.modes import current_replicas, is_autoscaled
 from swarm.specs.storage.writers import keeps_data
-from swarm.v1.types_pb2 import Service
+from swarm.v1.types_pb2 import Service, Task
 
 from orchestrator.core.controllers.modes.mode import Arrangement, Mode
 from orchestrator.core.controllers.service_view import ServiceView, Slot, stop
@@ -49,7 +49,9 @@ class Replicated(Mode):
         is_ordered = view.service.spec.ordered
         if surplus > 0:
             victims = victims_first(view, [*claimed, *view.slots(view.idle)])
-            has_volumes = any(local_volumes(view.snapshot, view.whole_spec, with_fresh=False))
+            has_volumes = view.has_anonymous_data or any(
+                local_volumes(view.snapshot, view.whole_spec, with_fresh=False)
+            )
             if is_ordered or has_volumes or directories_of_service(view.snapshot, view.service):
                 victims.sort(key=lambda slot: -slot.current[0].slot)
             victims = victims[:surplus]
@@ -61,7 +63,7 @@ class Replicated(Mode):
         stopping, busy = {slot.key for slot in slots if slot.leaving}, {slot.key for slot in slots if slot.current}
         runs_once = any(is_singleton(each.spec) for each in (view.service, *view.sidecars))
         if not (is_ordered or runs_once or keeps_data(view.whole_spec)):
-            busy |= stopping
+            busy |= {slot.key for slot in slots if slot.leaving and not any(map(_may_leave_data, slot.leaving))}
         awake = filterfalse(view.idle.__contains__, count(view.first_awake))
         free = (number for number in awake if number not in busy)
         missing = islice(free, -surplus)
@@ -69,6 +71,10 @@ class Replicated(Mode):
         numbers = islice(ready, view.room)  # the next round creates the rest
         created: list[Change] = [view.new_task(number, opens_slot=True) for number in numbers]
         return Arrangement(created, claimed)
+
+
+def _may_leave_data(task: Task) -> bool:
+    return bool(task.status.anonymous_volumes)
 
 
 def _next_in_order(missing: Iterator[int], claimed: Sequence[Slot]) -> Iterator[int]:

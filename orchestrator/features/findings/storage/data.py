@@ -1,47 +1,23 @@
-"""Data in anonymous volumes, and the way back for a database whose new version has failed on its files."""
+"""The way back for a database whose new version has failed on its files."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
-from swarm.basics.names import STACK_LABEL, some_of, superseded_volume
+from swarm.basics.names import STACK_LABEL, superseded_volume
 from swarm.specs.scheduling.declarations import quorum_of
 from swarm.specs.scheduling.modes import is_job
 from swarm.specs.storage.writers import written_volumes
 from swarm.specs.templates import in_slot
 from swarm.text.advice import swarmctl
-from swarm.v1.overview_pb2 import Finding
 from swarm.v1.stacks_pb2 import Release
 from swarm.v1.types_pb2 import Node, Service
 
 from orchestrator.core.services.databases import endangers_data
-from orchestrator.core.services.update_defaults import DATABASE_PORTS, serving_task
 from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.contents import nodes_with
 from orchestrator.core.volumes.members import group_of
-from orchestrator.features.findings.finding import NOTE, WARNING, finding
 from orchestrator.stacks.states import has_served
 
 _UNLESS_MEMBER = "; it may be a member of a cluster, which an older volume can break. If that guess is wrong, you can"
-
-
-def anonymous_data_findings(snapshot: Snapshot) -> Iterator[Finding]:
-    """Only a note if the user has asked for the volume, unless a database writes to it."""
-    for service in snapshot.services:
-        task = None if is_job(service.spec) else serving_task(snapshot, service)
-        if task is None or not (targets := list(task.status.anonymous_data)):
-            continue
-        is_asked_for = {mount.target for mount in service.spec.task.container.mounts}.issuperset(targets)
-        is_meant = is_asked_for and DATABASE_PORTS.isdisjoint(task.status.open_ports)
-        yield finding(
-            "service",
-            service.spec.name,
-            "anonymous-data",
-            f"has data in an anonymous volume at {some_of(targets)}, and loses it at the next update or restart",
-            f"first save the data (a dump, or `{swarmctl('cp TASK:PATH DIRECTORY')}`), then mount a named volume there; "
-            "if it may be lost, mount a tmpfs",
-            severity=NOTE if is_meant else WARNING,
-        )
 
 
 def way_back(snapshot: Snapshot, service: Service) -> str:

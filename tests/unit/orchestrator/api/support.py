@@ -47,13 +47,12 @@ CONTEXT: Any = None  # the handlers do not look at it
 
 
 class _OnlyImageConfigs:
-    """A channel to an agent that may only be asked for the configurations of images. Only `stateful` has a VOLUME."""
+    """A channel to an agent that may only be asked for the configurations of images."""
 
     def unary_unary(self, path: str, **_: Any) -> Any:
         def call(request: Any = None, **_: Any) -> Any:
             assert path.endswith(("Images/Resolve", "Images/Inspect")), "no agent is to be asked"
-            config = '{"Volumes": {"/data": {}}}' if request.reference.startswith("stateful") else "{}"
-            return asyncio.sleep(0, SimpleNamespace(config=config))
+            return asyncio.sleep(0, SimpleNamespace(config="{}"))
 
         return call
 

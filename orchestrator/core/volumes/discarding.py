@@ -1,0 +1,78 @@
+"""Decides which anonymous volumes the nodes remove (`Node.discarded`).
+
+These are the volumes of removed services and of those with `swarm.fresh=true`, and all but a slot's last volume that began with
+the image's files. A service counts as removed only if the managers have seen its removal. One that is merely unknown may be
+newer than a restored snapshot, or of another swarm. Each node has its own list of these services, because it may return late.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+
+from swarm.specs.storage.anonymous import owner_of_anonymous
+from swarm.specs.storage.volumes import is_fresh_service, volume_mounts
+from swarm.v1.types_pb2 import Node
+
+from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, kinds
+from orchestrator.core.store.tables import anonymous_volumes
+
+MAX_UNREPORTED = 32  # removed services of which a node reports no volume yet; the oldest go first
+
+
+def discard_volumes(snapshot: Snapshot) -> Iterator[Change]:
+    """Call this before the reaper sees a removed service."""
+    removed: dict[str, list[str]] = {node.id: [] for node in snapshot.nodes.with_anonymous()}
+    removing = sorted(service.id for service in snapshot.services if service.removing)
+    for service_id in removing:
+        writing = {task.node_id for task in snapshot.tasks.of_service(service_id) if task.status.anonymous_volumes}
+        for node_id in writing.union(node.id for node in snapshot.nodes.with_anonymous(service_id)):
+            removed.setdefault(node_id, []).append(service_id)
+    if not (removed or removing):
+        return
+    mounted = {each.source for one in snapshot.services if not one.removing for each in volume_mounts(one.spec.task)}
+    for volume in snapshot.table(kinds.VOLUME):
+        owner = None if volume.spec.name in mounted else owner_of_anonymous(volume.spec.name)
+        if owner is not None and (owner.service_id in removing or _is_fresh(snapshot, owner.service_id)):
+            yield Remove(kinds.VOLUME, volume.id)
+    last = _last_set_aside(snapshot)
+    for node in filter(None, map(snapshot.nodes.get, sorted(removed))):
+        changed = copy_of(node)
+        changed.removed_services[:] = _remembered(node, removed[node.id])
+        changed.discarded[:] = sorted(set(_unwanted(snapshot, changed, last)) - mounted)
+        if changed != node:
+            yield Update(changed)
+
+
+def _remembered(node: Node, added: Collection[str]) -> list[str]:
+    ids = list(dict.fromkeys((*node.removed_services, *added)))
+    reported = {owner.service_id for owner in anonymous_volumes(node).values()}
+    forgotten = set([id_ for id_ in ids if id_ not in reported and id_ not in added][:-MAX_UNREPORTED])
+    return [id_ for id_ in ids if id_ not in forgotten]
+
+
+def _unwanted(snapshot: Snapshot, node: Node, last: dict[str, str]) -> Iterator[str]:
+    for name, owner in anonymous_volumes(node).items():
+        is_older = owner.has_image_files and name < last.get(_series(node, name, owner.slot), "")
+        if is_older or owner.service_id in node.removed_services or _is_fresh(snapshot, owner.service_id):
+            yield name
+
+
+def _is_fresh(snapshot: Snapshot, service_id: str) -> bool:
+    service = snapshot.services.get(service_id)
+    return service is not None and is_fresh_service(service.spec)
+
+
+def _last_set_aside(snapshot: Snapshot) -> dict[str, str]:
+    """The newest name of each series. Only a node that has run the slot can make another's volume an older one."""
+    last: dict[str, str] = {}
+    for node in snapshot.nodes.with_anonymous():
+        for name, owner in anonymous_volumes(node).items():
+            if owner.has_image_files and node.id not in snapshot.nodes.ids_not_given(name):
+                series = _series(node, name, owner.slot)
+                last[series] = max(name, last.get(series, ""))
+    return last
+
+
+def _series(node: Node, name: str, slot: int) -> str:
+    """What the volumes of one slot and path have in common. Each node is a slot of a global service."""
+    return f"{name.rpartition('.')[0]} {slot or node.id}"

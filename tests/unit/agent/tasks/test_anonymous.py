@@ -1,0 +1,167 @@
+"""What tasks write to the `VOLUME` of their image."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from swarm.concurrency.cancellation import cancel_and_wait
+from swarm.specs.storage.anonymous import lasting_name, owner_of_anonymous
+from swarm.v1 import types_pb2 as types
+
+from agent.tasks import anonymous
+from agent.volumes.discarding import Discarder
+from tests.support.waiting import until
+from tests.unit.agent.fakes import make_revision, make_task, mirror_of
+from tests.unit.agent.tasks.test_tasks import RUNNING, SHUTDOWN, Agents, agents  # noqa: F401
+
+NAME = lasting_name(make_task(), "/data")
+
+
+class Node:
+    """Runs tasks of an image with `VOLUME /data` and `VOLUME /var/log`."""
+
+    def __init__(self, agents: Agents, image: Path) -> None:  # noqa: F811
+        self.agents, self.host, self.image, self.revision = agents, agents.host, image, make_revision()
+        self.tasks: dict[str, types.Task] = {}
+
+    async def apply(self, task: types.Task, state: types.TaskState.ValueType) -> types.TaskStatus:
+        self.tasks[task.id] = task
+        (self.agents.current or await self.agents.start()).apply(mirror_of(self.revision, *self.tasks.values()))
+        return await self.host.sink.until(task.id, state)
+
+    async def start(self, task_id: str = "t1", inherited=()) -> Path:
+        """Returns the directory that the task has at /data."""
+        task = make_task(task_id)
+        task.inherited.extend(inherited)
+        await self.apply(task, RUNNING)
+        await asyncio.sleep(0.02)  # the times of files are coarse
+        return next(each.source for each in self.host.runtime.held[task_id].settings.mounts if each.target == "/data")
+
+    async def stop(self, task_id: str = "t1") -> list[types.AnonymousVolume]:
+        status = await self.apply(make_task(task_id, SHUTDOWN), SHUTDOWN)
+        await until(lambda: not self.host.volumes.anonymous_of(task_id) and not self.host.volumes.used_by(task_id))
+        return [each for each in status.anonymous_volumes if each.name]
+
+    def volumes(self) -> list[str]:
+        return [each.name for each in self.host.volumes.used()]
+
+
+@pytest.fixture
+def node(agents: Agents, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Node:  # noqa: F811
+    images, root, mount = agents.host.images, tmp_path / "image", agents.host.images.mount
+    (root / "data").mkdir(parents=True)
+    images.image = replace(images.image, config=replace(images.image.config, volumes=("/data", "/var/log")))
+
+    async def mounted(*args, **kwargs) -> Path:
+        await mount(*args, **kwargs)
+        return root
+
+    async def image_of(_: str):
+        return replace(await images.inspect("web"), config={"Volumes": {"/data": {}, "/var/log": {}}})
+
+    monkeypatch.setattr(images, "mount", mounted)
+    monkeypatch.setattr(images, "image_of", image_of)
+    return Node(agents, root / "data")
+
+
+async def test_a_write_just_before_the_exit_is_in_the_final_status_and_the_heir_mounts_it(node: Node) -> None:
+    data = await node.start()
+    (data / "dump").write_text("rows")
+    (data.with_suffix(".1") / "log").write_text("no data")
+    left = await node.stop()
+    assert [(each.target, each.name) for each in left] == [("/data", NAME)] and node.volumes() == [NAME]
+    assert (await node.start("t2", left) / "dump").read_text() == "rows"
+    assert await node.stop("t2") == left and node.volumes() == [NAME]
+
+
+async def test_a_running_task_reports_its_data(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(anonymous, "FIRST_PAUSE", 0.01)
+    (await node.start() / "rows").write_text("1")
+    await until(lambda: node.host.sink.last("t1").anonymous_volumes[0].name == NAME)
+    assert node.host.volumes.users(NAME) == ["t1"]
+
+
+async def test_directories_and_empty_files_are_no_data(node: Node) -> None:
+    data = await node.start()
+    (data / "run").mkdir()
+    (data / "run" / "lock").touch()
+    assert not await node.stop() and not node.volumes()
+
+
+@pytest.mark.parametrize("kind", ["fresh", "job"])
+async def test_jobs_and_fresh_services_keep_nothing(node: Node, kind: str) -> None:
+    if kind == "job":
+        node.revision.spec.mode.replicated_job.SetInParent()
+    else:
+        node.revision.spec.labels["swarm.fresh"] = "true"
+    (await node.start() / "rows").write_text("1")
+    assert not await node.stop() and not node.volumes()
+
+
+@pytest.mark.parametrize("is_written", [True, False])
+async def test_a_volume_with_files_of_the_image_is_set_aside_if_it_was_written(node: Node, is_written: bool) -> None:
+    (node.image / "index.html").write_text("v1")
+    data = await node.start()
+    (data / "index.html").chmod(0o600)
+    if is_written:
+        (data / "upload").write_text("photo")
+        os.utime(data / "upload", (1, 1))
+    assert not await node.stop()
+    assert [owner_of_anonymous(name).has_image_files for name in node.volumes()] == [True] * is_written
+
+
+async def test_an_image_with_files_of_its_own_leaves_the_inherited_volume_alone(node: Node) -> None:
+    (await node.start() / "rows").write_text("1")
+    left = await node.stop()
+    (node.image / "index.html").write_text("v2")
+    assert [each.name for each in (await node.start("t2", left)).iterdir()] == ["index.html"]
+    assert [(each.name, each.is_unused) for each in await node.stop("t2")] == [(NAME, True)]
+
+
+@pytest.mark.parametrize("has_image_files", [True, False])
+async def test_a_task_of_the_earlier_release_keeps_its_data(node: Node, has_image_files: bool) -> None:
+    if has_image_files:
+        (node.image / "index.html").write_text("v1")
+        os.utime(node.image / "index.html", (time.time() - 60,) * 2)
+    data = await node.start()
+    await node.agents.kill()
+    data.with_name(f".{data.name}.spec").write_bytes(b"")  # it has no labels
+    await asyncio.sleep(0.02)
+    (data / "rows").write_text("1")
+    assert len(await node.stop()) == (not has_image_files)
+    (name,) = node.volumes()
+    assert (data.with_name(name) / "rows").exists()
+
+
+@pytest.mark.parametrize("was_renamed", [True, False])
+async def test_a_power_cut_that_loses_all_unsynced_records_loses_no_data(node: Node, was_renamed: bool) -> None:
+    data = await node.start()
+    await node.agents.kill()
+    (data / "rows").write_text("1")
+    if was_renamed:
+        node.host.volumes.rename(data.name, NAME)
+    node.host.volumes.stop_using("t1")
+    (node.host.state / "tasks" / "t1").unlink()
+    await node.host.runtime.delete("t1")
+    task = make_task()
+    task.status.state = RUNNING
+    node.tasks["t1"] = task
+    (await node.agents.start()).apply(mirror_of(node.revision, task))
+    await until(lambda: node.host.sink.last("t1").state > RUNNING)
+    assert node.host.sink.last("t1").anonymous_volumes[0].name == NAME and node.volumes() == [NAME]
+
+
+async def test_a_node_discards_only_anonymous_volumes(node: Node) -> None:
+    (await node.start() / "rows").write_text("1")
+    await node.stop()
+    await node.host.volumes.create(types.VolumeSpec(name="named"))
+    discarder = Discarder(node.host.volumes)
+    discarder.use([NAME, "named"])
+    running = asyncio.create_task(discarder.run())
+    await until(lambda: node.volumes() == ["named"])
+    await cancel_and_wait(running)
