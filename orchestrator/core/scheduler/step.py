@@ -366,10 +366,8 @@ class _Group:
         """Assigns a task to the node where its slot ran last, or lets it wait for its data there. None: any node will do."""
         spec = self.revision.spec.task
         primary = primary_of(self.snapshot, task, spec)
-        if primary is None or (primary.data is None and self._linked_nodes()):
+        if primary is None or (self._linked_nodes() and not has_data_on(self.snapshot, task, spec, primary)):
             return None
-        if self.sharing.home_of_replicas not in ("", primary.node_id) and primary.volume and self._linked_nodes():
-            return None  # the slot has no files there
         found, refusals = self.tallies[primary.node_id], Refusals()
         if waiting := self._why_missing(task, found):
             return list(self._wait(task, waiting))

@@ -22,8 +22,10 @@ from orchestrator.core.services.databases import is_database
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.levels import level_of
 from orchestrator.core.store.states import has_run
+from orchestrator.core.volumes.directories import directories_of
 from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.core.volumes.shared_storage import has_choice_of_nodes, shared_volumes
+from orchestrator.core.volumes.slot_data import in_place_of
 from orchestrator.core.volumes.slots import local_volumes
 from orchestrator.validation.services import starts_first
 
@@ -53,7 +55,9 @@ def runs_once(snapshot: Snapshot, service: Service) -> bool:
 def needs_lease(snapshot: Snapshot, service: Service) -> bool:
     """Whether tasks that have a lease keep it."""
     managers = sum(node.spec.desired_role != NODE_ROLE_WORKER for node in snapshot.nodes.managers())
-    return is_singleton(service.spec) or (managers >= MIN_MANAGERS and runs_once(snapshot, service))
+    if is_singleton(service.spec):
+        return True
+    return managers >= MIN_MANAGERS and runs_once(snapshot, service) and not _is_bound_by_directory(snapshot, service)
 
 
 def starts_with_lease(snapshot: Snapshot, service: Service) -> bool:
@@ -92,6 +96,13 @@ def _may_write_to_server(snapshot: Snapshot, service: Service) -> bool:
     if not any(not each.read_only and holds_data(each) for each in binds):
         return False
     return _has_network_directory(snapshot, service) or not any(map(has_run, snapshot.tasks.of_service(service.id)))
+
+
+def _is_bound_by_directory(snapshot: Snapshot, service: Service) -> bool:
+    main = _pod_of(snapshot, service)[0]
+    return most_replicas(main.spec) <= 1 and any(
+        each.data.node_id for each in directories_of(snapshot, in_place_of(main, 1))
+    )
 
 
 def _has_network_directory(snapshot: Snapshot, service: Service) -> bool:

@@ -76,9 +76,9 @@ def waits_for(snapshot: Snapshot, task: Task, spec: TaskSpec, data: SlotData, wh
 
 
 def waits_beside(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node, why: str) -> Waiting:
-    """Like `waits_for`, for a new task whose volumes other services use on the node."""
+    """Like `waits_for`, for a new task whose volumes other services or replicas use on the node."""
     name = min((each for each in local_volumes(snapshot, spec, with_fresh=False) if "{{" not in each), default="")
-    problem = f"it shares volumes with services on {node_name(node)}, which {why}"
+    problem = f"it shares volumes with tasks on {node_name(node)}, which {why}"
     return _waits(snapshot, task, spec, SlotData(name=name, node_id=node.id), problem)
 
 

@@ -49,6 +49,7 @@ class StorageWorld(LeasingWorld):
         revision = self.snapshot.revisions.get(self.started[task_id].revision_id) if task_id in self.started else None
         mounts = revision.spec.task.container.mounts if revision else ()
         status.network_directories[:] = [each.source for each in mounts if each.source.startswith("/nfs")]
+        status.changed_directories[:] = [each.source for each in mounts if each.source.startswith("/changed")]
         super().report(agent, task_id, status)
 
     def start(self, spec: types.ServiceSpec, name: str = "db") -> types.Task:
@@ -101,6 +102,9 @@ OTHERS = {
     "pinned": edited(placement={"constraints": ["node.hostname==n4"]}),
     "also a local volume": edited(
         container={"mounts": [{"type": types.MOUNT_TYPE_VOLUME, "source": "own", "target": "/o"}]}
+    ),
+    "also a changed directory": edited(
+        container={"mounts": [{"type": types.MOUNT_TYPE_BIND, "source": "/changed", "target": "/o"}]}
     ),
     "tmpfs": writer(options={"type": "tmpfs", "device": "tmpfs"}),
     "local directory": writer("/srv/rows"),

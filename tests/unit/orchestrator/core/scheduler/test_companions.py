@@ -68,7 +68,7 @@ def test_a_task_waits_for_room_beside_the_data_unless_a_constraint_sends_it_away
     web, worker = mounting("web", "media", memory=3 * GIB), mounting("worker", "media", memory=2 * GIB)
     tasks = has_run(web, "n2"), task(2, worker)
     waiting, _ = run(snapshot(*NODES, *services(web, worker), *tasks))
-    assert "shares volumes with services on host-n2, which has too little memory" in message(waiting)
+    assert "shares volumes with tasks on host-n2, which has too little memory" in message(waiting)
     worker.spec.task.placement.constraints.append("node.hostname==host-n3")
     assert places(run(snapshot(*NODES, *services(web, worker), *tasks))[0]) == {2: "n3"}
 
