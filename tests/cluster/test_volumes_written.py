@@ -75,7 +75,6 @@ def test_a_writable_mount_of_the_project_is_only_for_services_that_have_it(lab: 
         lab.inside(task.id, "sh", "-c", "echo order >/code/db.sqlite3")
         eventually(lambda: "has written /code/db.sqlite3" in lab.run("status").stdout)
         assert lab.run("status").returncode
-        print(lab.run("status").stdout, lab.run(*deploy).stderr)
 
         compose("")
         lab.swarmctl(*deploy)

@@ -71,9 +71,8 @@ class Deployed:
     def runs_without(self, service: str, target: str) -> bool:
         """Whether a service may have its image's files in place of a writable mount. Earlier releases did not record that."""
         recorded = [path for spec in self.services if spec.name == service for path in project_paths(spec)]
-        if recorded:
-            return Path(target) in map(Path, recorded)
-        return self.is_older(service) and not self.mount(service, target).target
+        has_run_so = Path(target) in map(Path, recorded) if recorded else self.is_older(service)
+        return has_run_so and not self.mount(service, target).target
 
     def mount(self, service: str, target: str) -> types.Mount:
         """Empty if the service has none there."""

@@ -20,6 +20,7 @@ from orchestrator.stacks.compose.loading import Workspace, load
 from orchestrator.stacks.compose.nodes import Problems
 from orchestrator.stacks.compose.project_files import MAX_FILES, Deployed
 from orchestrator.stacks.model import CurrentObjects, Stack
+from orchestrator.stacks.restoring import restored_stack
 
 UPLOADS = "image: x, volumes: ['./uploads:/uploads']"
 PINNED = "deploy: {placement: {constraints: [node.hostname==m1]}}"
@@ -133,6 +134,9 @@ def test_a_service_that_runs_without_its_writable_mount_still_deploys(checkout: 
     for _ in range(2):
         assert checkout.deploy(WRITABLE) == running
         assert project_paths(checkout.stack.services[0]) == ["/code"]
+    before = Stack("s", services=[types.ServiceSpec(name="s_s0")])
+    current = CurrentObjects(services=[types.Service(spec=checkout.stack.services[0])])
+    assert project_paths(restored_stack(before, [], current)[0].services[0]) == ["/code"], "a rollback keeps the record"
     with pytest.raises(InvalidArgument, match="write to /other; remove the mount"):
         checkout.deploy("build: ., volumes: ['.:/code', '.:/other']")
 
