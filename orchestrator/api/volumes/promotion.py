@@ -84,7 +84,7 @@ def _promote_volume(
     if is_usable and not (request.empty and left):
         raise FailedPrecondition(
             f'volume "{name}" is on node "{snapshot.nodes.name_of(primary.node_id)}", which is up; to move it with all its '
-            "data: swarmctl service move SERVICE NODE"
+            f"data: {swarmctl('volume move {} NODE', name)}"
         )
     if is_gone(snapshot, volume):  # its tasks may still have the files open
         check_idle(snapshot, snapshot.nodes[primary.node_id], name)

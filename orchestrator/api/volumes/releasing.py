@@ -15,7 +15,7 @@ from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.api.volumes.checks import check_ready
 from orchestrator.core.queries.lookup import find_node, find_service
-from orchestrator.core.store import Change, Snapshot, Update
+from orchestrator.core.store import Change, Remove, Snapshot, Update, kinds
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.directories import directories_of_service
 from orchestrator.core.volumes.homes import to_allow
@@ -58,7 +58,9 @@ def release(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest, place
             _check_may_run(service, node)
         entries = [released(each.data, node.id if node else "") for each in chosen if each.service.id == service.id]
         changes.append(Update(with_data(snapshot, service, entries)))
-    return changes
+    volumes = (snapshot.volumes.in_slot(each.data.name, each.service.spec.name, each.data.slot) for each in chosen)
+    moving = {volume.id for volume in volumes if volume is not None and volume.HasField("namesake")}
+    return [*changes, *(Remove(kinds.VOLUME, id_) for id_ in sorted(moving))]
 
 
 def _check_may_run(service: types_pb2.Service, node: types_pb2.Node) -> None:

@@ -83,6 +83,8 @@ def remedy_commands(snapshot: Snapshot, volume: Volume) -> str:
     if found and not volume.home.node_id and all(each.node is None for each in found):
         remedies.append((empty, "starts empty; the backups stay"))
     commands = ", or: ".join(f"{command} ({effect})" for command, effect in remedies[:MAX_REMEDIES])
+    if unpin and unpin in commands:
+        commands = max(origin_of(snapshot, each.spec.labels) for each in users_of(snapshot, volume)).lasting(commands)
     restores_stack = any(each.node is None for each in usable) and _stack_with_sets(snapshot, volume)
     where = ", and a restore of the stack loses the later writes of all its volumes" if restores_stack else ""
     guess = MAY_REPLICATE if seat_of(snapshot, volume) else ""
@@ -221,11 +223,11 @@ def why_not_on_primary(snapshot: Snapshot, task: Task, volumes: Sequence[Volume]
         return Waiting(message, TASK_CAUSE_NO_SUITABLE_NODE)
     moving = next((volume for volume in volumes if volume.home.next_node_id), None)
     if moving is not None and stops_service(moving.home, task.service_id):
-        return _waits_for_move(snapshot, moving)
+        return waits_for_move(snapshot, moving)
     return None
 
 
-def _waits_for_move(snapshot: Snapshot, volume: Volume) -> Waiting:
+def waits_for_move(snapshot: Snapshot, volume: Volume) -> Waiting:
     target = snapshot.nodes.name_of(volume.home.next_node_id)
     return Waiting(f"waits for its volume {volume.spec.name}, which moves to {target}")
 
@@ -240,7 +242,7 @@ def _why_apart(snapshot: Snapshot, task: Task, volumes: Sequence[Volume], where:
         if conflict := conflict_on(snapshot, volume.spec.name, snapshot.nodes[volume.home.node_id]):
             return waits_for_choice(snapshot, volume.spec.name, conflict)
     if moving := next((volume for volume in volumes if volume.home.next_node_id), None):
-        return _waits_for_move(snapshot, moving)
+        return waits_for_move(snapshot, moving)
     reason = f"its volumes are on different nodes ({', '.join(where)})"
     return awaits_data(reason, Way.TOGETHER, swarmctl("service move {} NODE", to_move(snapshot, task)))
 

@@ -15,7 +15,7 @@ from swarm.rules import volume_versions as versions
 from swarm.specs.storage.volumes import DRIVER, has_primary
 from swarm.v1.types_pb2 import Node, RemovedHome, Service, SlotData, Volume, VolumeHome
 
-from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of, kinds
+from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of
 from orchestrator.core.volumes.contents import Candidate, candidates, is_current, not_given, on_node
 from orchestrator.core.volumes.homes import set_primary, users_of
 from orchestrator.core.volumes.remedies import volume_named
@@ -33,7 +33,9 @@ def remember_data(snapshot: Snapshot, node: Node, now: float) -> list[Change]:
 
 
 def _remember_volumes(snapshot: Snapshot, node: Node, now: float) -> Iterator[Change]:
-    primary_here = {volume.spec.name for volume in snapshot.table(kinds.VOLUME) if volume.home.node_id == node.id}
+    primary_here = {
+        volume.spec.name for volume in snapshot.volumes.with_primary(node.id) if not volume.HasField("namesake")
+    }
     for name in sorted(primary_here | {used.name for used in node.description.used_volumes}):
         volume, found = copy_of(volume_named(snapshot, name)), candidates(snapshot, name)
         own = on_node(found, node.id, own=True)
@@ -76,12 +78,17 @@ def forget_primary(volume: Volume) -> None:
 
 def _remember_slots(snapshot: Snapshot, service: Service, node: Node) -> Iterator[Change]:
     """Stores what the node's tasks have shown. A volume with a primary node has a record of its own."""
-    entries = []
+    entries, hostname = [], node.description.hostname or node.id
     for each in data_of_service(snapshot, service):
         is_volume = each.kind == SlotData.KIND_VOLUME
         if each.node_id != node.id or (is_volume and volume_named(snapshot, each.name).home.node_id):
             continue
-        each.hostname = node.description.hostname or node.id
+        each.hostname = hostname
         entries.append(released(each) if is_volume and has_no_files(snapshot, node, each.name) else each)
+    for volume in snapshot.volumes.namesakes_of(service.spec.name):
+        if volume.home.node_id == node.id:  # it may have arrived there, and no task has shown that yet
+            entries.append(
+                SlotData(slot=volume.namesake.slot, name=volume.spec.name, node_id=node.id, hostname=hostname)
+            )
     if entries:
         yield Update(with_data(snapshot, service, entries))

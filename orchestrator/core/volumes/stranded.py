@@ -91,6 +91,8 @@ def has_one_place(snapshot: Snapshot, volume: Volume) -> bool:
     if volume.spec.copies.count or volume.spec.backups.target:
         return True
     users = [each.spec for each in users_of(snapshot, volume)]
+    if snapshot.volumes.namesakes(volume.spec.name):
+        return False
     if "{{" in volume.spec.name or any(mode_name(each).startswith("global") for each in users):
         return False
     is_spread = any(

@@ -31,7 +31,7 @@ from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.directories import directories_of, directories_of_service
 from orchestrator.core.volumes.homes import copies_of, to_allow, volumes_with_primary
 from orchestrator.core.volumes.members import caution, quorum_using
-from orchestrator.core.volumes.remedies import remedy_commands, to_move, to_unpin, volume_named
+from orchestrator.core.volumes.remedies import remedy_commands, to_move, to_unpin, volume_named, waits_for_move
 from orchestrator.core.volumes.slots import local_volumes, volumes_of
 from orchestrator.core.volumes.stranded import Place, has_one_place, is_stranded, places_of
 from orchestrator.core.volumes.waits import Way, awaits_data
@@ -58,7 +58,7 @@ def waits_for_primary(snapshot: Snapshot, task: Task, spec: TaskSpec, volume: Vo
     node = snapshot.nodes.get(home.node_id)
     if node is not None and node.status.state == NODE_STATE_READY:
         if home.next_node_id:
-            return Waiting(f"waits for its volume {name}, which moves to {snapshot.nodes.name_of(home.next_node_id)}")
+            return waits_for_move(snapshot, volume)
         return waits_for(snapshot, task, spec, SlotData(name=name, node_id=node.id), why)
     problem = f"its volume {name} is on {home.removed.hostname or snapshot.nodes.name_of(home.node_id)}, which {why}"
     fails_over = volume.spec.copies.HasField("failover") and copies_of(snapshot, volume) and not home.conflict

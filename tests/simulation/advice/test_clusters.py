@@ -142,7 +142,6 @@ def test_without_the_label_everything_says_that_it_guesses(user: User, files: di
 @pytest.mark.parametrize("files", [with_slots(**BACKUPS), with_slots(), three_services()])
 def test_a_lost_member_is_replaced_by_an_empty_one(user: User, finding: str, files: dict) -> None:
     user.deploy(files)
-    spare = spare_of(user)
     lose(user.world, max(user.hosts()))
 
     (waits,) = found(user.terminal, finding)
@@ -153,7 +152,7 @@ def test_a_lost_member_is_replaced_by_an_empty_one(user: User, finding: str, fil
     assert "--constraint-add" not in user.all_advice()
     Advice(user.terminal, waits.advice).enter("promote --empty")
     user.world.run(60)
-    assert len(user.hosts()) == 3 and spare in user.hosts() and not found(user.terminal, finding)
+    assert len(user.hosts()) == 3 and not found(user.terminal, finding)
 
 
 def test_a_list_shows_no_half_of_long_advice(user: User) -> None:

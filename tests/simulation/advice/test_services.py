@@ -281,10 +281,12 @@ def test_the_advice_fits_the_stack(source: dict[str, Any], to_correct: str, to_k
     web, db = service_spec(1), with_volume(service_spec(1), "data")
     web.labels[STACK_LABEL] = db.labels[STACK_LABEL] = "shop"
     world.update_service(start(world, web, "shop_web"), image("crashing"))
-    lose(world, world.serving(start(world, db, "shop_db"))[0].node_id)
+    db.task.placement.constraints.append("node.hostname==n2")
+    start(world, db, "shop_db")
+    lose(world, "n2")
     advice = {each.kind: each.advice for each in findings_of(world)}
     assert f"in the stack's files, and {to_correct}" in advice["update-paused"]
-    assert f"shop_db ({to_keep}" in advice["waits-for-data"]
+    assert f"promote --empty data ({to_keep}" in advice["waits-for-data"]
 
 
 def test_a_task_has_a_remedy_only_while_it_waits_for_its_data() -> None:

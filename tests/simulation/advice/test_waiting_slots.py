@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Iterator
+from pathlib import Path
 
 import pytest
 from swarm.basics.clock import timestamp
@@ -14,6 +16,7 @@ from orchestrator.core.store.states import is_live
 from orchestrator.core.volumes.directories import directories_on
 from tests.simulation.advice.cases import Advice, change, found, lose, opened, start, with_volume
 from tests.simulation.advice.command_line import CommandLine
+from tests.simulation.control_plane.stacks import StackWorld
 from tests.simulation.control_plane.world import World, service_spec
 
 WAITS = "service:waits-for-data"
@@ -313,7 +316,7 @@ def test_commands_do_not_wait_for_a_removed_node(
     world = terminal.world
     db, before = database(world, kind)
     remove(world, before[1])
-    for command in ("update --env-add A=1 db", "update --env-add B=2 db", "rollback db", "scale db=0", "scale db=1"):
+    for command in ("update --env-add B=2 db", "rollback db", "update --env-add A=1 db", "scale db=0", "scale db=1"):
         assert terminal.exit_code(f"swarmctl service {command}") == (0 if command.endswith("=0") else 7), command
     said = capsys.readouterr().err
     assert f"is on {before[1]}, which was removed from the swarm" in said and "volume promote --empty" in said
@@ -337,4 +340,28 @@ def test_commands_wait_for_a_node_that_is_down(terminal: CommandLine) -> None:
     lose(world, before[1])
     world.after(20.0, lambda: world.heal(before[1]))
     terminal.enter("swarmctl service update --env-add A=1 db")
+    assert places(world, db) == before
+
+
+def test_a_stack_does_not_wait_for_a_removed_node(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    """Its first service only waits for the one with the volume."""
+    services = {"app": {"image": "good", "depends_on": ["db"]}, "db": {"image": "good", "volumes": ["data:/data"]}}
+    (tmp_path / "compose.yaml").write_text(json.dumps({"services": services, "volumes": {"data": None}}))
+    with opened(StackWorld(1, nodes=3)) as terminal:
+        world = terminal.world
+        report(world, "n2", "shop_data")
+        remove(world, "n2")
+        assert terminal.exit_code(f"swarmctl stack deploy -c {tmp_path}/compose.yaml shop") == 7
+        assert "swarmctl volume promote --empty shop_data" in capsys.readouterr().err
+        world.run(600)
+        terminal.enter("swarmctl volume promote --empty shop_data")
+        world.run(60)
+        assert all(places(world, world.snapshot.services.by_name(f"shop_{name}").id) for name in services)
+
+
+def test_a_slot_is_not_moved_away_from_its_directory(terminal: CommandLine) -> None:
+    world = terminal.world
+    db, before = database(world, "directory")
+    assert terminal.exit_code(f"swarmctl service move --detach db {max(set(world.agents) - {before[1]})}") == 10
+    world.run(60)
     assert places(world, db) == before

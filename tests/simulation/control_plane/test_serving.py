@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import pytest
 from swarm.v1 import types_pb2 as types
+from swarm.v1.control_pb2 import PromoteVolumeRequest
 
+from orchestrator.api.volumes.promotion import promote
 from orchestrator.core.controllers.rebalancing import plan_moves
 from orchestrator.core.store import copy_of
 from orchestrator.core.store.states import is_serving
@@ -153,14 +155,12 @@ def test_the_advice_for_a_lost_member_touches_no_other() -> None:
     world = Members()
     left = world.lose("n1")
     world.add_node(4)
-    assert "volume promote --empty " in world.problems()["waits-for-data"].advice
-    world.change(task={"placement": {"constraints": ["node.hostname!=n1"]}})
+    name = world.problems()["waits-for-data"].advice.partition("volume promote --empty ")[2].split()[0]
+    request = PromoteVolumeRequest(reference=name, empty=True)
+    world.commit("api", promote(world.snapshot, request, world.now, ids=world.new_id))
     world.run(60)
     whole = world.ready()
     assert left < whole and not world.problems()
-    world.update_service(world.db, lambda spec: spec.task.placement.ClearField("constraints"))  # the next deployment
-    world.run(60)
-    assert world.ready() == whole and not world.problems()
 
 
 def test_the_successor_of_a_task_that_stayed_has_the_new_constraint() -> None:

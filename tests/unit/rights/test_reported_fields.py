@@ -63,7 +63,7 @@ SHOWN = """
 # The managers overwrite it, or do not read it from a node.
 IGNORED = """
     TaskStatus: recorded_at stopped
-    Remedy: problem advice
+    Remedy: problem advice cause
     Resources: pids swap_bytes memory_swappiness
     GenericResource: wanted_id
     Finding: name kind severity since team

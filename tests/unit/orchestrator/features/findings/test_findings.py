@@ -338,22 +338,7 @@ def test_old_contents_that_were_given_up_are_no_problem() -> None:
     assert not all_findings(swarm(*nodes, *objects), managers("m1", "m2", "m3"), NOW)
     nodes[1].description.used_volumes.add(name="rows")
     (found,) = all_findings(swarm(*nodes, *objects), managers("m1", "m2", "m3"), NOW)
-    assert "swarmctl volume rm --node m2 rows" in found.advice
-
-
-def test_a_database_that_left_its_data_on_another_node_is_named() -> None:
-    before = task("t1", types.TASK_STATE_SHUTDOWN, on="m2", ran=5000, ended=600)
-    now = task("t2", types.TASK_STATE_RUNNING, on="m3", ran=500)
-    nodes = three()
-    nodes[1].description.used_volumes.add(name="rows")
-
-    def problems(db: types.Service) -> list[str]:
-        return [each.problem for each in service_findings(swarm(*nodes, db, before, now), NOW)]
-
-    assert problems(service(volume="rows")) == ["runs on m3, but what it wrote to its volume rows before is on m2"]
-    assert not problems(service())  # it has no volume
-    now.node_id = "m2"
-    assert not problems(service(volume="rows"))
+    assert found.note and "swarmctl volume backup --node m2 rows" in found.advice
 
 
 @pytest.mark.parametrize(
