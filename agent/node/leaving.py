@@ -53,7 +53,7 @@ async def leave_managers(member: Member, *, force: bool) -> None:
     """Demotes this node if it is a manager, and waits until it is a worker. With `force`, failures are only logged."""
     try:
         if member.role.current is not Role.MANAGER:
-            _check_images(member, force=force)
+            await _check_data(member, force=force)
             return
     except SwarmError as error:  # the certificate is missing or damaged
         if not force:
@@ -80,7 +80,7 @@ async def leave_managers(member: Member, *, force: bool) -> None:
                 raise FailedPrecondition(reason)
             if reason:
                 return
-            _check_images(member, force=force)
+            await _check_data(member, force=force)
             await _demote(stub, member)
         except grpc.RpcError as error:
             if not force:
@@ -92,9 +92,20 @@ async def leave_managers(member: Member, *, force: bool) -> None:
             log.warning("leaving although this node is still a manager: %s", error)
 
 
-def _check_images(member: Member, *, force: bool) -> None:
-    """Raises FailedPrecondition if the swarm would lose an image that its services need, unless forced."""
-    if not force and (images := member.kept_images.only_here()):
+async def _check_data(member: Member, *, force: bool) -> None:
+    """Raises FailedPrecondition if the swarm would lose a volume, or an image that its services need, unless forced.
+
+    Only a manager knows about the volumes. Without its answer the node may leave, and they stay on its disk."""
+    if force:
+        return
+    try:
+        reason = await member.session.why_not_leave(await asyncio.to_thread(member.volumes.without_files))
+    except SwarmError as error:
+        log.warning("leaving although no manager has said whether other nodes have this node's volumes: %s", error)
+    else:
+        if reason:
+            raise FailedPrecondition(reason)
+    if images := member.kept_images.only_here():
         raise FailedPrecondition(
             f"only this node keeps the image {some_of(images)}, which services need; wait until `swarmctl image ls --swarm` "
             "shows another holder, or leave with --force"

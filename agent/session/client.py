@@ -201,6 +201,13 @@ class SessionClient:
             request = dispatcher.VolumeUsersRequest(volumes=names)
             return await DispatcherStub(channel).ListVolumeUsers(request, timeout=CALL_TIMEOUT)
 
+    async def why_not_leave(self, empty_volumes: Sequence[str]) -> str:
+        """Asks the manager of the session whether this node has data that exists nowhere else. Raises SwarmError."""
+        async with self._manager() as channel:
+            request = dispatcher.CheckLeaveRequest(empty_volumes=empty_volumes)
+            response = await DispatcherStub(channel).CheckLeave(request, timeout=CALL_TIMEOUT)
+        return response.refusal
+
     async def report_audit(self, records: Sequence[AuditRecord]) -> None:
         """Sends audit records to the manager of the session. Raises SwarmError."""
         from swarm.v1.overview_pb2 import ReportAuditRequest  # most workers have no users

@@ -280,6 +280,10 @@ class VolumeStore(VolumeUses):
                     found.append(used)
         return sorted(found, key=lambda used: (used.used_at.ToNanoseconds(), used.name), reverse=True)
 
+    def without_files(self) -> list[str]:
+        """The `used` volumes that are empty at this moment, even if tasks use them. Reads files."""
+        return [each.name for each in self.used() if is_empty(self.path(each.name))]
+
     def differing_files(self, name: str) -> list[str]:
         """The volumes with versions of this volume's files that comparisons have set aside. Reads files."""
         earlier = (each for each in self._names() if each.rpartition(".")[0] == name)

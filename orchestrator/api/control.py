@@ -28,6 +28,7 @@ from orchestrator.api.forwarding.forwarder import Route
 from orchestrator.api.images.calls import ImageCalls
 from orchestrator.api.members import with_member_checks
 from orchestrator.api.nodes import changes as nodes
+from orchestrator.api.nodes.losses import removal_warnings
 from orchestrator.api.plugins.calls import PluginCalls
 from orchestrator.api.restores.calls import RestoreCalls
 from orchestrator.api.site_calls import SiteCalls
@@ -93,7 +94,7 @@ class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUp
 
         def decide(snapshot: Snapshot) -> list[Change]:
             node = find_node(snapshot, request.reference, to_remove=True)
-            response.id, response.warnings[:] = node.id, nodes.lost_with(snapshot, node)
+            response.id, response.warnings[:] = node.id, removal_warnings(snapshot, node)
             status = self.consensus.status()
             return nodes.remove_node(snapshot, node, status, self.clock.wall(), force=request.force)
 

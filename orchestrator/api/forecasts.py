@@ -6,9 +6,11 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarm.basics.names import MONITORING_STACK, STACK_LABEL
+from swarm.identity.authorization import is_member
 from swarm.identity.peers import Peer
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import ForecastRequest, ForecastResponse
@@ -19,7 +21,8 @@ from orchestrator.core.queries.clones import clone_owning
 from orchestrator.core.queries.lookup import find_node
 from orchestrator.core.store import Snapshot, Update, copy_of
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.teams.sight import seen_by
+from orchestrator.core.teams.sight import Sight, seen_by
+from orchestrator.core.volumes.refusals import why_not_remove
 from orchestrator.features.forecast.report import Scenario, forecast, loss_of, reboot_of, summary
 
 EACH = "each"
@@ -32,7 +35,7 @@ _THREAD = ThreadPoolExecutor(1, "forecast")
 
 class Forecasts:
     def __init__(self) -> None:
-        self._kept: dict[tuple[str, ...], tuple[float, str]] = {}  # summaries and their times, by their services' ids
+        self._kept: dict[tuple[object, ...], tuple[float, str]] = {}  # summaries and their times, by what they cover
 
     async def get(
         self, snapshot: Snapshot, request: ForecastRequest, consensus: ConsensusStatus, caller: Peer, now: float
@@ -43,14 +46,22 @@ class Forecasts:
         services = [each for each in seen_by(snapshot, caller).services if _is_reported(snapshot, each, request)]
         services.sort(key=lambda each: each.spec.name)
         self._kept = {key: kept for key, kept in self._kept.items() if 0 <= now - kept[0] < KEPT_FOR}
-        key, is_kept = tuple(each.id for each in services), request.brief and request.may_be_old
+        key = (request.stack, caller.teams if is_member(caller) else None, *(each.id for each in services))
+        is_kept = request.brief and request.may_be_old
         if is_kept and key in self._kept:
             return ForecastResponse(summary=self._kept[key][1])
-        loop = asyncio.get_running_loop()
+        loop, sight = asyncio.get_running_loop(), Sight(snapshot, caller)
+
+        def sees(type_: str, name: str) -> bool:
+            return not request.stack and sight.sees(type_, name)
+
+        play = partial(forecast, services=services, now=now, sees=sees, is_brief=request.brief)
         found = [
-            await loop.run_in_executor(_THREAD, forecast, snapshot, scenario, services, now)
+            await loop.run_in_executor(_THREAD, play, snapshot, scenario)
             for scenario in scenarios(snapshot, ForecastRequest() if request.brief else request, consensus, now)
         ]
+        for each in found if is_member(caller) else ():
+            each.ClearField("refusal")  # it names the volumes of others
         text = summary(found, is_note=request.brief)
         if is_kept:
             self._kept[key] = now, text
@@ -73,7 +84,7 @@ def _is_reported(snapshot: Snapshot, service: types.Service, request: ForecastRe
 
 
 def scenarios(snapshot: Snapshot, request: ForecastRequest, consensus: ConsensusStatus, now: float) -> list[Scenario]:
-    """Drains and removals use the changes of the real calls, and raise their errors."""
+    """Drains and removals use the changes of the real calls, and raise their errors, except a refusal to give up data."""
     if request.drain:
         node = find_node(snapshot, request.drain)
         drained = copy_of(node)
@@ -83,7 +94,9 @@ def scenarios(snapshot: Snapshot, request: ForecastRequest, consensus: Consensus
         return [reboot_of(find_node(snapshot, request.reboot), consensus, now)]
     if request.remove:
         node = find_node(snapshot, request.remove, to_remove=True)
-        return [Scenario([node], remove_node(snapshot, node, consensus, now, force=request.force))]
+        refusal = "" if request.force else why_not_remove(snapshot, node)
+        changes = remove_node(snapshot, node, consensus, now, force=request.force or bool(refusal))
+        return [Scenario([node], changes, refusal=refusal)]
     if set(request.without) - {EACH}:
         labelled = defaultdict(list)
         for node in snapshot.nodes:

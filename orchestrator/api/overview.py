@@ -33,7 +33,7 @@ from orchestrator.api.events import list_events
 from orchestrator.api.forecasts import Forecasts
 from orchestrator.api.forwarding.forwarder import Forwarder, Route
 from orchestrator.api.nodes.agents import AgentChannel
-from orchestrator.api.nodes.changes import lost_with
+from orchestrator.api.nodes.losses import only_here, removal_warnings
 from orchestrator.api.nodes.reads import AgentReader, AskSessions, no_sessions
 from orchestrator.api.nodes.running import ask_what_runs
 from orchestrator.api.services.explain import explain_service
@@ -124,8 +124,10 @@ class OverviewService(OverviewServicer):
     ) -> overview_pb2.Maintenance:
         snapshot = await self._read()
         node, consensus, now = find_node(snapshot, request.reference), self.consensus.status(), self.clock.wall()
+        if request.only_data:
+            return overview_pb2.Maintenance(only_here=await in_thread(snapshot, partial(only_here, node=node)))
         found = await in_thread(snapshot, lambda state: maintenance_of(state, node, consensus, now))
-        found.losses.extend(await in_thread(snapshot, lambda state: list(lost_with(state, node))))
+        found.losses.extend(await in_thread(snapshot, lambda state: list(removal_warnings(state, node))))
         return found
 
     async def GetTraffic(self, request: traffic_pb2.TrafficRequest, context: Context) -> traffic_pb2.Traffic:

@@ -128,6 +128,7 @@ class NodeDetails:
     tasks: Sequence[NamedTask] = ()
     rights: Rights = ADMIN
     usage: Usage = Usage()  # noqa: RUF009 – immutable
+    only_here: str = ""  # what no other node has
 
 
 def state_index(connections: Managers) -> tuple[str, int, str]:
@@ -202,7 +203,15 @@ def read_node(connections: Managers, reference: str, usage: Usage) -> NodeDetail
         managers, control.Filter(key="node", value=node.id), control.Filter(key="desired-state", value="running")
     )
     status = manager_statuses(members).get(node.id, "")
-    return NodeDetails(node, status, without_past_runs(tasks), connections.rights, usage)
+    only_here = _only_on(connections, node.id) if members.leader_id and connections.rights.sees_all else ""
+    return NodeDetails(node, status, without_past_runs(tasks), connections.rights, usage, only_here)
+
+
+def _only_on(connections: Managers, node_id: str) -> str:
+    request = overview.MaintenanceRequest(reference=node_id, only_data=True)
+    with suppress(Unavailable):  # the leader was lost a moment ago
+        return connections.overview.call(lambda stub: stub.GetMaintenance, request).only_here
+    return ""
 
 
 def read_stack(connections: Managers, name: str, curves: CurveReader, now: float) -> StackDetails:

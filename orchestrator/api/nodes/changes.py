@@ -5,12 +5,8 @@ A manager cannot be demoted or removed if the remaining managers would have no q
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
-from swarm.basics.clock import seconds_of
 from swarm.basics.errors import AlreadyExists, Conflict, FailedPrecondition
 from swarm.rules.task_causes import is_out_of_service
-from swarm.specs.scheduling.schedules import show_time
 from swarm.text.advice import swarmctl
 from swarm.v1 import types_pb2
 
@@ -18,18 +14,11 @@ from orchestrator.core.consensus import ConsensusStatus
 from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.identity.named_proxies import note_removal
 from orchestrator.core.identity.revocation import revoke
-from orchestrator.core.images import catalog
 from orchestrator.core.queries.advice import reference
 from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.failover import successor_copy
-from orchestrator.core.volumes.homes import copies_of
-from orchestrator.core.volumes.members import quorum_using, why_needed
-from orchestrator.core.volumes.remedies import volume_named
+from orchestrator.core.volumes.refusals import why_not_remove
 from orchestrator.core.volumes.removed_nodes import remember_data
-from orchestrator.core.volumes.slots import data_on
-
-_TO_REPLACE_MEMBER = "`swarmctl status` says how to replace that member"
 
 
 def update_node(
@@ -60,6 +49,8 @@ def remove_node(
     snapshot: Snapshot, node: types_pb2.Node, status: ConsensusStatus, now: float, *, force: bool
 ) -> list[Change]:
     """Removes the node and revokes its certificate. Raises FailedPrecondition."""
+    if not force and (refusal := why_not_remove(snapshot, node)):  # first, because the other refusals advise --force
+        raise FailedPrecondition(refusal)
     name = node_name(node)
     if _is_manager(node) or node.role == types_pb2.NODE_ROLE_MANAGER:
         if not force:
@@ -96,36 +87,6 @@ def check_can_lead(snapshot: Snapshot, node: types_pb2.Node, status: ConsensusSt
         raise FailedPrecondition(
             f'manager "{name}" is unreachable; choose one that `swarmctl node ls` shows as reachable'
         )
-
-
-def lost_with(snapshot: Snapshot, node: types_pb2.Node) -> Iterator[str]:
-    """What is lost with a node: a warning for each service or volume that continues with other contents, or waits, and for
-    each image that only the node keeps."""
-    yield from _lost_images(snapshot, node)
-    ways = "`swarmctl status` names the ways out"
-    for service, name in sorted(data_on(snapshot, node.id).items()):
-        if quorum_using(snapshot, volume := volume_named(snapshot, name)):
-            yield f'service "{service}" loses its volume {name}; {why_needed(snapshot, volume) or _TO_REPLACE_MEMBER}'
-        else:
-            yield f'service "{service}" waits for its volume {name}; {ways}'
-    for volume in snapshot.table(kinds.VOLUME):
-        if volume.home.node_id == node.id and copies_of(snapshot, volume):
-            if not volume.spec.copies.HasField("failover") or (copy := successor_copy(snapshot, volume)) is None:
-                yield f'the tasks of volume "{volume.spec.name}" wait: only older contents are left; {ways}'
-            else:
-                at = show_time(seconds_of(copy.held.contents_at), "")
-                yield f'volume "{volume.spec.name}" continues with its contents of {at}, on node "{node_name(copy.node)}"'
-
-
-def _lost_images(snapshot: Snapshot, node: types_pb2.Node) -> Iterator[str]:
-    for image in catalog.table(snapshot).held_by(node.id):
-        holders = ([each.node_id for each in variant.holders if each.confirmed] for variant in image.variants)
-        name = catalog.used_as(snapshot, image) or min((each.name for each in image.names), default="")
-        if name and [node.id] in holders:
-            yield (
-                f'image {name}@{image.id[7:19]} was kept only on node "{node_name(node)}"; '
-                "build or push it again if it is still needed"
-            )
 
 
 def check_quorum_without(node: types_pb2.Node, status: ConsensusStatus, snapshot: Snapshot, *, doing: str) -> None:

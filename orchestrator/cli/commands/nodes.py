@@ -288,7 +288,7 @@ def rm(
     nodes: Nodes,
     force: Annotated[
         bool,
-        typer.Option("--force", "-f", help="Remove it even if it is up: revokes its certificate and orphans its tasks"),
+        typer.Option("--force", "-f", help="Remove it even if it is up, or has the only contents of a volume"),
     ] = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show what would break, and remove nothing")] = False,
 ) -> None:

@@ -36,6 +36,7 @@ def facts(details: NodeDetails) -> Markup:
         tag("p", *node_words(node, details.manager_status)),
         tag("p", node.status.message, class_="problem") if node.status.message else None,
         tag("p", f"{description.address} · {size} · version {description.engine_version}", class_="note"),
+        tag("p", f"Only this node has {details.only_here}.") if details.only_here else None,
         meters(details.usage.hosts.get(node.id), exact=True),
         id="now",
         class_="card",

@@ -37,6 +37,7 @@ from orchestrator.core.dispatcher.sessions.reports import check_description, che
 from orchestrator.core.dispatcher.sessions.session import NO_MANAGER, Session
 from orchestrator.core.identity.membership import check_move
 from orchestrator.core.store.threads import in_thread
+from orchestrator.core.volumes.refusals import why_not_leave
 from orchestrator.core.volumes.removal import volume_users
 
 log = logging.getLogger(__name__)
@@ -108,7 +109,12 @@ class SessionServicer:
             request_deserializer=dispatcher.VolumeUsersRequest.FromString,
             response_serializer=dispatcher.VolumeUsers.SerializeToString,
         )
-        handlers: dict[str, Any] = {"Session": handler, "ListVolumeUsers": users}
+        leave = grpc.unary_unary_rpc_method_handler(
+            self.check_leave,
+            request_deserializer=dispatcher.CheckLeaveRequest.FromString,
+            response_serializer=dispatcher.CheckLeaveResponse.SerializeToString,
+        )
+        handlers: dict[str, Any] = {"Session": handler, "ListVolumeUsers": users, "CheckLeave": leave}
         server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler("swarm.v1.Dispatcher", handlers),))
 
     async def volume_users(self, request: dispatcher.VolumeUsersRequest, context: Any) -> dispatcher.VolumeUsers:
@@ -117,6 +123,16 @@ class SessionServicer:
             raise Unavailable("this manager has no leader")
         users = partial(volume_users, node_id=current_peer().name, names=request.volumes)
         return await in_thread(self._hub.store_snapshot(), users)
+
+    async def check_leave(self, request: dispatcher.CheckLeaveRequest, context: Any) -> dispatcher.CheckLeaveResponse:
+        """Whether the caller has data that exists nowhere else. Raises Unavailable if this replica may be outdated."""
+        if not self._hub.has_leader:
+            raise Unavailable("this manager has no leader")
+        snapshot = self._hub.store_snapshot()
+        if (node := snapshot.nodes.get(current_peer().name)) is None:
+            return dispatcher.CheckLeaveResponse()
+        refusal = await in_thread(snapshot, partial(why_not_leave, node=node, empty=set(request.empty_volumes)))
+        return dispatcher.CheckLeaveResponse(refusal=refusal)
 
     async def session(
         self,

@@ -7,6 +7,7 @@ There is one `Image` for each digest, not for each name, so an image that a revi
 
 from __future__ import annotations
 
+from collections.abc import Set
 from typing import cast
 
 from swarm.images.rights import repository_of
@@ -146,6 +147,17 @@ def is_only_for_rollbacks(snapshot: Snapshot, image: Image) -> bool:
 def used_as(snapshot: Snapshot, image: Image) -> str:
     """The name under which a revision or a release uses the image. Empty if none does."""
     return min((swarm_name(each) or tagged_name(each) for each in _references(snapshot, image)), default="")
+
+
+def kept_only_on(snapshot: Snapshot, node_ids: Set[str]) -> list[tuple[str, str]]:
+    """The name and the id of each image of which only these nodes keep a variant. Expendable images do not count."""
+    found = set()
+    for image in (each for node_id in node_ids for each in table(snapshot).held_by(node_id) if not each.expendable):
+        holders = ({each.node_id for each in variant.holders if each.confirmed} for variant in image.variants)
+        name = used_as(snapshot, image) or min((each.name for each in image.names), default="")
+        if name and any(ids and ids <= node_ids for ids in holders):
+            found.add((name, image.id))
+    return sorted(found)
 
 
 def all_names(snapshot: Snapshot, image: Image) -> list[str]:

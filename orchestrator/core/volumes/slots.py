@@ -10,7 +10,7 @@ They also report volumes whose files are gone, as after a change of the disk. Ta
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from swarm.basics.clock import seconds_of
@@ -40,7 +40,7 @@ from orchestrator.core.store.states import has_run, is_confirmed_stopped
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.contents import conflict_on, ignored_nodes, nodes_with
 from orchestrator.core.volumes.directories import directories_of
-from orchestrator.core.volumes.homes import MISSING, copies_of, volume_sets, volumes_with_primary
+from orchestrator.core.volumes.homes import MISSING
 from orchestrator.core.volumes.members import caution
 from orchestrator.core.volumes.slot_data import data_of, tasks_of_slot
 from orchestrator.core.volumes.waits import Way, awaits_data
@@ -205,32 +205,6 @@ def primaries_of(snapshot: Snapshot, service: Service, name: str) -> set[str]:
             # The slot may have continued with its other volumes, or wait for that.
             found |= holders if len(holders) == 1 and primary.volume != name else {primary.node_id}
     return found
-
-
-def data_on(snapshot: Snapshot, node_id: str) -> Mapping[str, str]:
-    """The services that wait for this node or run on it, because only it has their data. Each with one of its volumes."""
-    found: dict[str, str] = {}
-    for service in snapshot.services:
-        primaries = [volume for each in volume_sets(snapshot, service) for volume in each if volume.home.node_id]
-        lost = [volume for volume in primaries if volume.home.node_id == node_id and not copies_of(snapshot, volume)]
-        if lost:
-            found[service.spec.name] = lost[0].spec.name
-        elif any(local_volumes(snapshot, service.spec.task, with_fresh=False)):
-            for _, tasks in snapshot.tasks.slots(service.id):
-                slot, spec = tasks[-1].slot, service.spec
-                is_plain = not any(
-                    volume in primaries for volume in volumes_with_primary(snapshot, spec.task, spec.name, slot)
-                )
-                primary = primary_of(snapshot, tasks[-1], spec.task) if slot and is_plain else None
-                if primary is not None and primary.volume and primary.node_id == node_id:
-                    found[service.spec.name] = primary.volume
-    return found
-
-
-def volumes_on(snapshot: Snapshot, node_id: str) -> list[str]:
-    """The sorted names of the volumes whose primary is this node, and of those that keep a service there."""
-    declared = {volume.spec.name for volume in snapshot.table(kinds.VOLUME) if volume.home.node_id == node_id}
-    return sorted(declared.union(data_on(snapshot, node_id).values()))
 
 
 def why_missing(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> Waiting | None:

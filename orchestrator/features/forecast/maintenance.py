@@ -25,7 +25,8 @@ from orchestrator.core.store.states import is_ended
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.copies import can_receive
 from orchestrator.core.volumes.homes import copies_of, is_lost, report_of
-from orchestrator.core.volumes.slots import volumes_on
+from orchestrator.core.volumes.node_data import data_of_node
+from orchestrator.core.volumes.refusals import why_not_replace
 from orchestrator.core.volumes.waits import remedy_of
 from orchestrator.features.findings.cluster.managers import lost_managers, voters
 from orchestrator.features.forecast.report import loss_of
@@ -41,6 +42,7 @@ def maintenance_of(snapshot: Snapshot, node: types.Node, consensus: ConsensusSta
         remains=[*_remains(snapshot, node), *last_ones],
         is_up=node.status.state == types.NODE_STATE_READY and not node.description.shutting_down,
         voters=sorted(set(voters(consensus)) - lost_managers(consensus)),
+        refusal=why_not_replace(snapshot, node),
     )
 
 
@@ -119,8 +121,9 @@ def _why_held(task: types.Task, holding: Sequence[Holder]) -> str:
 
 
 def _remains(snapshot: Snapshot, node: types.Node) -> Iterator[str]:
-    for name in volumes_on(snapshot, node.id):
-        yield f"volume {name} is still on {node_name(node)}"
+    for each in data_of_node(snapshot, node):
+        if each.must_leave:
+            yield f"{each.type} {each.name} is still on {node_name(node)}"
     for task in snapshot.tasks.on_node(node.id):
         if task.status.state >= types.TASK_STATE_ASSIGNED and not is_ended(task):
             yield f"{name_of_task(task)} still runs on {node_name(node)}"

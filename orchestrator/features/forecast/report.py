@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from swarm.basics.names import some_of
@@ -17,7 +17,9 @@ from orchestrator.features.findings.cluster.managers import lost_managers, voter
 from orchestrator.features.forecast.domains import domain_effects
 from orchestrator.features.forecast.playing import Play, marked_down
 from orchestrator.features.forecast.services import service_effects
+from orchestrator.features.forecast.volumes import data_effects, image_effects, lost_data
 
+_TYPES = ("domain", "service", "volume", "directory", "image")
 _SUMMARIES = {
     NEEDS_PERSON: "{} would not return by itself",
     LOSES_DATA: "{} would lose data",
@@ -31,6 +33,7 @@ class Scenario(NamedTuple):
     changes: Sequence[Change]
     keeps_quorum: bool = True
     shuts_down: bool = False  # the nodes stop once the managers have acted on `changes`
+    refusal: str = ""  # of the real command
 
 
 def loss_of(nodes: Sequence[types.Node], consensus: ConsensusStatus, now: float) -> Scenario:
@@ -46,33 +49,60 @@ def reboot_of(node: types.Node, consensus: ConsensusStatus, now: float) -> Scena
     return loss_of([node], consensus, now)._replace(changes=[Update(marked)], shuts_down=True)
 
 
-def forecast(snapshot: Snapshot, scenario: Scenario, services: Sequence[types.Service], now: float) -> Forecast:
-    """Plays the whole swarm, and reports on `services`, the worst first."""
+def forecast(
+    snapshot: Snapshot,
+    scenario: Scenario,
+    services: Sequence[types.Service],
+    now: float,
+    sees: Callable[[str, str], bool] = lambda _type, _name: True,
+    *,
+    is_brief: bool = False,
+) -> Forecast:
+    """Plays the whole swarm, and reports on `services`, the worst first.
+
+    It adds the images and the idle volumes that the caller `sees`. A brief one has only volumes that a drain would move."""
     play = Play(snapshot, {node.id for node in scenario.nodes}, now, has_quorum=scenario.keeps_quorum)
     (play.shut_down if scenario.shuts_down else play.run)(scenario.changes)
-    effects = service_effects(play, services)
+    data = lost_data(play)
+    effects = service_effects(play, services, data)
     effects += domain_effects(play, services, effects)
-    effects.sort(key=lambda each: (rank(each), each.type, each.name))
-    return Forecast(nodes=sorted(map(node_name, scenario.nodes)), keeps_quorum=scenario.keeps_quorum, effects=effects)
+    named = {each.name for each in effects if each.type == "volume"}
+    idle = [each for each in data if not each.services and each.name not in named and (each.must_leave or not is_brief)]
+    others = [*data_effects(play, idle), *(() if is_brief else image_effects(play))]
+    effects += (each for each in others if sees(each.type, each.name))
+    effects.sort(key=_urgency)
+    nodes = sorted(map(node_name, scenario.nodes))
+    return Forecast(nodes=nodes, keeps_quorum=scenario.keeps_quorum, effects=effects, refusal=scenario.refusal)
 
 
 def summary(forecasts: Sequence[Forecast], *, is_note: bool = False) -> str:
-    """Names the worst effect. Empty if there are no services.
+    """Names the worst effect. Empty if there are no services and no volumes.
 
     A user who has not asked for a forecast gets no note about an unknown outcome, because nothing may be wrong."""
-    found = [each for each in forecasts if each.effects]
+    found = [
+        Forecast(nodes=each.nodes, effects=effects)
+        for each in forecasts
+        if (effects := [effect for effect in each.effects if effect.type != "image"])  # each new image has one holder
+    ]
     if not found:
         return ""
-    worst = min(found, key=lambda each: (rank(each.effects[0]), not _gone_back_alone(each), each.effects[0].type))
+    worst = min(
+        found, key=lambda each: (rank(each.effects[0]), not _gone_back_alone(each), _urgency(each.effects[0])[1])
+    )
     first = worst.effects[0]
     if is_note and first.outcome == UNKNOWN:
         return ""
     if first.outcome not in _SUMMARIES:
         return f"without {'any one node' if len(found) > 1 else some_of(worst.nodes, 3)}, all services keep serving"
     names = [each.name for each in worst.effects if (each.type, each.outcome) == (first.type, first.outcome)]
-    text = f"without {some_of(worst.nodes, 3)}, {_SUMMARIES[first.outcome].format(some_of(names, 1))}"
+    subject = f"the {first.type} " * (first.type in ("volume", "directory")) + some_of(names, 1)
+    text = f"without {some_of(worst.nodes, 3)}, {_SUMMARIES[first.outcome].format(subject)}"
     alone = _gone_back_alone(worst) if first.outcome == LOSES_DATA else None
     return f"{text}, and {alone.name} would no longer match {some_of(alone.ahead, 1)}" if alone else text
+
+
+def _urgency(effect: Effect) -> tuple[int, int, str]:
+    return rank(effect), _TYPES.index(effect.type), effect.name
 
 
 def _gone_back_alone(found: Forecast) -> Effect | None:

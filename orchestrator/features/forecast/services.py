@@ -20,20 +20,21 @@ from orchestrator.core.services.update_defaults import clients_of, open_ports
 from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.copies import can_run
 from orchestrator.core.volumes.members import group_of
+from orchestrator.core.volumes.node_data import NodeData
 from orchestrator.features.forecast.playing import Play, missing_image
 from orchestrator.features.forecast.quorums import doubt_volumes, judge_member
-from orchestrator.features.forecast.volumes import MORE_MANAGERS, lost_volumes
+from orchestrator.features.forecast.volumes import MORE_MANAGERS, data_effects
 
 
-def service_effects(play: Play, services: Sequence[types.Service]) -> list[Effect]:
-    """Those of the services, and of their lost volumes."""
+def service_effects(play: Play, services: Sequence[types.Service], data: Sequence[NodeData]) -> list[Effect]:
+    """Those of the services, and of the lost `data` that they need."""
     before, after = TaskCounts(play.before), TaskCounts(play.after)
     effects: dict[str, Effect] = {}
     volumes: dict[str, Effect] = {}
     for service in services:
         effect = effects[service.spec.name] = Effect(type="service", name=service.spec.name, outcome=UNAFFECTED)
         effect.ready_before, effect.ready_after = before.of(service).healthy, after.of(service).healthy
-        lost = lost_volumes(play, service)
+        lost = data_effects(play, [each for each in data if service.spec.name in each.services])
         is_idle = service.stopped or not (service.spec.schedule.cron or before.of(service).expected)
         quorum = quorum_of(service.spec)
         peers = group_of(play.before, service.spec) if lost or quorum else []

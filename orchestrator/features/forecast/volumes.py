@@ -1,18 +1,19 @@
-"""What is left of the volumes on lost nodes."""
+"""What is left of the volumes, directories and images on lost nodes."""
 
 from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
 
 from swarm.basics.names import some_of
 from swarm.rules.copy_comparisons import is_overdue, last_compared
 from swarm.rules.forecast_outcomes import LOSES_DATA, NEEDS_PERSON, UNKNOWN
 from swarm.specs.storage.backups import left_behind
-from swarm.specs.templates import in_slot
 from swarm.text.advice import swarmctl
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Effect
 
+from orchestrator.core.images.catalog import kept_only_on
 from orchestrator.core.queries.advice import origin_of, reference
-from orchestrator.core.store.states import is_wanted
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.homes import (
     Copy,
@@ -23,31 +24,44 @@ from orchestrator.core.volumes.homes import (
     users_of,
 )
 from orchestrator.core.volumes.members import group_of
+from orchestrator.core.volumes.node_data import NodeData, data_of_node
 from orchestrator.core.volumes.remedies import to_set_copies, volume_named
 from orchestrator.core.volumes.sets import ahead_of
-from orchestrator.core.volumes.slots import local_volumes, primaries_of, primary_of
+from orchestrator.core.volumes.slots import primaries_of
 from orchestrator.features.forecast.playing import Play
 
 MORE_MANAGERS = "add managers, so that a majority is left: " + swarmctl("node promote NODE")
 
 
-def lost_volumes(play: Play, service: types.Service) -> list[Effect]:
-    """The volumes that the service uses on a lost node."""
-    before, spec = play.before, service.spec
-    sources = list(local_volumes(before, spec.task, with_fresh=False))
-    if not sources:
-        return []
-    lost: dict[str, str] = {}
-    for _, tasks in before.tasks.slots(service.id):
-        if not service.stopped and not any(map(is_wanted, tasks)):
-            continue
-        primary = primary_of(before, tasks[-1], spec.task)
-        for source in sources:
-            name = in_slot(source, spec.name, tasks[-1].slot)
-            node_id = volume_named(before, name).home.node_id or (primary.node_id if primary else "")
-            if play.is_lost(node_id):
-                lost[name] = node_id
-    return [_effect(play, name, node_id) for name, node_id in sorted(lost.items())]
+def lost_data(play: Play) -> list[NodeData]:
+    """What the lost nodes have."""
+    lost = (play.before.nodes[node_id] for node_id in sorted(play.node_ids) if play.is_lost(node_id))
+    return [each for node in lost for each in data_of_node(play.before, node)]
+
+
+def data_effects(play: Play, found: Sequence[NodeData]) -> list[Effect]:
+    """One for each name, which several lost nodes may have."""
+    return [_data_effect(play, each) for _, each in sorted({each.name: each for each in found}.items())]
+
+
+def image_effects(play: Play) -> Iterator[Effect]:
+    """The images with a name that only lost nodes keep."""
+    for name in sorted({name for name, _ in kept_only_on(play.before, set(filter(play.is_lost, play.node_ids)))}):
+        advice = "keep the means to build them again, or push them to a registry"
+        yield Effect(type="image", name=name, outcome=NEEDS_PERSON, reason="no other node keeps it", advice=advice)
+
+
+def _data_effect(play: Play, data: NodeData) -> Effect:
+    effect = Effect(type=data.type, name=data.name, outcome=NEEDS_PERSON)
+    if data.is_directory:
+        effect.reason, effect.advice = "only its host has these files", "keep the files in a volume with copies"
+    elif data.is_remnant:
+        effect.reason = "this is all that is left of it"
+    elif not data.must_leave and not data.services:
+        effect.reason = "no other node has it, and a drain does not move it"
+    else:
+        return _effect(play, data.name, data.node_id)
+    return effect
 
 
 def _effect(play: Play, name: str, node_id: str) -> Effect:
@@ -65,8 +79,6 @@ def _effect(play: Play, name: str, node_id: str) -> Effect:
                 play, volume_named(play.before, name), volume_named(play.before, ahead[0])
             )
         effect.reason += _doubts(play, volume.home.comparison)
-    elif volume.home.node_id != node_id and node_id not in after.nodes:
-        effect.outcome, effect.reason = LOSES_DATA, "it starts empty"
     elif (copy := newest_copy(after, volume)) is not None:
         effect.reason = f"its copy on {node_name(copy.node)} does not take over by itself"
         effect.data_since.CopyFrom(copy.held.contents_at)

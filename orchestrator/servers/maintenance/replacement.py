@@ -1,7 +1,7 @@
 """Decides the steps that give a new node the place of an old one. Pure.
 
 A live manager keeps its vote until the new one has its own. A dead one loses it first, so that the quorum never depends on
-a manager that is still joining. The old node is removed last, because tasks that wait for its volumes then start empty.
+a manager that is still joining. The old node is removed last, and never while only it has some data.
 """
 
 from __future__ import annotations
@@ -112,6 +112,12 @@ def check_fits(old: Node, new: Node, nodes: Sequence[Node], services: Iterable[S
         raise FailedPrecondition("\n  ".join((advice, *commands)))
 
 
+def check_movable(state: Maintenance) -> None:
+    """Raises FailedPrecondition if only the old node has data that no drain can move."""
+    if state.refusal:
+        raise FailedPrecondition(state.refusal)
+
+
 def _unmet(service: Service, node: Node) -> list[str]:
     return [text for text in service.spec.task.placement.constraints if not parse_constraint(text).allows(node)]
 
@@ -123,13 +129,16 @@ def tolerated(old: Node | None, state: Maintenance) -> list[Shortage]:
 
 
 def next_step(old: Node, new: Node, state: Maintenance, *, is_given_up: bool) -> Step:
-    """`state` is that of the old node. `is_given_up`: the user has agreed to lose what only that node has."""
+    """`state` is that of the old node. `is_given_up`: the user has agreed to remove it although it is down.
+
+    Raises FailedPrecondition if it has data that cannot move."""
     if new.status.state != NODE_STATE_READY:
         return Step(f"Waiting: {name_of(new)} is not ready")
     if is_out_of_service(old):
         return Step(f"Waiting: {_unfit(old)}")
     if is_down(old) and not is_given_up:
         return Step(f"Waiting: {name_of(old)} has gone down; start it, or repeat the command to give it up")
+    check_movable(state)
     if new.spec.labels.get(OLD_ID) != old.id:
         return Step(f"Giving {name_of(new)} the labels of {name_of(old)}", new, inheritance(old, new))
     if is_down(old):

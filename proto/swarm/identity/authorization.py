@@ -148,6 +148,7 @@ ALLOWED: dict[str, frozenset[Role]] = {
     "/swarm.v1.ManagerLock/Unlock": _LOCAL,
     "/swarm.v1.Dispatcher/Session": _NODE,
     "/swarm.v1.Dispatcher/ListVolumeUsers": _NODE,
+    "/swarm.v1.Dispatcher/CheckLeave": _NODE,
     "/swarm.v1.DispatcherRelay/Relay": _MANAGER,
     "/swarm.v1.SessionReads/Read": _MANAGER,
     "/swarm.v1.ManagerState/Hash": _MANAGER,

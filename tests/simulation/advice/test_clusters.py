@@ -192,7 +192,7 @@ def test_a_host_that_a_quorum_needs_is_not_given_up_without_a_warning(user: User
     assert down.advice.startswith("bring their nodes back")
     hosts = found(user.terminal, "node:down")
     assert len(hosts) == 2 and all(warning in each.advice.partition("swarmctl")[0] for each in hosts)
-    assert warning in user.says(f"node rm {third}")
+    assert warning in user.says(f"node rm --force {third}")
 
 
 def test_a_replacement_says_that_a_member_waits_for_its_data(user: User) -> None:
@@ -200,7 +200,7 @@ def test_a_replacement_says_that_a_member_waits_for_its_data(user: User) -> None
     report_volumes(user)
     spare, host = spare_of(user), max(user.hosts())
     lose(user.world, host)
-    user.says(f"node rm {host}")
+    user.says(f"node rm --force {host}")
     user.world.run(5)
 
     (shortage,) = maintenance_of(user.world.snapshot, user.world.snapshot.nodes[spare], managers("n1"), 0).shortages
@@ -235,7 +235,7 @@ def test_the_removal_of_its_node_neither_rewinds_nor_empties_a_member(user: User
     warning = down.advice.partition("swarmctl")[0]
     assert "first follow the advice for shop_data-" in warning and "give up the data" in warning
 
-    assert "`swarmctl status`" in user.says(f"node rm {host}")
+    assert "`swarmctl status`" in user.says(f"node rm --force {host}")
     user.world.run(120)
 
     assert len(user.hosts()) == 2

@@ -134,8 +134,9 @@ def test_the_forecast_equals_the_outcome(seed: int) -> None:
         ("without", {"copies", "failover", "backups"}, "loses-data"),
         ("drain", set(), "returns"),
         ("drain", {"copies", "failover", "backups"}, "returns"),
-        ("remove", set(), "loses-data"),
-        ("remove", {"copies"}, "loses-data"),
+        ("remove", set(), "needs-person"),
+        ("remove", {"copies"}, "needs-person"),
+        ("remove", {"copies", "failover"}, "loses-data"),
         ("remove", {"backups"}, "needs-person"),
     ],
 )

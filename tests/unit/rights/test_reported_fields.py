@@ -28,6 +28,7 @@ OWN = """
     HostFault: kind silent_node_ids
     MeshPeer.Key: generation public_key
     VolumeUsersRequest: volumes
+    CheckLeaveRequest: empty_volumes
     JoinRequest: secret csr_pem request_id availability feature_level
     RejoinRequest: secret csr_pem certificate_pem signature
     RenewRequest: csr_pem for_agent
@@ -52,7 +53,7 @@ SHOWN = """
     Running: task_ids proxy
     LookResponse: notices
     HostUsage: at cpu_seconds cpus memory_bytes memory_limit disk_bytes disk_limit
-    VolumeOnNode: created_at mountpoint size_bytes tasks used_at services newest
+    VolumeOnNode: created_at mountpoint size_bytes tasks used_at services newest leftover
     VolumeSpec: labels driver options
     VolumeCopies: count every failover before after
     BackupPlan: target schedule secret keep_last keep_daily keep_weekly keep_monthly images

@@ -112,6 +112,7 @@ def _agree(
     if old is not None:
         replacement.check_fits(old, new, swarm.nodes, list_services(session(context).control()))
         name, state = name_of(old), read_state(context, old.id)
+        replacement.check_movable(state)
         show(f"{name_of(new)} {_what_it_gets(old, new)} of {name}, which is removed for good.")
         show(identity_of(old), "Old: ")
         show(identity_of(new) if new.id else f"the server {new.description.address}", "New: ")
@@ -120,7 +121,7 @@ def _agree(
         else:
             notes = [
                 f"{name} is drained first. A task stops for a moment while its volume moves",
-                "Standalone containers, bind mounts, and volumes of global or removed services do not move",
+                "Standalone containers, snapshots, caches, and volumes of clones or global services do not move",
             ]
         effects = read_forecast(context, ForecastRequest(without=[old.id])).effects
         if any(each.type == "domain" for each in effects):

@@ -183,7 +183,7 @@ def join_token(
 def leave(
     context: typer.Context,
     force: Annotated[
-        bool, typer.Option("--force", "-f", help="Leave even if the swarm loses its quorum or last manager")
+        bool, typer.Option("--force", "-f", help="Leave even if the swarm loses volumes, its quorum or last manager")
     ] = False,
 ) -> None:
     """Remove this host from its swarm."""

@@ -41,7 +41,7 @@ def uninstall(
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask")] = False,
     force: Annotated[
         bool,
-        typer.Option("--force", "-f", help="Do not ask, and continue even if the swarm loses its quorum or its state"),
+        typer.Option("--force", "-f", help="Do not ask, and continue even if the swarm loses data or its quorum"),
     ] = False,
     for_dpkg: Annotated[bool, typer.Option("--for-dpkg", hidden=True)] = False,  # apt has asked, and removes the files
 ) -> None:
@@ -57,7 +57,7 @@ def uninstall(
         what = "containers, images, networks and VOLUMES" if volumes else "containers, images and networks"
         output.note(f"This removes swarmd from {socket.gethostname()}, with all {what}.")
         output.note("Images that no other node has and no service uses are lost.")
-        output.note("Services with volumes here stop, unless `swarmctl node drain` has moved them.")
+        output.note("Move its volumes first, with `swarmctl node drain`.")
         try:
             typer.confirm("Continue?", abort=True, err=True)
         except typer.Abort as abort:

@@ -17,8 +17,8 @@ from orchestrator.core.queries.advice import reference, references
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.members import why_needed
+from orchestrator.core.volumes.node_data import data_of_node
 from orchestrator.core.volumes.remedies import volume_named
-from orchestrator.core.volumes.slots import volumes_on
 from orchestrator.features.findings.cluster.addresses import if_moved, to_find_managers, to_regain_address
 from orchestrator.features.findings.cluster.silence import advice_for
 from orchestrator.features.findings.finding import CRITICAL, NOTE, WARNING, Observed, finding
@@ -81,13 +81,18 @@ def way_back(node: types.Node | None, now: float, silence: Silence | None = None
 
 def to_give_up(snapshot: Snapshot, node_id: str) -> str:
     """The advice for a node whose host is lost. It first names the volumes that lose data."""
-    node, names = references(snapshot, [node_id]), volumes_on(snapshot, node_id)
-    commands = f"{swarmctl('node replace {} HOST', node)}; or: {swarmctl('node rm --force {}', node)}"
-    if not names:
-        return commands
+    node, lost = references(snapshot, [node_id]), snapshot.nodes.get(node_id)
+    found = [each for each in data_of_node(snapshot, lost) if each.must_leave] if lost is not None else []
+    names = [each.name for each in found if each.services]
+    idle = [each.name for each in found if not each.services and each.is_sole]
+    replace, remove = swarmctl("node replace {} HOST", node), swarmctl("node rm --force {}", node)
+    commands = remove if idle else f"{replace}; or: {remove}"  # a replacement refuses until no such data is left
     if need := next(filter(None, (why_needed(snapshot, volume_named(snapshot, name)) for name in names)), ""):
-        return f"{need}. To give up the data that only that host has in {some_of(names)}: {commands}"
-    return f"first follow the advice for {some_of(names)}. Then give up the data that only that host has: {commands}"
+        return f"{need}. To give up the data that only that host has in {some_of(names + idle)}: {remove}"
+    data = "the data that only that host has" + f" in {some_of(idle)}" * bool(idle)
+    if names:
+        return f"first follow the advice for {some_of(names)}. Then give up {data}: {commands}"
+    return f"give up {data}: {commands}" if idle else commands
 
 
 def _lost(snapshot: Snapshot, observed: Observed, now: float) -> Iterator[Finding]:

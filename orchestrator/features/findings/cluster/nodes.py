@@ -18,6 +18,7 @@ from orchestrator.core.queries.advice import reference, reported_advice
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.history import History
 from orchestrator.core.store.tables import node_name
+from orchestrator.core.volumes.node_data import listed, only_on
 from orchestrator.features.findings.cluster.addresses import if_moved
 from orchestrator.features.findings.cluster.managers import lost_managers, to_give_up, way_back
 from orchestrator.features.findings.cluster.old_nodes import is_refused
@@ -86,6 +87,9 @@ def node_state(snapshot: Snapshot, node: types.Node, now: float, silence: Silenc
             advice = swarmctl("node inspect --pretty {}", reference(snapshot, node))
         case types.NODE_STATE_DOWN if has_left(node):
             kind, problem, advice, severity = "left", "left the swarm", swarmctl("node rm {}", node.id), NOTE
+            if sole := only_on(snapshot, node):
+                problem += f", and only its host has {listed(sole)}"
+                advice = f"let that host join again. Or give up that data: {swarmctl('node rm --force {}', node.id)}"
         case types.NODE_STATE_DOWN:
             kind, problem = "down", f"is down: {message}" if message else "is down"
             advice = way_back(node, now, silence) + if_moved(snapshot, node)

@@ -9,8 +9,10 @@ from collections.abc import AsyncIterator, Callable
 from functools import partialmethod
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
+from swarm.basics.errors import FailedPrecondition, Unavailable
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
@@ -197,6 +199,18 @@ async def test_a_node_that_stays_after_all_takes_tasks_again(node: Node) -> None
 
 def test_a_request_to_leave_waits_until_the_node_has_left_or_says_why_not() -> None:
     """`swarmctl swarm leave --force` must not give up a moment before swarmd leaves without waiting any more."""
-    demotion = 3 * CALL_TIMEOUT + DEMOTION_TIMEOUT
+    demotion = 4 * CALL_TIMEOUT + DEMOTION_TIMEOUT
     tasks = DRAIN_TIMEOUT + LeaveTimeouts().all_stopped + REPORT_TIMEOUT
     assert demotion + tasks + READY_TIMEOUT + STOP_TIMEOUT < commands.LEAVE_TIMEOUT
+
+
+@pytest.mark.parametrize("answer", ["only this node has data", "", Unavailable("no leader")])
+async def test_a_node_stays_only_if_a_manager_confirms_that_it_alone_has_a_volume(node: Node, answer) -> None:
+    _, session = await node.running()
+    session.why_not_leave = AsyncMock(side_effect=[answer])
+    if is_refused := answer == "only this node has data":
+        with pytest.raises(FailedPrecondition, match=answer):
+            await node.membership.leave(False)
+        assert not session.said, "nothing has changed"
+    await node.membership.leave(is_refused)
+    assert node.membership.member is None

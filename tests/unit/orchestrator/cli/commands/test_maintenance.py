@@ -33,13 +33,15 @@ def spare(managers: ServedApi, uploads: None, monkeypatch: pytest.MonkeyPatch) -
     managers.commit([Create(node)])
 
 
-def test_a_dead_node_goes_only_after_its_losses_were_accepted(managers: ServedApi, run: Run) -> None:
+def test_a_dead_node_goes_only_after_its_data_was_given_up(managers: ServedApi, run: Run) -> None:
     dead = copy_of(managers.api.snapshot.nodes["id-w1"])
     dead.status.state = types.NODE_STATE_DOWN
     managers.commit([Update(dead)])
+    assert run("node", "replace", "w1", "w2", "--yes") == (10, ""), "only w1 has the volume uploads"
+    assert run("volume", "promote", "--empty", "--force", "uploads")[0] == 0
     for flags, expected in ((["--dry-run", "--yes"], 0), ([], 10)):
         code, out = run("node", "replace", "w1", "w2", *flags)
-        assert code == expected and "continues without its volume uploads" in out
+        assert code == expected and "w1 is down. Make sure that it is off" in out
         assert "New: node id-w2 at 192.0.2.3" in out
     assert not managers.api.snapshot.nodes["id-w2"].spec.labels
     run("service", "stop", "--detach", "web")  # no agent would start its task

@@ -10,7 +10,7 @@ from swarm.builds.limits import DEPLOY_TIMEOUT
 from swarm.rules.feature_levels import CLEANUP_LABEL
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.api.nodes.changes import lost_with
+from orchestrator.api.nodes.losses import removal_warnings
 from orchestrator.core.images import catalog, garbage, holders, publishing
 from orchestrator.core.images.holders import FETCH_TIMEOUT, REMOVAL_DELAY, SETTLE_DELAY
 from orchestrator.core.store import Remove, Update, copy_of, kinds
@@ -149,11 +149,11 @@ def test_one_holder_is_a_warning_except_in_a_swarm_of_one_node() -> None:
     swarm.set_drained("b", True)
     swarm.settle()
     assert findings(swarm) == [("image-one-holder", "warning")]
-    (warning,) = lost_with(swarm.snapshot, swarm.snapshot.nodes["a"])
+    (warning,) = removal_warnings(swarm.snapshot, swarm.snapshot.nodes["a"])
     assert warning.startswith(f'image web:1@{digest[7:19]} was kept only on node "a"')
     swarm.set_drained("b", False)
     swarm.settle()
-    assert findings(swarm) == [] and not list(lost_with(swarm.snapshot, swarm.snapshot.nodes["a"]))
+    assert findings(swarm) == [] and not list(removal_warnings(swarm.snapshot, swarm.snapshot.nodes["a"]))
 
 
 def test_an_image_without_holders_is_reported_and_a_manager_that_gets_it_keeps_it() -> None:

@@ -130,12 +130,14 @@ def test_forecasts_name_the_remedy_and_change_nothing(managers: ServedApi, run: 
     each = json.loads(run("status", "--without", "each", "--format", "json")[1])["forecasts"]
     assert [(one["nodes"], one["keeps_quorum"]) for one in each] == [(["host1"], False), (["w1"], True)]
     assert "service web is back by itself" in run("node", "drain", "--dry-run", "w1")[1]
-    assert "loses all data: it starts empty" in run("node", "rm", "--dry-run", "--force", "w1")[1]
+    removal = expected.replace("Without", "After the removal of")
+    assert run("node", "rm", "--dry-run", "--force", "w1") == (0, removal)
+    assert run("node", "rm", "--dry-run", "w1") == (10, removal)
     for refused in (
         "status --without w9",
         "status --without zone=b",
         "status --without each --without w1",
-        "node rm --dry-run w1",
+        "node rm --dry-run m1",
     ):
         code, out = run(*refused.split())
         assert code and not out

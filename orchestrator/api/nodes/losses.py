@@ -1,0 +1,54 @@
+"""What the removal of a node gives up, in sentences."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarm.basics.clock import seconds_of
+from swarm.basics.names import some_of
+from swarm.specs.scheduling.schedules import show_time
+from swarm.v1.types_pb2 import Node
+
+from orchestrator.core.images.catalog import kept_only_on
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.tables import node_name
+from orchestrator.core.volumes.failover import successor_copy
+from orchestrator.core.volumes.members import quorum_using, why_needed
+from orchestrator.core.volumes.node_data import NodeData, data_of_node, listed
+from orchestrator.core.volumes.remedies import volume_named
+
+_WAYS = "`swarmctl status` names the ways out"
+_TO_REPLACE_MEMBER = "`swarmctl status` says how to replace that member"
+
+
+def removal_warnings(snapshot: Snapshot, node: Node) -> Iterator[str]:
+    """A sentence for each volume or directory that services need, one for all others, and one for each image."""
+    name, found = node_name(node), data_of_node(snapshot, node)
+    for image, digest in kept_only_on(snapshot, {node.id}):
+        yield f'image {image}@{digest[7:19]} was kept only on node "{name}"; build or push it again if it is still needed'
+    yield from (_outlook(snapshot, each) for each in found if each.services)
+    if idle := [each for each in found if not each.services and not each.is_elsewhere]:
+        yield f'only node "{name}" had {listed(idle)}, which no service uses now'
+    if idle := [each for each in found if not each.services and each.is_elsewhere]:
+        yield f"only copies or backups are left of {listed(idle)}, which no service uses now"
+
+
+def only_here(snapshot: Snapshot, node: Node) -> str:
+    """Names all that exists only on the node. Empty if there is nothing."""
+    data = listed([each for each in data_of_node(snapshot, node) if not each.is_elsewhere])
+    images = sorted({name for name, _ in kept_only_on(snapshot, {node.id})})
+    return "; ".join(filter(None, (data, f"the image{'s' * (len(images) > 1)} {some_of(images)}" * bool(images))))
+
+
+def _outlook(snapshot: Snapshot, data: NodeData) -> str:
+    name, services, volume = data.name, some_of(data.services), volume_named(snapshot, data.name)
+    if data.is_directory:
+        return f'service "{services}" waits for its directory {name.partition(":")[2]}; {_WAYS}'
+    if volume.spec.copies.HasField("failover") and (copy := successor_copy(snapshot, volume)):
+        at = show_time(seconds_of(copy.held.contents_at), "")
+        return f'volume "{name}" continues with its contents of {at}, on node "{node_name(copy.node)}"'
+    if data.is_elsewhere:
+        return f'the tasks of volume "{name}" wait: only older contents are left; {_WAYS}'
+    if quorum_using(snapshot, volume):
+        return f'service "{services}" loses its volume {name}; {why_needed(snapshot, volume) or _TO_REPLACE_MEMBER}'
+    return f'service "{services}" waits for its volume {name}; {_WAYS}'

@@ -1,0 +1,119 @@
+"""What would be lost with a node: its volumes, whether or not anything uses them, and the directories that bind slots.
+
+The forecast names all of it. A node may not leave while it `is_sole` for any of it. That follows `departures`, so a node whose
+drain has left no data behind may go.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+
+from swarm.basics.names import some_of
+from swarm.rules.volume_versions import Relation, compare
+from swarm.specs.storage.backups import left_behind
+from swarm.v1 import control_pb2 as control
+from swarm.v1.types_pb2 import NODE_STATE_DOWN, Node, Volume
+
+from orchestrator.core.store import Snapshot, kinds
+from orchestrator.core.volumes.contents import Candidate, candidates, on_node
+from orchestrator.core.volumes.departures import MEANT_TO_STAY, departures
+from orchestrator.core.volumes.groups import MOVES, Cause
+from orchestrator.core.volumes.homes import copies_of, is_gone
+from orchestrator.core.volumes.slots import has_no_files
+from orchestrator.core.volumes.usage import services_using
+
+UNREPORTED = "(unreported)"  # stands for the volumes that did not fit into the node's report
+
+
+@dataclass(frozen=True)
+class NodeData:
+    """A volume of a node, or a directory of its host."""
+
+    name: str  # of a directory: SERVICE:PATH
+    node_id: str
+    services: Sequence[str] = ()  # the names of those that need it there
+    cause: Cause = MOVES  # or why a drain leaves it
+    is_elsewhere: bool = False  # it has a copy or a backup that would outlast the node
+    is_remnant: bool = False  # a copy or older contents, and all that is left of a lost volume
+
+    @property
+    def must_leave(self) -> bool:
+        """False for what a drain is meant to leave, such as a snapshot."""
+        return self.cause not in MEANT_TO_STAY
+
+    @property
+    def is_directory(self) -> bool:
+        return self.cause == control.STAY_CAUSE_DIRECTORY
+
+    @property
+    def is_sole(self) -> bool:
+        return self.must_leave and not self.is_elsewhere
+
+    @property
+    def type(self) -> str:
+        return "directory" if self.is_directory else "volume"
+
+
+def data_of_node(snapshot: Snapshot, node: Node) -> list[NodeData]:
+    """Sorted by name. It leaves out caches, empty volumes, and contents that another node has in full."""
+    found = {each.name: each for each in (*_own(snapshot, node), *_remnants(snapshot, node))}
+    return [found[name] for name in sorted(found)]
+
+
+def only_on(snapshot: Snapshot, node: Node) -> list[NodeData]:
+    """The data that keeps the node from leaving."""
+    return [each for each in data_of_node(snapshot, node) if each.is_sole]
+
+
+def listed(found: Sequence[NodeData]) -> str:
+    """For a sentence: `the volumes a, b, and the directory web:/srv`."""
+    parts = []
+    for one, many in (("volume", "volumes"), ("directory", "directories")):
+        if names := [each.name for each in found if each.type == one]:
+            parts.append(f"the {one if len(names) == 1 else many} {some_of(names)}")
+    return ", and ".join(parts)
+
+
+def _own(snapshot: Snapshot, node: Node) -> Iterator[NodeData]:
+    found = departures(snapshot, node)
+    using = services_using(snapshot) if any(each.cause == control.STAY_CAUSE_GLOBAL for each in found) else {}
+    for each in found:
+        if each.cause == control.STAY_CAUSE_MISSING or has_no_files(snapshot, node, each.name):
+            continue
+        services = sorted(using.get(each.name, ())) if each.cause == control.STAY_CAUSE_GLOBAL else each.services
+        if services or not _is_contained(snapshot, each.name, node):
+            volume = snapshot.volumes.on_node(each.name, node.id)
+            is_elsewhere = volume is not None and volume.home.node_id == node.id and _outlasts(snapshot, volume, node)
+            yield NodeData(each.name or UNREPORTED, node.id, services, each.cause, is_elsewhere)
+
+
+def _is_contained(snapshot: Snapshot, name: str, node: Node) -> bool:
+    """Whether the volume of another node has all writes of this one: after a move, or if its host has joined again."""
+    found = candidates(snapshot, name, also=node.id)
+    own = on_node(found, node.id, own=True)
+    if own is None or not (own.contents.version.branches or own.contents.volume_id):
+        return False
+    others = (each for each in found if each.is_own and _is_on_another_node(each, node))
+    return any(compare(each.contents, own.contents) is Relation.OLDER for each in others)
+
+
+def _is_on_another_node(contents: Candidate, node: Node) -> bool:
+    return contents.node_id not in ("", node.id) and not contents.is_empty
+
+
+def _outlasts(snapshot: Snapshot, volume: Volume, node: Node) -> bool:
+    """Whether the volume has a copy on another node that is not down, or a backup that is not on this node's host."""
+    holders = (each.node for each in copies_of(snapshot, volume))
+    if any(each.id != node.id and each.status.state != NODE_STATE_DOWN for each in holders):
+        return True
+    is_on_host = volume.backup.node_id == node.id and left_behind(volume, "another node") is not None
+    return bool(volume.spec.backups.target) and volume.backup.HasField("contents_at") and not is_on_host
+
+
+def _remnants(snapshot: Snapshot, node: Node) -> Iterator[NodeData]:
+    for volume in snapshot.table(kinds.VOLUME):
+        if volume.home.node_id and (volume.home.node_id not in snapshot.nodes or is_gone(snapshot, volume)):
+            found = [each for each in candidates(snapshot, volume.spec.name) if not each.is_empty]
+            if {each.node_id for each in found} - {""} == {node.id} and not _outlasts(snapshot, volume, node):
+                yield NodeData(volume.spec.name, node.id, is_remnant=True)

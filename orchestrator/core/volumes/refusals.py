@@ -1,0 +1,61 @@
+"""Why a node must not leave the swarm: it has the only contents of volumes, or of directories that bind slots.
+
+Each function returns the refusal, or "" if the node may go."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+
+from swarm.basics.names import FRESH_LABEL
+from swarm.text.advice import swarmctl
+from swarm.v1 import control_pb2 as control
+from swarm.v1.types_pb2 import NODE_STATE_DOWN, Node
+
+from orchestrator.core.queries.advice import reference
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.tables import node_name
+from orchestrator.core.volumes.node_data import NodeData, listed, only_on
+
+_NEVER_MOVES = (
+    control.STAY_CAUSE_DIRECTORY,
+    control.STAY_CAUSE_IN_CONTAINER,
+    control.STAY_CAUSE_PLACEHOLDER,
+    control.STAY_CAUSE_SHARED_NAME,
+)
+
+
+def why_not_leave(snapshot: Snapshot, node: Node, empty: Collection[str] = ()) -> str:
+    """`empty`: the volumes that have no files now, although tasks use them."""
+    return _refusal(snapshot, node, [each for each in only_on(snapshot, node) if each.name not in empty])
+
+
+def why_not_remove(snapshot: Snapshot, node: Node) -> str:
+    refusal = why_not_leave(snapshot, node)
+    return refusal and f"{refusal}. With --force, the node is removed, and tasks that need this data wait"
+
+
+def why_not_replace(snapshot: Snapshot, node: Node) -> str:
+    """The replacement drains a node that is up, so only what no other node could get is in the way."""
+    if node.status.state != NODE_STATE_DOWN:
+        return _refusal(snapshot, node, [each for each in only_on(snapshot, node) if each.cause in _NEVER_MOVES])
+    refusal = why_not_leave(snapshot, node)
+    return refusal and f"{refusal}. If its host is lost, `{swarmctl('status')}` says how to continue without this data"
+
+
+def _refusal(snapshot: Snapshot, node: Node, found: Sequence[NodeData]) -> str:
+    if not found:
+        return ""
+    ways = []
+    if remnant := next((each for each in found if each.is_remnant), None):
+        ways.append(f"`{swarmctl('status')}` says how to continue with what is left of {remnant.name}")
+    if not all(each.is_directory for each in found):
+        start = "bring it back, and " * (node.status.state == NODE_STATE_DOWN)
+        ways.append(f"{start}move its volumes with `{swarmctl('node drain {}', reference(snapshot, node))}`")
+    if directory := next((each for each in found if each.is_directory), None):
+        release = swarmctl("volume promote --empty {}", directory.name)
+        label = swarmctl("service update --label-add {} {}", f"{FRESH_LABEL}=true", directory.services[0])
+        ways.append(
+            f"a directory never moves: copy its files yourself, and release it with `{release}`, "
+            f"or let the service start anywhere with `{label}`"
+        )
+    return f'only node "{node_name(node)}" has {listed(found)}; {"; ".join(ways)}'
