@@ -231,14 +231,16 @@ def _last_node(slot: Slot) -> str:
     return next((task.node_id for task in reversed(slot.tasks) if has_run(task)), "")
 
 
-def holding_on(snapshot: Snapshot, task: Task, now: float, *, in_reboot: bool = False) -> list[Holder]:
-    """What keeps a task from leaving its node, like the others there. `now` is the wall-clock time."""
+def holding_on(
+    snapshot: Snapshot, task: Task, now: float, *, in_reboot: bool = False, alone: bool = False
+) -> list[Holder]:
+    """What keeps a task from leaving its node, `alone` or like the others there. `now` is the wall-clock time."""
     service = snapshot.services.get(task.service_id)
     revision = None if service is None else snapshot.revisions.get(service.revision_id)
     if service is None or revision is None or not is_serving(task) or main_of(snapshot, service.id) is not None:
         return []
     state = ServiceState(snapshot, service, revision, now)
-    return Disruptions(state, empties_node=True, reboots_node=in_reboot).holding(task)
+    return Disruptions(state, empties_node=not alone, reboots_node=in_reboot).holding(task)
 
 
 class Hold(NamedTuple):

@@ -27,11 +27,11 @@ def state(world: World, node_id: str) -> Maintenance:
 
 def drain(world: World, node_id: str) -> None:
     world.set_availability(node_id, types.AVAILABILITY_DRAIN)
-    world.run(1)
 
 
 def send_ahead(world: World) -> None:
     """The targets of all moves report a recent copy, and their sources have compared it."""
+    world.run(1)
     changes = []
     for volume in world.snapshot.table(kinds.VOLUME):
         target = copy_of(world.snapshot.nodes[volume.home.next_node_id])

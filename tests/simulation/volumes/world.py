@@ -124,6 +124,10 @@ class VolumeWorld(World):
     def declared(self) -> list[Volume]:
         return sorted(self.snapshot.table(kinds.VOLUME), key=lambda volume: volume.spec.name)
 
+    def assigned(self, node_id: str) -> list[Volume]:
+        """The volumes that the node knows."""
+        return self.declared()
+
     def up(self) -> list[str]:
         return sorted(id_ for id_, agent in self.agents.items() if agent.reachable)
 
@@ -243,7 +247,7 @@ class VolumeWorld(World):
         host, agent = self.hosts[node_id], self.agents.get(node_id)
         if agent is None or not agent.reachable or node_id not in self.snapshot.nodes:
             return
-        for volume in self.declared():
+        for volume in self.assigned(node_id):
             name, primary = volume.spec.name, volume.home
             if host.compared_with.get(name) != primary.next_node_id:
                 host.compared_with.pop(name, None)
@@ -256,7 +260,7 @@ class VolumeWorld(World):
                         host.activate(volume, self.epoch, self.now)
         description = copy_of(self.snapshot.nodes[node_id]).description
         description.hostname = host.name
-        host.describe(description, node_id, self.declared(), set(self.mounted(*agent.running)))
+        host.describe(description, node_id, self.assigned(node_id), set(self.mounted(*agent.running)))
         intents = NodeIntents()
         intents.put(node_id, Ready("boot", description))
         for name in self.names:

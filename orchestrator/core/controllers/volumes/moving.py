@@ -83,9 +83,12 @@ def _is_pointless(snapshot: Snapshot, volume: Volume, node: Node, target: Node) 
     """Whether a move has lost its reason, or could not end well."""
     if volume.home.conflict or (volume.home.for_drain and node.spec.availability != AVAILABILITY_DRAIN):
         return True
-    constraints = (each for demand in demands_on(snapshot, volume) for each in demand.constraints)
-    is_allowed = can_receive(target) and all(each.allows(target) for each in constraints)
-    return not is_allowed or has_other_files(snapshot, volume.spec.name, target, node)
+    is_suitable = can_receive(target) and _is_allowed(snapshot, volume, target)
+    return not is_suitable or has_other_files(snapshot, volume.spec.name, target, node)
+
+
+def _is_allowed(snapshot: Snapshot, volume: Volume, node: Node) -> bool:
+    return all(each.allows(node) for demand in demands_on(snapshot, volume) for each in demand.constraints)
 
 
 def _take_labels(volume: Volume, node: Node) -> None:
@@ -99,13 +102,15 @@ def _take_labels(volume: Volume, node: Node) -> None:
 
 
 def _is_held(snapshot: Snapshot, node: Node, volumes: Sequence[Volume], now: float) -> bool:
-    """Whether the tasks of these volumes must keep serving for now: in a drain, or as members of a quorum."""
+    """Whether the tasks of these volumes must keep serving for now: in a drain, in an update of their constraints, or as
+    members of a quorum."""
     is_drain = node.spec.availability == AVAILABILITY_DRAIN
+    is_evicted = is_drain or not all(_is_allowed(snapshot, volume, node) for volume in volumes)
     return any(
-        holding_on(snapshot, task, now)
+        holding_on(snapshot, task, now, alone=not is_drain)
         for volume in volumes
         for task in _tasks_with(snapshot, volume, node.id)
-        if is_drain or is_member(snapshot, snapshot.services[task.service_id])
+        if is_evicted or is_member(snapshot, snapshot.services[task.service_id])
     )
 
 

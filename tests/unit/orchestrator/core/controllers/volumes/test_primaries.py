@@ -8,7 +8,7 @@ from swarm.rules import volume_versions as versions
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.controllers.volumes.primaries import VolumePrimaries, decide_primary
-from orchestrator.core.store import Create, Store, Update, merge_changes
+from orchestrator.core.store import Create, Store, Update, copy_of, merge_changes
 from orchestrator.core.store.faults import STRICT
 from orchestrator.core.volumes.contents import conflict_on
 from orchestrator.core.volumes.copies import choose_copies
@@ -204,10 +204,10 @@ def test_a_drain_waits_for_a_silent_target(seconds: float, has_stopped: bool, sh
     data.home.MergeFrom(types.VolumeHome(next_node_id="n2", leaving_since=timestamp(NOW - 30) if has_stopped else None))
     snapshot = make.world(source, silent(2, seconds), make.node(3), data)
     decision = VolumePrimaries().step(snapshot, NOW, 0, STRICT, str)
-    data, wake_at = snapshot.with_changes(merge_changes(decision.changes)).volumes[data.id], decision.wake_at
+    data = snapshot.with_changes(merge_changes(decision.changes)).volumes[data.id]
     waits = target == "n2"
     assert (data.home.next_node_id, data.home.HasField("leaving_since")) == (target, has_stopped and waits)
-    assert (wake_at is not None) == waits
+    assert (decide_primary(snapshot, copy_of(snapshot.volumes[data.id]), NOW, 0) is not None) == waits
 
 
 def test_a_first_copy_stays_on_its_silent_node() -> None:
