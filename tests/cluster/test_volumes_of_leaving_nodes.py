@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from tests.cluster.conftest import provide_web_image
 from tests.cluster.test_attachable_networks import docker
 from tests.cluster.test_volume_faults import start, write
 from tests.support.lab import temporary_lab
 from tests.support.waiting import eventually
 
 
-def test_a_server_goes_only_after_its_idle_volumes_have_moved() -> None:
+def test_a_server_goes_only_after_its_idle_volumes_have_moved(provide_web_image) -> None:
     with temporary_lab(1, 2) as lab:
         provide_web_image(lab)
         for name in ("ann", "bob"):
