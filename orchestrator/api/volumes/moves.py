@@ -28,6 +28,7 @@ from orchestrator.core.queries.tallies import tally
 from orchestrator.core.store import Change, Snapshot, Update, copy_of
 from orchestrator.core.store.states import is_live, is_wanted
 from orchestrator.core.store.tables import node_name
+from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.companions import linked_services
 from orchestrator.core.volumes.departures import departures, move_of
 from orchestrator.core.volumes.groups import groups_of
@@ -162,7 +163,8 @@ def _names(snapshot: Snapshot, service: types_pb2.Service, slot: int) -> list[st
     tasks = list(snapshot.tasks.of_service(service.id))
     slots = [slot] if slot else sorted({task.slot for task in list(filter(is_wanted, tasks)) or tasks}) or [1]
     sources = sorted(local_volumes(snapshot, service.spec.task, with_fresh=False))
-    return [in_slot(source, service.spec.name, each) for each in slots for source in sources]
+    written = [each.name for number in slots for each in anonymous.binding(snapshot, service, number)]
+    return [*(in_slot(source, service.spec.name, each) for each in slots for source in sources), *written]
 
 
 def _source_of(snapshot: Snapshot, users: Users, service: types_pb2.Service, name: str, slot: int) -> types_pb2.Node:

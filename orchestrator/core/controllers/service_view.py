@@ -181,12 +181,12 @@ class ServiceState:
 
     def why_stop_first(self, key: SlotKey) -> str:
         """Empty unless the slot's next task may have to inherit a volume. A task's status knows before the nodes' reports."""
-        own = (each.volume.target for each in anonymous.of_slot(self.snapshot, self.service, key) if each.binds)
+        own = (each.volume.target for each in anonymous.binding(self.snapshot, self.service, key))
         path = next(own, "") or self.written_path
         return path and f"it continues with the data at {path}"
 
     def has_anonymous_data_in(self, key: SlotKey) -> bool:
-        return any(each.binds for each in anonymous.of_slot(self.snapshot, self.service, key))
+        return bool(anonymous.binding(self.snapshot, self.service, key))
 
     @cached_property
     def _has_slot_volumes(self) -> bool:

@@ -12,7 +12,7 @@ from posixpath import normpath
 from typing import NamedTuple
 
 from swarm.basics.clock import seconds_of
-from swarm.rules.reports import INCOMPLETE
+from swarm.rules.reports import is_cut
 from swarm.specs.storage.anonymous import belongs_to, keeps_anonymous_volumes
 from swarm.v1.types_pb2 import (
     MOUNT_TYPE_VOLUME,
@@ -85,6 +85,18 @@ def of_task(snapshot: Snapshot, task: Task) -> list[Inherited]:
     return [] if service is None else of_slot(snapshot, service, slot_key(task))
 
 
+def of_service(snapshot: Snapshot, service: Service) -> Iterator[Inherited]:
+    """The volumes that bind the service's own slots, as far as nodes report them."""
+    for key, _ in snapshot.tasks.slots(service.id) if snapshot.nodes.with_anonymous(service.id) else ():
+        yield from (
+            each for each in _of_one(snapshot, service, key) if each.binds and snapshot.nodes.with_contents(each.name)
+        )
+
+
+def binding(snapshot: Snapshot, service: Service, key: SlotKey) -> list[Inherited]:
+    return [each for each in of_slot(snapshot, service, key) if each.binds]
+
+
 def _of_one(snapshot: Snapshot, service: Service, key: SlotKey) -> Iterator[Inherited]:
     tasks = snapshot.tasks.in_slot(service.id, key)
     if not any(task.status.anonymous_volumes for task in tasks) or not keeps_anonymous_volumes(service.spec):
@@ -139,8 +151,10 @@ def awaited_until(snapshot: Snapshot, each: Inherited) -> float:
 
 def _lacks(node: Node, name: str) -> bool:
     description = node.description
-    is_complete = all(problem.kind != INCOMPLETE for problem in description.problems)
-    return is_complete and name not in (*description.missing_volumes, *(each.name for each in description.used_volumes))
+    return not is_cut(description) and name not in (
+        *description.missing_volumes,
+        *(each.name for each in description.used_volumes),
+    )
 
 
 def misses_data(snapshot: Snapshot, task: Task, now: float) -> bool:

@@ -85,7 +85,7 @@ def volumes_with_primary(snapshot: Snapshot, task: TaskSpec, service: str = "", 
 
 def _anonymous_names(snapshot: Snapshot, service: str, slot: int) -> list[str]:
     found = snapshot.services.by_name(service) if slot else None
-    return [each.name for each in anonymous.of_slot(snapshot, found, slot) if each.binds] if found else []
+    return [each.name for each in anonymous.binding(snapshot, found, slot)] if found else []
 
 
 def has_slot_volumes(task: TaskSpec) -> bool:

@@ -64,10 +64,9 @@ def _places(snapshot: Snapshot, only: str = "") -> Iterator[Place]:
 
 
 def _anonymous_places(snapshot: Snapshot, service: Service) -> Iterator[Place]:
-    has_some = not service.removing and anonymous.has_anonymous_data(snapshot, service)
-    for slot in slot_numbers(snapshot, service) if has_some else ():
-        found = (each for each in anonymous.of_slot(snapshot, service, slot) if each.binds)
-        yield from (Place(service, SlotData(slot=slot, name=each.name, node_id=each.node_id)) for each in found)
+    for each in () if service.removing else anonymous.of_service(snapshot, service):
+        if slot := each.holder.slot:
+            yield Place(service, SlotData(slot=slot, name=each.name, node_id=each.node_id))
 
 
 def _with_sidecars(snapshot: Snapshot, service: Service) -> TaskSpec:

@@ -15,6 +15,7 @@ from swarm.v1.types_pb2 import Service, Task, VolumeSpec
 from orchestrator.core.queries.pods import main_of
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live, is_wanted
+from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.contents import nodes_with
 from orchestrator.core.volumes.slots import primary_of, volumes_of
 
@@ -89,6 +90,8 @@ class Users:
         return (main_of(self._snapshot, service.id) or service).id, slot
 
     def _mounted_by(self, service: Service) -> Iterator[tuple[str, Mounted]]:
+        for each in anonymous.of_service(self._snapshot, service):
+            yield each.name, Mounted(service, VolumeSpec(), each.holder.slot)
         for mount in volume_mounts(service.spec.task):
             if "{{" not in mount.source:
                 yield mount.source, Mounted(service, mount.volume.spec)
@@ -120,6 +123,8 @@ class Users:
         volume = self._snapshot.volumes.in_slot(name, service.spec.name, task.slot)
         if volume is not None and volume.home.node_id:
             return volume.home.node_id
+        if node_id := next((each.node_id for each in anonymous.of_task(self._snapshot, task) if each.name == name), ""):
+            return node_id
         for each in volumes_of(self._snapshot, task, service.spec.task):
             if each.name == name:
                 return each.node_id or RELEASED

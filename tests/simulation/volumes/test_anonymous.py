@@ -195,6 +195,7 @@ def test_a_volume_that_a_user_has_removed_binds_nothing() -> None:
     world.set_stopped(world.cache, True)
     world.run(10)
     world.disks[home].clear()
+    world.describe(home)
     world.set_availability(home, types.AVAILABILITY_DRAIN)
     world.set_stopped(world.cache, False)
     world.run(60)
@@ -241,3 +242,34 @@ def test_a_node_cannot_claim_the_volume_of_another_slot() -> None:
     world.container_ends(world.agents["n1"], world.task(2).id)
     world.run(30)
     assert not world.task(2).inherited
+
+
+@pytest.mark.parametrize("cause", ["drain", "constraint"])
+def test_a_task_keeps_serving_while_its_volume_gets_a_copy_on_the_next_node(cause: str) -> None:
+    world = AnonymousWorld(change=start_first)
+    world.write("a")
+    old = world.task()
+    if cause == "drain":
+        world.set_availability(old.node_id, types.AVAILABILITY_DRAIN)
+    else:
+        world.update_service(
+            world.cache, lambda spec: spec.task.placement.constraints.append(f"node.id!={old.node_id}")
+        )
+    world.run(100)
+    (volume,) = world.snapshot.volumes
+    assert volume.spec.name in world.stored() and volume.home.next_node_id
+    assert world.containers() == {old.id: old.node_id}
+    world.remove_service(world.cache)
+    world.run(30)
+    assert not world.stored() and not world.snapshot.volumes
+
+
+def test_the_volumes_of_a_global_service_stay_in_a_drain() -> None:
+    world = AnonymousWorld(change=lambda spec: getattr(spec.mode, "global").SetInParent())
+    task = world.serving(world.cache)[0]
+    world.write("a", task)
+    for availability in (types.AVAILABILITY_DRAIN, types.AVAILABILITY_ACTIVE):
+        world.set_availability(task.node_id, availability)
+        world.run(60)
+        assert not world.snapshot.volumes
+    assert [world.read(each) for each in world.serving(world.cache) if each.node_id == task.node_id] == [{"a"}]

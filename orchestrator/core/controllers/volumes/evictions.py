@@ -20,6 +20,7 @@ from orchestrator.core.controllers.volumes.ranking import best_target
 from orchestrator.core.store import Change, ObjectChange, Snapshot, kinds
 from orchestrator.core.store.faults import Faults
 from orchestrator.core.store.states import is_live, is_wanted
+from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.contents import has_unknown_backups
 from orchestrator.core.volumes.copies import demand_on
 from orchestrator.core.volumes.departures import MEANT_TO_STAY, drained_groups, move_of
@@ -57,7 +58,8 @@ def _waits_with_mounts(snapshot: Snapshot, task: Task) -> bool:
     if task.node_id or task.status.state != TASK_STATE_PENDING or not task.status.message or not is_live(task):
         return False
     revision = snapshot.revisions.get(task.revision_id)
-    return bool(task.sidecars) or (revision is not None and bool(volume_mounts(revision.spec.task)))
+    has_mounts = revision is not None and bool(volume_mounts(revision.spec.task))
+    return has_mounts or bool(task.sidecars or anonymous.of_task(snapshot, task))
 
 
 @dataclass

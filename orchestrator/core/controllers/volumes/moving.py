@@ -16,6 +16,7 @@ from contextlib import suppress
 from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.basics.clock import seconds_of, timestamp
 from swarm.basics.errors import InvalidArgument
+from swarm.specs.storage.anonymous import belongs_to
 from swarm.specs.storage.volumes import check_volume_spec, has_lost
 from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, Node, Task, Volume, VolumeSpec
 
@@ -118,7 +119,8 @@ def _tasks_with(snapshot: Snapshot, volume: Volume, node_id: str) -> Iterator[Ta
     """The tasks of the node whose slots use the volume."""
     users = {service.id: service.spec for service in users_of(snapshot, volume)}
     for task in snapshot.tasks.on_node(node_id):
-        if (spec := users.get(task.service_id)) and volume.spec.name in volume_names(spec.task, spec.name, task.slot):
+        spec, name = users.get(task.service_id), volume.spec.name
+        if spec and (name in volume_names(spec.task, spec.name, task.slot) or belongs_to(task, name)):
             yield task
 
 
