@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence
 
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarm.basics.ids import IdSource
+from swarm.rules.stay_causes import why_stays
 from swarm.specs.scheduling.modes import mode_name
 from swarm.specs.templates import in_slot
 from swarm.text.advice import swarmctl
@@ -31,6 +32,7 @@ from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.companions import linked_services
 from orchestrator.core.volumes.departures import departures, move_of
+from orchestrator.core.volumes.directories import directories_of
 from orchestrator.core.volumes.groups import groups_of
 from orchestrator.core.volumes.homes import (
     to_allow,
@@ -61,6 +63,12 @@ def move(
         raise FailedPrecondition(
             f'node "{node_name(node)}" runs service "{names[0]}", which must stay apart from this one; move that first'
         )
+    for directory in (each for task in tasks for each in directories_of(snapshot, task)):
+        if directory.data.node_id != node.id:
+            raise FailedPrecondition(
+                f'service "{service.spec.name}" cannot leave its directory {directory.data.name}: '
+                f"{why_stays(control_pb2.STAY_CAUSE_DIRECTORY)}"
+            )
     response = control_pb2.MoveServiceResponse(service=service)
     volumes = _moving(snapshot, service, slot)
     if not volumes:
