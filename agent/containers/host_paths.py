@@ -2,7 +2,7 @@
 
 Each directory has a marker with the mount point of its disk. The directory is lost if it is gone, or if that disk is no
 longer mounted and only an older directory is left in its place. Creating or touching the directory ends the loss.
-`add` and `loss` block, and hang if the directory is on a file server that is gone.
+All methods block, and hang if the directory is on a file server that is gone.
 """
 
 from __future__ import annotations
@@ -17,12 +17,11 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from swarm.basics.errors import SwarmError
 from swarm.host import durable
 from swarm.host.paths import exists
-from swarm.host.process import run
 
 from agent.host.boot import kernel_boot_id
+from agent.host.file_systems import birth_time
 from agent.host.layout import Directories
 
 MAX_REMEMBERED = 1000  # directories; the least recently used ones are forgotten
@@ -54,14 +53,9 @@ class ExpectedPaths:
     def of(cls, directories: Directories) -> ExpectedPaths:
         return cls(directories.state / "paths-expected")
 
-    async def first_use(self, path: Path) -> float | None:
+    def first_use(self, path: Path) -> float | None:
         """When a container first used the directory, if that is known."""
-        with suppress(SwarmError, ValueError):
-            born = await run(
-                ["stat", "--format=%.9W", self._marker(path)], env={"LC_ALL": "C"}
-            )  # Python cannot read it
-            return float(born.stdout) or None
-        return None
+        return birth_time(self._marker(path))
 
     def add(self, path: Path) -> None:
         with suppress(OSError):  # a full disk must not keep a container from starting

@@ -1,12 +1,17 @@
-"""Tells the file systems that only this host has from those that several hosts share."""
+"""Tells the file systems that only this host has from those that several hosts share, and reads when a file was created."""
 
 from __future__ import annotations
 
+import ctypes
+import struct
 from dataclasses import dataclass
 from pathlib import Path
 
+from agent.host.mount_calls import libc
 from agent.host.mounting import file_system_types
 
+_AT_FDCWD, _STATX_BTIME = -100, 0x800  # from linux/fcntl.h and linux/stat.h
+_STATX = struct.Struct("=I76xqI164x")  # struct statx: its mask, and the seconds and nanoseconds of the birth
 # A type that is in neither list may be either, as most FUSE file systems.
 _LOCAL = (
     "bcachefs btrfs exfat ext2 ext3 ext4 f2fs hfsplus jfs nilfs2 ntfs ntfs3 overlay ramfs reiserfs tmpfs vfat xfs zfs"
@@ -37,3 +42,11 @@ def storage_in(mountinfo: str, path: Path) -> Storage:
     parts = {path: own} | {point: kind for point, kind in kinds.items() if path in point.parents}
     local = tuple(point for point, kind in parts.items() if kind in _LOCAL.split())
     return Storage(path, local, own in _SHARED.split())
+
+
+def birth_time(path: Path) -> float | None:
+    """None if the file is missing, or its file system does not record that."""
+    found = ctypes.create_string_buffer(_STATX.size)
+    has_failed = libc.statx(_AT_FDCWD, bytes(path), 0, _STATX_BTIME, found) != 0
+    mask, seconds, nanoseconds = _STATX.unpack(found.raw)
+    return None if has_failed or not mask & _STATX_BTIME else seconds + nanoseconds / 1e9

@@ -138,7 +138,7 @@ class TaskWrites:
     async def _first_use(self, mount: _DataMount) -> float | None:
         """An earlier release watched nothing. So the writes of the tasks before this one count too."""
         paths = ExpectedPaths.of(self._backends.directories)
-        return None if mount.is_volume else await paths.first_use(Path(mount.source))
+        return None if mount.is_volume else await asyncio.to_thread(paths.first_use, Path(mount.source))
 
     def _note(self, place: Place) -> None:
         for mount in self._mounts[place]:

@@ -81,6 +81,15 @@ def test_what_the_host_empties_at_a_boot_is_not_lost(expected: ExpectedPaths, da
     assert expected.loss(data) and not replace(expected, boot_id=lambda: "the next").loss(data)
 
 
+def test_the_first_use_of_a_directory_outlasts_later_ones(expected: ExpectedPaths, data: Path) -> None:
+    assert expected.first_use(data) is None
+    expected.add(data)
+    (marker,) = expected.directory.iterdir()
+    created_at = marker.stat().st_mtime
+    os.utime(marker, (0, created_at + 100))
+    assert expected.first_use(data) == pytest.approx(created_at, abs=1)
+
+
 def test_a_file_gets_no_marker(expected: ExpectedPaths, data: Path) -> None:
     (data / "file").touch()
     expected.add(data / "file")
