@@ -12,7 +12,9 @@ SERVER = "trap 'echo dump >>/data/dump; exit 0' TERM; sleep 9999 & wait"  # like
 
 
 def test_the_volume_of_an_image_follows_its_slot(lab: TestLab, tmp_path: Path) -> None:
-    (tmp_path / "Dockerfile").write_text("FROM web\nRUN mkdir /site && echo v1 >/site/index\nVOLUME /data /site\n")
+    (tmp_path / "Dockerfile").write_text(
+        "FROM web\nRUN mkdir /site && echo v1 >/site/index\nVOLUME /data /site\nSTOPSIGNAL TERM\n"
+    )
     lab.swarmctl("image", "build", "-q", "-t", "stateful", str(tmp_path))
     on_workers = ("--constraint", "node.role==worker", "--update-monitor", "1s")
     lab.swarmctl(

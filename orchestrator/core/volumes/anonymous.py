@@ -26,7 +26,7 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.core.queries.pods import sidecars_of
-from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds
+from orchestrator.core.store import Change, Snapshot, Update, copy_of
 from orchestrator.core.store.states import has_run, is_ended, is_wanted
 from orchestrator.core.store.task_table import SlotKey, slot_key
 
@@ -106,7 +106,7 @@ def _of_one(snapshot: Snapshot, service: Service, key: SlotKey) -> Iterator[Inhe
     mounts = service.spec.task.container.mounts
     replaced = {normpath(each.target) for each in mounts if each.source or each.type != MOUNT_TYPE_VOLUME}
     for volume in written_by(holder):
-        moved = snapshot.table(kinds.VOLUME).by_name(volume.name) or Volume()
+        moved = snapshot.volumes.by_name(volume.name) or Volume()
         binds = not volume.is_unused and volume.target not in replaced
         yield Inherited(volume, moved.home.node_id or holder.node_id, holder, binds)
 

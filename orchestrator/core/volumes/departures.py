@@ -94,7 +94,7 @@ def _names(snapshot: Snapshot, users: Users, node: Node) -> list[str]:
             for name in users.names_of(*owner)
             if name not in names and any(user.node_id == node.id and user.is_kept for user in users.of(name))
         )
-    return sorted(names)
+    return sorted(names.difference(node.discarded))
 
 
 def _why_stays(snapshot: Snapshot, member: Member, used: UsedVolume) -> Cause:

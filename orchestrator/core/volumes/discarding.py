@@ -30,9 +30,10 @@ def discard_volumes(snapshot: Snapshot) -> Iterator[Change]:
     if not (removed or removing):
         return
     mounted = {each.source for one in snapshot.services if not one.removing for each in volume_mounts(one.spec.task)}
-    for volume in snapshot.table(kinds.VOLUME):
+    gone = {*removing, *(id_ for node in snapshot.nodes.with_anonymous() for id_ in node.removed_services)}
+    for volume in snapshot.volumes:
         owner = None if volume.spec.name in mounted else owner_of_anonymous(volume.spec.name)
-        if owner is not None and (owner.service_id in removing or _is_fresh(snapshot, owner.service_id)):
+        if owner is not None and (owner.service_id in gone or _is_fresh(snapshot, owner.service_id)):
             yield Remove(kinds.VOLUME, volume.id)
     last = _last_set_aside(snapshot)
     for node in filter(None, map(snapshot.nodes.get, sorted(removed))):

@@ -12,7 +12,7 @@ from swarm.v1.types_pb2 import NODE_STATE_DOWN, Node, Service, Task
 
 from orchestrator.core.queries.advice import origin_of, reference
 from orchestrator.core.services.update_defaults import would_start_first
-from orchestrator.core.store import Snapshot, kinds
+from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
 from orchestrator.core.store.tables import anonymous_volumes, node_name
 from orchestrator.core.volumes.anonymous import holder_of, written_by, written_path
@@ -49,7 +49,7 @@ def _left_on(snapshot: Snapshot, service: Service, node: Node) -> Iterator[Findi
             continue
         tasks, moved = (
             snapshot.tasks.in_slot(service.id, owner.slot or node.id),
-            snapshot.table(kinds.VOLUME).by_name(name),
+            snapshot.volumes.by_name(name),
         )
         users = (holder_of(tasks) or Task(), *filter(is_live, tasks))
         is_used = any(each.name == name and not each.is_unused for task in users for each in written_by(task))
