@@ -48,13 +48,11 @@ def test_only_a_restore_or_a_promotion_ends_the_wait(
         eventually(lambda: status().count("waits for its data") == 2)
         lab.swarmctl("node", "rm", "--force", "w1")
         eventually(lambda: status().count("which was removed from the swarm") >= 2)
-        print(lab.run("status").stdout)
         again = lab.run("stack", "deploy", "-c", str(file), "shop", timeout=30)
-        print(again.stdout, again.stderr)
         assert again.returncode == 7 and "volume promote --empty" in again.stderr
 
-        print(lab.shell(f"volume restore --restart --node w2 shop_rows < {archive} 2>&1"))
-        print(lab.swarmctl("volume", "promote", "--empty", f"shop_files:{tmp_path}/{{{{.Node.Hostname}}}}/files"))
+        lab.shell(f"volume restore --restart --node w2 shop_rows < {archive}")
+        lab.swarmctl("volume", "promote", "--empty", f"shop_files:{tmp_path}/{{{{.Node.Hostname}}}}/files")
         for service in ("shop_db", "shop_files"):
             eventually(lambda service=service: [task.node for task in lab.running(service)] == ["w2"])
         assert (stored("shop_db"), stored("shop_files")) == (["order"], [])
@@ -79,10 +77,9 @@ def test_a_volume_without_a_declaration_continues_from_an_archive(
             lab.shell(f"volume backup --node {lost} {name} > {tmp_path}/{name}.tar")
         lab.kill(lost)
         eventually(lambda: lab.run("status").stdout.count("waits for its data") == 2)
-        print(lab.run("status").stdout)
 
         for name in ("rows", "half"):
-            print(lab.shell(f"volume restore --restart --node m1 {name} < {tmp_path}/{name}.tar 2>&1"))
+            lab.shell(f"volume restore --restart --node m1 {name} < {tmp_path}/{name}.tar")
 
         def files(service: str) -> dict[str, str]:
             tasks = (task for task in lab.running(service) if task.node != lost)
