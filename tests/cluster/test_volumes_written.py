@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import tarfile
 from pathlib import Path
 
 from swarm.v1 import control_pb2 as control
@@ -83,3 +84,31 @@ def test_a_writable_mount_of_the_project_is_only_for_services_that_have_it(lab: 
         eventually(lambda: "has written /code/db.sqlite3" in lab.run("status").stdout)
     finally:
         lab.run("stack", "rm", "code")
+
+
+def test_a_volume_is_filled_after_a_promotion_as_empty_but_not_after_a_restore(lab: TestLab, tmp_path: Path) -> None:
+    mount = "--mount=source=site,target=/www,volume-label=swarm.owner=1000"
+    lab.swarmctl("service", "create", "--name=site", "--constraint=node.role==worker", mount, "web")
+    (first,) = lab.running("site")
+    look = ("exec", "site", "sh", "-c", "stat -c %u /www; ls /www")
+    shipped = lab.swarmctl(*look).split()
+    assert shipped[0] == "1000" and shipped[1:]
+    lab.swarmctl("exec", "site", "touch", "/www/own")
+    home, _ = lab.task_pid(first.id)
+    other = "w2" if home == "w1" else "w1"
+    try:
+        lab.swarmctl("service", "stop", "site")
+        lab.swarmctl("volume", "promote", "--empty", "--force", "--node", other, "site")
+        lab.swarmctl("service", "start", "site")
+        assert lab.swarmctl(*look).split() == shipped
+
+        with tarfile.open(tmp_path / "empty.tar", "w") as archive:
+            (tmp_path / "empty").mkdir()
+            archive.add(tmp_path / "empty", ".")
+        lab.swarmctl("service", "stop", "site")
+        lab.shell(f"volume restore site <{tmp_path}/empty.tar")
+        lab.swarmctl("service", "start", "--detach", "site")
+        assert eventually(lambda: lab.swarmctl(*look)).split()[1:] == []
+    finally:
+        lab.remove_services()
+        lab.run("volume", "rm", "site")
