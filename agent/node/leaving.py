@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import grpc
@@ -149,6 +150,8 @@ async def stop_tasks(member: Member, timeouts: LeaveTimeouts, *, force: bool) ->
                 raise
             log.warning("leaving although not all tasks have stopped")
         await report(member)
+        if not force:
+            await _report_empty_volumes(member)
     except BaseException:
         member.assigned.refusing = False
         member.role.hold_manager(False)
@@ -167,6 +170,19 @@ async def _drain(member: Member, request_timeout: float) -> None:
         if now() >= (drained_until if member.tasks.stopping else ordered_until):
             return
         await asyncio.sleep(0.05)
+
+
+async def _report_empty_volumes(member: Member) -> None:
+    """A volume is reported as empty only while no task uses it. Without this last report, `node rm` would need --force."""
+    used = await asyncio.to_thread(member.volumes.used)
+    if not any(each.empty for each in used):
+        return
+    member.primaries.used = used
+    member.session.describe()
+    with suppress(SwarmError, TimeoutError):
+        async with asyncio.timeout(REPORT_TIMEOUT):
+            while await member.session.why_not_leave(()):  # noqa: ASYNC110 – nothing confirms a description
+                await asyncio.sleep(0.1)
 
 
 async def report(member: Member) -> None:

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from swarm.basics.clock import seconds_of
 from swarm.basics.names import some_of
 from swarm.specs.scheduling.schedules import show_time
+from swarm.v1.control_pb2 import STAY_CAUSE_GLOBAL
 from swarm.v1.types_pb2 import Node
 
 from orchestrator.core.images.catalog import kept_only_on
@@ -47,6 +48,8 @@ def _outlook(snapshot: Snapshot, data: NodeData) -> str:
     if volume.spec.copies.HasField("failover") and (copy := successor_copy(snapshot, volume)):
         at = show_time(seconds_of(copy.held.contents_at), "")
         return f'volume "{name}" continues with its contents of {at}, on node "{node_name(copy.node)}"'
+    if data.is_anonymous or data.cause == STAY_CAUSE_GLOBAL:
+        return f'service "{services}" continues without its volume {name}'
     if data.is_elsewhere:
         return f'the tasks of volume "{name}" wait: only older contents are left; {_WAYS}'
     if quorum_using(snapshot, volume):

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 
 from swarm.basics.names import some_of
 from swarm.rules.volume_versions import Relation, compare
+from swarm.specs.storage.anonymous import owner_of_anonymous
 from swarm.specs.storage.backups import left_behind
 from swarm.v1 import control_pb2 as control
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, Node, Volume
@@ -45,6 +46,11 @@ class NodeData:
     @property
     def is_directory(self) -> bool:
         return self.cause == control.STAY_CAUSE_DIRECTORY
+
+    @property
+    def is_anonymous(self) -> bool:
+        """Then its slot does not wait for a node that is lost."""
+        return owner_of_anonymous(self.name) is not None
 
     @property
     def is_sole(self) -> bool:

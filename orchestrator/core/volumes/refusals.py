@@ -31,7 +31,7 @@ def why_not_leave(snapshot: Snapshot, node: Node, empty: Collection[str] = ()) -
 
 def why_not_remove(snapshot: Snapshot, node: Node) -> str:
     refusal = why_not_leave(snapshot, node)
-    return refusal and f"{refusal}. With --force, the node is removed, and tasks that need this data wait"
+    return refusal and f"{refusal}. To remove it without this data, use --force"
 
 
 def why_not_replace(snapshot: Snapshot, node: Node) -> str:
@@ -48,14 +48,15 @@ def _refusal(snapshot: Snapshot, node: Node, found: Sequence[NodeData]) -> str:
     ways = []
     if remnant := next((each for each in found if each.is_remnant), None):
         ways.append(f"`{swarmctl('status')}` says how to continue with what is left of {remnant.name}")
+    is_down, drain = node.status.state == NODE_STATE_DOWN, swarmctl("node drain {}", reference(snapshot, node))
     if not all(each.is_directory for each in found):
-        start = "bring it back, and " * (node.status.state == NODE_STATE_DOWN)
-        ways.append(f"{start}move its volumes with `{swarmctl('node drain {}', reference(snapshot, node))}`")
+        ways.append(f"{'bring it back, and ' * is_down}move its volumes with `{drain}`")
     if directory := next((each for each in found if each.is_directory), None):
         release = swarmctl("volume promote --empty {}", directory.name)
         label = swarmctl("service update --label-add {} {}", f"{FRESH_LABEL}=true", directory.services[0])
+        first = "" if is_down else f"run `{drain}`, copy its files yourself, and "
         ways.append(
-            f"a directory never moves: copy its files yourself, and release it with `{release}`, "
+            f"a directory never moves: {first}release it with `{release}`, "
             f"or let the service start anywhere with `{label}`"
         )
     return f'only node "{node_name(node)}" has {listed(found)}; {"; ".join(ways)}'

@@ -59,6 +59,11 @@ def _data_effect(play: Play, data: NodeData) -> Effect:
         effect.reason = "this is all that is left of it"
     elif not data.must_leave and not data.services:
         effect.reason = "no other node has it, and a drain does not move it"
+    elif data.is_anonymous and not data.services:
+        effect.reason = "no other node has it"
+    elif data.is_anonymous and not data.is_elsewhere:
+        effect.outcome, effect.reason = LOSES_DATA, "it is anonymous, so its task starts without it on another node"
+        effect.advice = "mount a named volume at its path, so that the task waits for its data"
     else:
         return _effect(play, data.name, data.node_id)
     return effect

@@ -17,6 +17,7 @@ from orchestrator.api.forecasts import Forecasts
 from orchestrator.api.nodes.changes import remove_node
 from orchestrator.api.nodes.losses import only_here, removal_warnings
 from orchestrator.cli.formatting.forecasts import forecast_lines
+from orchestrator.core.dispatcher.leader.nodes import Down, NodeIntents
 from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.core.volumes.refusals import why_not_leave, why_not_replace
 from orchestrator.core.volumes.remedies import volume_named
@@ -26,6 +27,7 @@ from tests.simulation.control_plane.forecasts import managers, predicted
 from tests.simulation.control_plane.health import findings_of
 from tests.simulation.control_plane.test_maintenance import drain
 from tests.simulation.control_plane.world import World, service_spec
+from tests.simulation.volumes.anonymous_world import AnonymousWorld
 from tests.simulation.volumes.world import VolumeWorld
 
 
@@ -151,7 +153,7 @@ def test_a_directory_that_binds_a_slot_keeps_its_node_from_being_replaced() -> N
     change(world, task, status={"changed_directories": ["/srv/db"]})
     why = why_not_replace(world.snapshot, world.snapshot.nodes[task.node_id])
     assert "`swarmctl volume promote --empty db:/srv/db`" in why and "--label-add swarm.fresh=true db`" in why
-    assert why == refusal(world, task.node_id) and "node drain" not in why
+    assert why == refusal(world, task.node_id) and why.index("node drain") < why.index("promote")
     effects = predicted(world, without=[task.node_id])
     assert (effects["db"].outcome, effects["db"].reason) == ("needs-person", "it needs the directory db:/srv/db")
     world.update_service(db, lambda spec: spec.labels.update({FRESH_LABEL: "true"}))
@@ -184,3 +186,26 @@ def test_members_and_stacks_do_not_get_the_idle_volumes_of_others() -> None:
     (found,) = ask(world, member_of("red"), remove="n3").forecasts
     assert [each.name for each in found.effects] == ["red_data"] and "secret" not in str(found)
     assert not ask(world, brief=True, stack="shop").summary
+
+
+def test_a_written_anonymous_volume_keeps_its_node_although_its_task_would_not_wait() -> None:
+    world = AnonymousWorld()
+    node_id = world.task().node_id
+    assert not refusal(world, node_id)
+    world.write("row")
+    assert "has the volume cache.1.anonymous-" in refusal(world, node_id)
+    effect = predicted(world, without=[node_id])["cache"]
+    assert (effect.outcome, effect.ready_after) == ("loses-data", 1) and effect.seconds >= 60
+    (warning,) = removal_warnings(world.snapshot, world.snapshot.nodes[node_id])
+    assert warning.startswith('service "cache" continues without its volume')
+
+
+def test_the_last_report_of_a_node_that_leaves_counts() -> None:
+    world, intents = holding({"name": "data"}), NodeIntents()
+    intents.put("n3", Down("left", types.NODE_CAUSE_LEFT))
+    world.commit("dispatcher", intents.changes(world.snapshot, world.now))
+    (left,) = (each for each in findings_of(world) if each.kind == "left")
+    assert left.problem.endswith("only its host has the volume data") and "node rm --force" in left.advice
+    intents.put("n3", Down("left", types.NODE_CAUSE_LEFT, [types.UsedVolume(name="data", empty=True)]))
+    world.commit("dispatcher", intents.changes(world.snapshot, world.now))
+    remove(world)

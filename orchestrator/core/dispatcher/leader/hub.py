@@ -215,9 +215,13 @@ class LeaderSide:
         self._intend(node_id, Down(NODE_LEFT, types.NODE_CAUSE_LEFT))
 
     def update_description(self, node_id: str, session_id: str, description: types.NodeDescription) -> None:
-        """Queues the changed description of this session's node for the store."""
+        """Queues the changed description of this session's node for the store. Of a node that leaves, only its volumes."""
         holder = self._registry.holder(node_id)
-        if holder is not None and holder.session_id == session_id and node_id not in self._leaving:
+        if holder is None or holder.session_id != session_id:
+            return
+        if node_id in self._leaving:
+            self._intend(node_id, Down(NODE_LEFT, types.NODE_CAUSE_LEFT, description.used_volumes))
+        else:
             self.heard(node_id, holder.via)
             self._intend(node_id, Ready(holder.boot_id, description))
             self._descriptions_written[node_id] = self._intents_written

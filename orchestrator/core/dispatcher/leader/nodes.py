@@ -5,6 +5,7 @@ The newest intent for each node wins. It becomes an update only if the store hol
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cache, partial
 
@@ -32,6 +33,7 @@ class Down:
 
     message: str
     cause: types.NodeCause.ValueType = types.NODE_CAUSE_UNSPECIFIED
+    used_volumes: Sequence[types.UsedVolume] | None = None  # of a node that leaves, once its tasks have stopped
 
 
 @dataclass(frozen=True)
@@ -125,7 +127,8 @@ class NodeIntents:
                 use_mesh_address(wanted)
                 if node.description.address not in ("", wanted.description.address):
                     wanted.status.moved_at.CopyFrom(timestamp(now))
-            case Down(message, cause):
+            case Down(message, cause, used_volumes):
+                _set_volumes(wanted.description, used_volumes)
                 if cause == types.NODE_CAUSE_LEFT:  # its standalone containers are detached from the swarm's networks
                     wanted.description.ClearField("attachments")
                 wanted.status.state = types.NODE_STATE_DOWN
@@ -142,6 +145,12 @@ class NodeIntents:
         if wanted.status.state != node.status.state:
             wanted.status.since.CopyFrom(timestamp(now))
         return wanted
+
+
+def _set_volumes(description: types.NodeDescription, used: Sequence[types.UsedVolume] | None) -> None:
+    if used is not None:
+        description.ClearField("used_volumes")
+        description.used_volumes.extend(used)
 
 
 def _mesh_keys(node: types.Node) -> set[bytes]:

@@ -200,7 +200,7 @@ async def test_a_node_that_stays_after_all_takes_tasks_again(node: Node) -> None
 def test_a_request_to_leave_waits_until_the_node_has_left_or_says_why_not() -> None:
     """`swarmctl swarm leave --force` must not give up a moment before swarmd leaves without waiting any more."""
     demotion = 4 * CALL_TIMEOUT + DEMOTION_TIMEOUT
-    tasks = DRAIN_TIMEOUT + LeaveTimeouts().all_stopped + REPORT_TIMEOUT
+    tasks = DRAIN_TIMEOUT + LeaveTimeouts().all_stopped + 2 * REPORT_TIMEOUT
     assert demotion + tasks + READY_TIMEOUT + STOP_TIMEOUT < commands.LEAVE_TIMEOUT
 
 

@@ -253,3 +253,9 @@ def test_routes_are_shown_with_their_requests() -> None:
     assert "&lt;i&gt;" in page and 'href="https://shop.test"' in page
     assert "no requests" not in service_page(ServiceDetails(NOW, shop), None).html(), "nothing is known"
     assert "Healthy" in page
+
+
+def test_the_page_of_a_node_names_what_only_it_has() -> None:
+    assert "Only this node has" not in node_page(NodeDetails(types.Node(id="n1"))).html()
+    details = NodeDetails(types.Node(id="n1"), only_here="the volume data")
+    assert "Only this node has the volume data." in node_page(details).html()
