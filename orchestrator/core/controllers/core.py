@@ -113,6 +113,7 @@ class ControlCore:
     def forget(self) -> None:
         """Drops all caches. The next round decides the same without them."""
         self.node_cache, self._agendas = scheduler.NodeCache(self.node_cache.small), {}
+        self.volume_primaries.at_rest.clear()
 
     def touch_all(self, snapshot: Snapshot) -> None:
         """Makes the next round look at everything. Needed for a new leader and after a resync of the watch."""
@@ -137,7 +138,7 @@ class ControlCore:
         nodes: set[str] = set()
         for change in changes:
             obj = change.old if change.new is None else change.new
-            self._touch_moves(snapshot, change)
+            self._touch_moves(change)
             if isinstance(obj, Task):
                 self._touch_task(snapshot, change, obj)
                 continue
@@ -159,6 +160,7 @@ class ControlCore:
                     self._touch_services(snapshot.services.ids())
             elif isinstance(obj, Volume):
                 self._volumes_at = 0.0
+                self.volume_primaries.at_rest.discard(obj.spec.name)
                 self._touch_services(_users(snapshot, obj.spec.name))
             elif change.kind is kinds.NODE:
                 self.node_cache.touch(change.id)
@@ -171,8 +173,8 @@ class ControlCore:
         if nodes:
             self._touch_nodes(snapshot, nodes)
 
-    def _touch_moves(self, snapshot: Snapshot, change: ObjectChange) -> None:
-        if concerns_moves(snapshot, change, is_blocked=self.volume_primaries.is_blocked):
+    def _touch_moves(self, change: ObjectChange) -> None:
+        if concerns_moves(change, is_blocked=self.volume_primaries.is_blocked):
             self._volumes_at = 0.0
 
     def _touch_task(self, snapshot: Snapshot, change: ObjectChange, task: Task) -> None:
@@ -188,9 +190,12 @@ class ControlCore:
         """Touches the volumes of a changed node, and the services whose contents may now conflict."""
         old, new = _volume_reports(change.old), _volume_reports(change.new)
         self._discards |= old != new
+        if _matters(change):
+            self.volume_primaries.at_rest.clear()
         if _matters(change) or old != new:
             self._volumes_at = 0.0
         for name in {name for name, *_ in old ^ new}:
+            self.volume_primaries.at_rest.discard(name)
             if may_conflict(snapshot, name):
                 self._touch_services(_users(snapshot, name))
 
@@ -270,6 +275,8 @@ class ControlCore:
             for kind, id_ in map(key_of_change, [each for each in changes if not isinstance(each, Create | Update)]):
                 if kind is kinds.TASK and id_ in snapshot.tasks:  # a task that this round stops counts less on its node
                     self.node_cache.touch(snapshot.tasks[id_].node_id)
+            if begun := self.volume_primaries.meet_new_tasks(provisional, now, self.faults, self.new_id):
+                provisional, changes = provisional.with_changes(begun), [*changes, *begun]
             placed = scheduler.step(provisional, now, self.node_cache, pending, self.faults)
             changes, self._placing_at = [*changes, *placed.changes], placed.wake_at
         with self.faults.guard("the keeper of images"):

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator
 
-from swarm.rules.reports import INCOMPLETE
+from swarm.rules.reports import is_cut
 from swarm.specs.storage.volumes import copy_holders
 from swarm.specs.templates import expanded, values_of
 from swarm.v1.types_pb2 import NODE_STATE_READY, GivenVolumes, Node, Task
@@ -43,7 +43,7 @@ def after_report(snapshot: Snapshot, old: Node, new: Node) -> GivenVolumes | Non
     added = held.difference(names)
     if record is not None and old.status.epoch == new.status.epoch:
         added = _with_role(snapshot, new, added)
-    is_complete = all(problem.kind != INCOMPLETE for problem in new.description.problems)
+    is_complete = not is_cut(new.description)
     removed = _held(old) - held if is_complete else set()
     return _bounded([name for name in (*names, *sorted(added)) if name not in removed], held)
 

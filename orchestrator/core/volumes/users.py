@@ -55,6 +55,7 @@ class Users:
     def __init__(self, snapshot: Snapshot) -> None:
         self._snapshot = snapshot
         self._users: dict[str, Sequence[User]] = {}
+        self._places: dict[str, Mapping[Owner, str]] = {}
 
     def mounts(self, name: str) -> Sequence[Mounted]:
         return self._mounts.get(name, ())
@@ -69,6 +70,12 @@ class Users:
             mounts = {(each.service.id, each.slot): each for each in self.mounts(name) if not each.is_global}
             self._users[name] = [user for _, each in sorted(mounts.items()) for user in self._slots(each, name)]
         return self._users[name]
+
+    def place(self, name: str, owner: Owner) -> str:
+        """`User.node_id` of one slot."""
+        if name not in self._places:
+            self._places[name] = {user.owner: user.node_id for user in self.of(name)}
+        return self._places[name].get(owner, "")
 
     @cached_property
     def _mounts(self) -> Mapping[str, Sequence[Mounted]]:

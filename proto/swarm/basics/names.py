@@ -77,6 +77,7 @@ NODE_LEFT = "the node left the swarm"  # status message of a node that is down b
 DISK_FILLING = "disk-filling"  # kind of the `HostProblem` that precedes the next one
 ADDRESS_LOST = "address-lost"  # kind of the `HostProblem` of a node that others no longer reach at its address
 DISK_FULL = "disk-full"  # kind of the `HostProblem` that keeps new tasks away from a node
+INCOMPLETE = "report-incomplete"  # the kind of the problem of a node whose report was cut to size
 MEMORY_RAN_OUT = "memory-ran-out"  # kind of a `HostProblem` that is only a note
 NO_MEMORY_RESERVE = "no-memory-reserve"  # the same
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from typing import TypeVar
 
+from swarm.basics.names import INCOMPLETE
 from swarm.text.advice import swarmctl
 from swarm.text.escaping import is_word, visible
 from swarm.v1.types_pb2 import HostProblem, NodeDescription, TaskStatus
@@ -22,7 +23,6 @@ MAX_DESCRIPTION_BYTES = 64 << 10
 MAX_LABEL_BYTES = 60 << 10  # of a node's engine labels, which are never cut
 MAX_STATUS_BYTES = 8 << 10  # a normal status has a few hundred
 MAX_STATUS_TEXT = 500  # characters that are kept of each text if the status is too large
-INCOMPLETE = "report-incomplete"  # the kind of the problem
 FREE_SPACE = f"`{swarmctl('system df')}` shows what takes the space, and `{swarmctl('system prune')}` frees some"
 SHORTEN = (
     f"remove volumes that you no longer need with `{swarmctl('volume rm --node NODE VOLUME')}`, "

@@ -143,8 +143,11 @@ def test_a_volume_follows_a_constraint_there_and_back() -> None:
     world = ManyVolumes()
     db = world.start("db", "data", "log", on="n1")
     world.constrain(db, "node.id==n2")
-    world.run(90)
-    assert world.places(db) == {1: "n2"}
+    said = set()
+    for _ in range(900):
+        world.run(0.1)
+        said |= {task.status.message for task in world.snapshot.tasks.unplaced()}
+    assert world.places(db) == {1: "n2"} and not any("--empty" in each for each in said)
     world.constrain(db, "node.id==n1")
     world.run(90)
     assert world.places(db) == {1: "n1"}

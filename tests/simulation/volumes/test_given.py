@@ -6,8 +6,8 @@ import copy
 
 import pytest
 from swarm.basics.errors import InUse
+from swarm.basics.names import INCOMPLETE
 from swarm.rules import volume_versions as versions
-from swarm.rules.reports import INCOMPLETE
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import PromoteVolumeRequest
 from swarm.v1.stacks_pb2 import Stack

@@ -14,19 +14,29 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from swarm.specs.storage.volumes import volume_mounts
-from swarm.v1.types_pb2 import NODE_STATE_READY, TASK_STATE_PENDING, Node, Service, Task, TaskSpec
+from swarm.v1.types_pb2 import (
+    AVAILABILITY_DRAIN,
+    NODE_STATE_READY,
+    TASK_CAUSE_AWAITS_DATA,
+    Node,
+    Service,
+    Task,
+    TaskSpec,
+)
 
 from orchestrator.core.controllers.volumes.ranking import best_target
+from orchestrator.core.queries.node_filters import whole_demand
+from orchestrator.core.queries.pods import pod_of_task
 from orchestrator.core.store import Change, ObjectChange, Snapshot, kinds
 from orchestrator.core.store.faults import Faults
 from orchestrator.core.store.states import is_live, is_wanted
-from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.contents import has_unknown_backups
 from orchestrator.core.volumes.copies import demand_on
 from orchestrator.core.volumes.departures import MEANT_TO_STAY, drained_groups, move_of
 from orchestrator.core.volumes.groups import Group, groups_of
-from orchestrator.core.volumes.homes import report_of, written
+from orchestrator.core.volumes.homes import report_of, volumes_with_primary, written
 from orchestrator.core.volumes.moves import sent_to
+from orchestrator.core.volumes.slots import primary_of
 from orchestrator.core.volumes.targets import Targets
 from orchestrator.core.volumes.users import Owner, Users
 
@@ -34,11 +44,11 @@ MAX_IDLE_MOVES = 8  # groups that leave one node at a time, if no task needs the
 STEP = "the controller of drains"
 
 
-def concerns_moves(snapshot: Snapshot, change: ObjectChange, *, is_blocked: bool) -> bool:
+def concerns_moves(change: ObjectChange, *, is_blocked: bool) -> bool:
     """Whether a change may begin or end a move. `is_blocked`: in the last round, a volume should have moved and could not."""
     old, new = change.old, change.new
     if change.kind is kinds.TASK:
-        if isinstance(new, Task) and _waits_with_mounts(snapshot, new):
+        if isinstance(new, Task) and new.status.cause == TASK_CAUSE_AWAITS_DATA and is_live(new):
             return True
         return is_blocked and isinstance(old, Task) and is_wanted(old) != (isinstance(new, Task) and is_wanted(new))
     if isinstance(old, Node) and isinstance(new, Node):
@@ -53,13 +63,23 @@ def _constraints(obj: object) -> list[str]:
     return list(task.placement.constraints) if task.container.mounts else []
 
 
-def _waits_with_mounts(snapshot: Snapshot, task: Task) -> bool:
-    """Whether the scheduler has refused a task that may have volumes."""
-    if task.node_id or task.status.state != TASK_STATE_PENDING or not task.status.message or not is_live(task):
+def is_kept_from_data(snapshot: Snapshot, task: Task) -> bool:
+    """Whether a task without a node may need a move. A quick check, because a round may have thousands of such tasks."""
+    pod = pod_of_task(snapshot, task) if task.slot and not task.node_id and is_live(task) else None
+    if pod is None or not pod.spec.task.container.mounts:
         return False
-    revision = snapshot.revisions.get(task.revision_id)
-    has_mounts = revision is not None and bool(volume_mounts(revision.spec.task))
-    return has_mounts or bool(task.sidecars or anonymous.of_task(snapshot, task))
+    spec = pod.spec.task
+    constraints = whole_demand(snapshot, task.service_id, spec).constraints
+    if len(volume_mounts(spec)) > 1:
+        return True
+    if not constraints and not snapshot.nodes.drained():
+        return False
+    homes = [each.home.node_id for each in volumes_with_primary(snapshot, spec, task.service_name, task.slot)]
+    primary = None if any(homes) else primary_of(snapshot, task, spec)
+    node = snapshot.nodes.get(primary.node_id if primary and primary.volume else next(iter(homes), ""))
+    return node is not None and (
+        node.spec.availability == AVAILABILITY_DRAIN or not all(each.allows(node) for each in constraints)
+    )
 
 
 @dataclass
@@ -81,7 +101,7 @@ class Evictions:
             if node.status.state == NODE_STATE_READY:
                 with faults.guard(STEP):
                     self._drain(node)
-        waiting = (task for task in self.snapshot.tasks.unplaced() if _waits_with_mounts(self.snapshot, task))
+        waiting = (task for task in self.snapshot.tasks.unplaced() if is_kept_from_data(self.snapshot, task))
         for owner in sorted({(task.service_id, task.slot) for task in waiting if task.slot}):
             with faults.guard(STEP):
                 self._follow(owner)
@@ -130,9 +150,8 @@ class Evictions:
         """The names of a slot's volumes, by the node that has them."""
         places: dict[str, list[str]] = {}
         for name in self._users.names_of(*owner):
-            for user in self._users.of(name):
-                if user.owner == owner and user.node_id:
-                    places.setdefault(user.node_id, []).append(name)
+            if node_id := self._users.place(name, owner):
+                places.setdefault(node_id, []).append(name)
         return places
 
     def _begin(self, group: Group, target: Node | None) -> bool:

@@ -21,11 +21,11 @@ from functools import partial
 from swarm.basics.clock import seconds_of
 from swarm.rules.task_causes import is_out_of_service
 from swarm.specs.storage.volumes import has_contents, has_lost, has_primary
-from swarm.v1.types_pb2 import Node, Volume, VolumeCopy
+from swarm.v1.types_pb2 import TASK_STATE_PENDING, Node, Volume, VolumeCopy
 
 from orchestrator.core.controllers.leases import Stopwatch
 from orchestrator.core.controllers.losses import doubt_ends
-from orchestrator.core.controllers.volumes.evictions import MAX_IDLE_MOVES, Evictions
+from orchestrator.core.controllers.volumes.evictions import MAX_IDLE_MOVES, Evictions, is_kept_from_data
 from orchestrator.core.controllers.volumes.moving import (
     FINAL_SYNC_TIMEOUT,
     awaits_target,
@@ -39,6 +39,7 @@ from orchestrator.core.volumes.contents import (
     awaited_node,
     conflict_on,
     has_unknown_backups,
+    not_given,
 )
 from orchestrator.core.volumes.copies import choose_copies
 from orchestrator.core.volumes.failover import LossClock, leave_unfit, replace_lost
@@ -59,6 +60,8 @@ class VolumePrimaries:
 
     max_idle_moves: int = MAX_IDLE_MOVES
     is_blocked: bool = False  # in the last round, a volume should have begun to move and could not
+    # The names of volumes that rounds skip, because drains leave hundreds. Remove one if it, its reports or any node change.
+    at_rest: set[str] = field(default_factory=set)
     _leaving: Stopwatch = field(default_factory=Stopwatch)
 
     def step(
@@ -75,7 +78,8 @@ class VolumePrimaries:
             sets = copy_sets(snapshot)
         for volume in volumes:
             with faults.guard(VOLUMES_STEP, kinds.VOLUME, volume.id):
-                if not has_primary(volume) or has_unknown_backups(snapshot, volume):
+                is_skipped = volume.spec.name in self.at_rest and _has_no_plans(volume)
+                if is_skipped or not has_primary(volume) or has_unknown_backups(snapshot, volume):
                     continue
                 changed = copy_of(volume)
                 changed.copy_set = sets.get(volume.id, "")
@@ -87,16 +91,41 @@ class VolumePrimaries:
                 elif volume.HasField("namesake") and (ended := end_namesake(snapshot, volume)):
                     snapshot = snapshot.with_changes(ended)
                     changes += ended
+                elif (
+                    _has_no_plans(volume)
+                    and not is_lost(snapshot, volume)
+                    and not not_given(snapshot, volume.spec.name)
+                ):
+                    self.at_rest.add(volume.spec.name)
+        return Decision((*changes, *self._evict(snapshot, now, faults, new_id)), earliest(wakes))
+
+    def meet_new_tasks(self, snapshot: Snapshot, now: float, faults: Faults, new_id: Callable[[], str]) -> list[Change]:
+        """Begins the moves that new tasks need, before the scheduler would advise users to do without the data."""
+        with faults.guard(VOLUMES_STEP):
+            new = (task for task in snapshot.tasks.unplaced() if task.status.state < TASK_STATE_PENDING)
+            if any(is_kept_from_data(snapshot, task) for task in new) and awaited_node(snapshot) is None:
+                return self._evict(snapshot, now, faults, new_id)
+        return []
+
+    def _evict(self, snapshot: Snapshot, now: float, faults: Faults, new_id: Callable[[], str]) -> list[Change]:
         evictions = Evictions(snapshot, now, new_id, self.max_idle_moves)
         evictions.decide(faults)
         self.is_blocked = evictions.is_blocked
-        return Decision((*changes, *evictions.changes), earliest(wakes))
+        return evictions.changes
 
     def _waited(self, volume: Volume, steady: float) -> float:
         """The seconds since this leader first saw that the volume is leaving its primary, with or without its lease."""
         primary = volume.home
         state = primary.leaving_since.ToNanoseconds(), primary.keeps_lease
         return self._leaving.elapsed(volume.id, state if primary.HasField("leaving_since") else None, steady)
+
+
+def _has_no_plans(volume: Volume) -> bool:
+    """Whether the volume only has a primary node: no copies, backups or move, and nothing that awaits a decision."""
+    home = volume.home
+    is_changing = home.next_node_id or home.promoted_node_id or home.conflict or home.HasField("leaving_since")
+    has_more = volume.spec.copies.count or volume.copies or volume.spec.backups.target or volume.HasField("namesake")
+    return home.filled and not is_changing and not has_more
 
 
 def decide_primary(snapshot: Snapshot, volume: Volume, now: float, waited: float) -> float | None:

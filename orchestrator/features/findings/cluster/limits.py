@@ -86,7 +86,7 @@ def _usages(snapshot: Snapshot, now: float) -> Iterator[Usage]:
         yield Usage(name, "stacks that follow a repository", count, MAX_SOURCES, advice)
 
     for node in sorted(snapshot.nodes, key=node_name):
-        if all(problem.kind != reports.INCOMPLETE for problem in node.description.problems):  # else that says more
+        if not reports.is_cut(node.description):  # else that says more
             name, size = node_name(node), reports.lasting_bytes(node.description)
             what = f"bytes in the report of node {name}"
             yield Usage(f"report/{name}", what, size, reports.MAX_DESCRIPTION_BYTES, reports.SHORTEN)

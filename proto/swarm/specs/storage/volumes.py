@@ -11,7 +11,7 @@ import re
 
 from swarm.basics.clock import seconds_of
 from swarm.basics.errors import InvalidArgument
-from swarm.basics.names import FRESH_LABEL, OWNER_LABEL, SINGLE_WRITER_LABEL, STACK_LABEL, is_volume_name
+from swarm.basics.names import FRESH_LABEL, INCOMPLETE, OWNER_LABEL, SINGLE_WRITER_LABEL, STACK_LABEL, is_volume_name
 from swarm.specs.scheduling.leases import TAKEOVER_DELAY
 from swarm.specs.scheduling.modes import most_replicas, replicas_of
 from swarm.specs.storage.backups import check_plan
@@ -203,6 +203,9 @@ def has_lost(primary: types.Node | None, volume: types.Volume) -> bool:
     """Whether the volume's primary node is removed or down, or no longer has the contents, as after a change of its disk."""
     if primary is None or primary.status.state == types.NODE_STATE_DOWN:
         return True
+    description = primary.description
+    if any(each.kind == INCOMPLETE for each in description.problems):  # so its silence about this volume says nothing
+        return volume.home.filled and volume.spec.name in description.missing_volumes
     return volume.home.filled and not has_contents(primary, volume)
 
 

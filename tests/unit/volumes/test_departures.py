@@ -1,0 +1,147 @@
+"""Which volumes a drain moves, why the others stay, and what `node drain` makes of that."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from swarm.basics.errors import FailedPrecondition, NotFound
+from swarm.basics.names import FRESH_LABEL, INCOMPLETE
+from swarm.v1 import control_pb2 as control
+from swarm.v1 import types_pb2 as types
+from swarm.v1.stacks_pb2 import Stack
+
+from agent.volumes.replication.reporting import urgency
+from orchestrator.api.volumes.moves import move_volume
+from orchestrator.cli import main
+from orchestrator.core.controllers.volumes.primaries import decide_primary
+from orchestrator.core.store import Create, Snapshot
+from orchestrator.core.volumes.departures import departures
+from orchestrator.core.volumes.homes import is_lost
+from tests.unit.orchestrator.api.support import ServedApi
+from tests.unit.orchestrator.api.volumes.test_moves import drain, node, service, task, volume, world
+
+SNAPSHOT = "data.before-2027-01-01T000000"
+
+
+def holder(*names: str, number: int = 1, **used: bool) -> types.Node:
+    made = node(number)
+    made.number, made.description.hostname = number + 1, made.spec.name
+    made.spec.desired_role = types.NODE_ROLE_WORKER
+    made.description.used_volumes.extend(types.UsedVolume(name=name, **used) for name in names)
+    return made
+
+
+def verdicts(snapshot: Snapshot) -> dict[str, tuple[str, bool]]:
+    found = departures(snapshot, snapshot.nodes["n1"])
+    return {each.name: (control.StayCause.Name(each.cause).split("_", 2)[2], each.is_left_behind) for each in found}
+
+
+def test_some_volumes_are_meant_to_stay() -> None:
+    everywhere, clone = service("agent", "state"), Stack(id="s", spec={"name": "preview"}, copy={"source": "shop"})
+    getattr(everywhere.spec.mode, "global").SetInParent()
+    source = holder(SNAPSHOT, "preview_data", "state", "data", "idle")
+    source.description.used_volumes.add(name="own", by_hand=True)
+    source.description.used_volumes.add(name="mounted", in_container=True)
+    source.description.volumes.add(name="data", volume_id="v", generation=1)
+    moved = volume("n2")
+    moved.home.generation = 2
+    snapshot = world(source, node(2), everywhere, clone, moved)
+    assert verdicts(snapshot) == {
+        SNAPSHOT: ("SNAPSHOT", False),
+        "preview_data": ("CLONE", False),
+        "state": ("GLOBAL", False),
+        "data": ("SUPERSEDED", False),
+        "own": ("STANDALONE", False),
+        "mounted": ("STANDALONE", False),
+        "idle": ("UNSPECIFIED", False),
+    }
+    assert drain(snapshot) == {"data": "", "idle": "n2"}
+
+
+def test_caches_and_volumes_without_files_or_with_options_are_no_data() -> None:
+    cached, shared = service("web", "cache"), types.Volume(id="v", spec={"name": "nfs", "options": {"type": "nfs"}})
+    cached.spec.task.container.mounts[0].volume.spec.labels[FRESH_LABEL] = "true"
+    source = holder("cache", "nfs")
+    source.description.used_volumes.add(name="blank", empty=True)
+    assert not verdicts(world(source, cached, shared, task(1, "n1", "web")))
+
+
+def test_the_volumes_of_a_task_stay_together() -> None:
+    db, source = service(), holder("data")
+    db.spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source="log", target="/log")
+    source.description.used_volumes.add(name="log", in_container=True)
+    snapshot = world(source, node(2), db, task(1, "n1"))
+    assert verdicts(snapshot) == {"data": ("LINKED", True), "log": ("IN_CONTAINER", True)} and not drain(snapshot)
+
+
+def test_a_volume_that_is_named_after_its_node_stays() -> None:
+    snapshot = world(holder("data-w1"), node(2), service(volume="data-{{.Node.Hostname}}"), task(1, "n1"))
+    assert verdicts(snapshot) == {"data-w1": ("PLACEHOLDER", True)}
+
+
+def test_a_node_cannot_claim_a_volume_by_being_drained() -> None:
+    liar, owner = holder("data"), holder("data", number=2)
+    liar.given.SetInParent()
+    assert not drain(world(liar, owner, node(3), service(), task(1, "n2")))
+
+
+def test_a_report_that_was_cut_may_hide_data_until_it_ends_with_leftovers() -> None:
+    for names, hides in ((["idle"], True), (["idle", SNAPSHOT], False)):
+        source = holder(*names)
+        source.description.problems.add(kind=INCOMPLETE)
+        assert ("" in verdicts(world(source, node(2)))) == hides
+
+
+def test_a_volume_is_not_lost_because_its_report_was_cut_off() -> None:
+    source, data = holder(), volume()
+    data.home.filled = True
+    assert is_lost(world(source, data), data)
+    source.description.problems.add(kind=INCOMPLETE)
+    assert not is_lost(world(source, data), data)
+
+
+def test_a_report_begins_with_moving_volumes_and_ends_with_leftovers() -> None:
+    moving, left = volume(), types.Contents(name="left", successor={"term": {"series": 1, "number": 2}})
+    moving.home.next_node_id = "n2"
+    used = holder("left", SNAPSHOT, "idle", "data").description.used_volumes
+    assert [each.name for each in sorted(used, key=urgency([left], [moving]))] == ["data", "idle", "left", SNAPSHOT]
+
+
+@pytest.mark.parametrize(("labels", "taken"), [({"owner": "ann"}, True), ({"swarm.owner": "ann"}, False)])
+def test_a_moving_volume_takes_the_valid_labels_that_its_node_reports(labels: dict[str, str], taken: bool) -> None:
+    source, data = holder(), volume()
+    source.description.volumes.add(name="data", generation=1, labels=labels)
+    data.home.next_node_id = "n2"
+    decide_primary(world(source, node(2)), data, 2000, 0)
+    assert dict(data.spec.labels) == (labels if taken else {})
+
+
+@pytest.mark.parametrize(
+    ("objects", "sentence"),
+    [
+        ([node(1), node(2)], 'no node has a volume "data"'),
+        ([holder("data"), node(2, down=True)], 'node "w2" is not ready'),
+        ([holder("data"), node(2), holder("data", number=3)], "on w1.* are different ones"),
+        ([holder("data", in_container=True), node(2)], "a standalone container mounts it"),
+        ([node(1, down=True), node(2), volume()], "is on w1, which is down"),
+    ],
+)
+def test_volume_move_says_why_it_refuses(objects: list[types.Node], sentence: str) -> None:
+    with pytest.raises((FailedPrecondition, NotFound), match=sentence):
+        move_volume(world(*objects), control.MoveVolumeRequest(name="data", node="w2"), 2000.0, ids=lambda: "new")
+
+
+@pytest.mark.parametrize(("names", "code"), [((SNAPSHOT,), 0), ((SNAPSHOT, "home"), 10)])
+def test_a_drain_names_what_stays_and_fails_if_that_is_data(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], names: tuple[str, ...], code: int
+) -> None:
+    source = holder(*names)
+    with ServedApi(tmp_path / "control.sock") as served:
+        served.commit([Create(source), Create(holder("home", number=2, by_hand=True))])
+        others = [each.id for each in served.api.snapshot.nodes if each.id not in ("n1", "n2")]
+        for each in others:
+            assert main.run(["--host", served.host, "node", "update", "--availability", "pause", each]) == 0
+        assert main.run(["--host", served.host, "node", "drain", "w1"]) == code
+    said = capsys.readouterr().err
+    assert all(f"Stays on w1: {name} (" in said for name in names)
