@@ -30,13 +30,14 @@ from orchestrator.core.queries.pods import pod_of_task
 from orchestrator.core.store import Change, ObjectChange, Snapshot, kinds
 from orchestrator.core.store.faults import Faults
 from orchestrator.core.store.states import is_live, is_wanted
+from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.contents import has_unknown_backups
 from orchestrator.core.volumes.copies import demand_on
 from orchestrator.core.volumes.departures import MEANT_TO_STAY, drained_groups, move_of
 from orchestrator.core.volumes.groups import Group, groups_of
 from orchestrator.core.volumes.homes import report_of, volumes_with_primary, written
 from orchestrator.core.volumes.moves import sent_to
-from orchestrator.core.volumes.slots import primary_of
+from orchestrator.core.volumes.slots import Primary, primary_of
 from orchestrator.core.volumes.targets import Targets
 from orchestrator.core.volumes.users import Owner, Users
 
@@ -66,17 +67,17 @@ def _constraints(obj: object) -> list[str]:
 def is_kept_from_data(snapshot: Snapshot, task: Task) -> bool:
     """Whether a task without a node may need a move. A quick check, because a round may have thousands of such tasks."""
     pod = pod_of_task(snapshot, task) if task.slot and not task.node_id and is_live(task) else None
-    if pod is None or not pod.spec.task.container.mounts:
+    if pod is None:
         return False
-    spec = pod.spec.task
+    spec, inherited = pod.spec.task, [each.node_id for each in anonymous.of_task(snapshot, task) if each.binds]
+    if (count := len(volume_mounts(spec)) + len(inherited)) != 1:
+        return count > 1
     constraints = whole_demand(snapshot, task.service_id, spec).constraints
-    if len(volume_mounts(spec)) > 1:
-        return True
     if not constraints and not snapshot.nodes.drained():
         return False
-    homes = [each.home.node_id for each in volumes_with_primary(snapshot, spec, task.service_name, task.slot)]
-    primary = None if any(homes) else primary_of(snapshot, task, spec)
-    node = snapshot.nodes.get(primary.node_id if primary and primary.volume else next(iter(homes), ""))
+    homes = (each.home.node_id for each in volumes_with_primary(snapshot, spec, task.service_name, task.slot))
+    node_id = next(filter(None, (*inherited, *homes)), "") or (primary_of(snapshot, task, spec) or Primary("")).node_id
+    node = snapshot.nodes.get(node_id)
     return node is not None and (
         node.spec.availability == AVAILABILITY_DRAIN or not all(each.allows(node) for each in constraints)
     )
