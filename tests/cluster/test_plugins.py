@@ -72,6 +72,13 @@ def successor(lab: TestLab, service: str, *earlier: str) -> Task:
     return eventually(find, period=1.0, timeout=120)
 
 
+def give_up(lab: TestLab, host: str) -> None:
+    """With one manager, the successor of a sole writer waits until the dead node is removed."""
+    lab.kill(host)
+    eventually(lambda: f"swarmctl node rm {host}" in " ".join(lab.run("status").stdout.split()), period=1.0)
+    lab.swarmctl("node", "rm", host)
+
+
 def fuse_mounts(lab: TestLab) -> list[str]:
     return [
         line for line in Path("/proc/mounts").read_text().splitlines() if f"/{lab.name}/" in line and "fuse" in line
@@ -116,7 +123,7 @@ def test_data_follows_a_task_and_a_hanging_plugin_delays_no_others(small: TestLa
         wait_written(data / first.id)
         assert "for all nodes" in lab.refused("volume", "rm", "--node", "w1", "data")[1]
         assert "stores the volume" in lab.refused("volume", "backup", "data")[1]
-        lab.kill("w1")
+        give_up(lab, "w1")
     with by_socket(lab, "m1") as plugin:
         second = successor(lab, "writer", first.id)
         assert (second.node, lab.inside(second.id, "cat", f"/data/{first.id}").strip()) == ("m1", first.id)
@@ -192,7 +199,7 @@ def test_a_managed_plugin_serves_the_example_on_all_nodes(small: TestLab, tmp_pa
         assert not subprocess.run(search, capture_output=True, check=False).stdout
 
         lab.swarmctl("node", "update", "--availability=active", "m1")
-        lab.kill("w1")
+        give_up(lab, "w1")
         second = successor(lab, "notes_diary", first.id)
         assert (second.node, lab.inside(second.id, "cat", f"/diary/{first.id}")) == ("m1", "started on w1\n")
         lab.swarmctl("image", "prune", "--all", "--force")
