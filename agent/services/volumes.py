@@ -63,7 +63,9 @@ class NodeVolumesService(NodeVolumesServicer):
             named[name].newest = True
 
     async def Find(self, request: node.FindNodeVolumeRequest, context: Any) -> node.FindNodeVolumeResponse:
-        return node.FindNodeVolumeResponse(found=await asyncio.to_thread(self.volumes.knows, _checked(request.name)))
+        found = await asyncio.to_thread(self.volumes.knows, _checked(request.name))
+        is_empty = found and await asyncio.to_thread(self.volumes.has_no_files, request.name)
+        return node.FindNodeVolumeResponse(found=found, is_empty=is_empty)
 
     async def Remove(self, request: node.RemoveNodeVolumeRequest, context: Any) -> node.RemoveNodeVolumeResponse:
         size = await self.volumes.remove(_checked(request.name), keep_copy=request.keep_copy, force=request.force)

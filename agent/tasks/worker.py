@@ -56,6 +56,7 @@ from agent.tasks.readiness import Readiness
 from agent.tasks.records import TaskRecord, differs, next_status, with_memory_kills
 from agent.tasks.restarts import InPlaceRestarts
 from agent.tasks.route_checks import RouteChecks
+from agent.tasks.snapshots import ApplicationSnapshots
 from agent.tasks.writes import TaskWrites
 from agent.volumes import guard
 
@@ -110,6 +111,7 @@ class TaskWorker:
         self._upgrade: DataUpgrade | None = None
         self._writes = TaskWrites(self.container, host.backends)
         self._anonymous = AnonymousVolumes(self.container, host.backends)
+        self._snapshots = ApplicationSnapshots(host.backends)
         self._restarts = InPlaceRestarts(host, self.container)
         self._may_start = asyncio.Event()
         self._has_short_grace = asyncio.Event()
@@ -279,6 +281,7 @@ class TaskWorker:
             with suppress(OSError, SwarmError):  # `_release` tries again, and removes nothing if that fails
                 await self.keep_anonymous_data()
         status = self._anonymous.added_to(self._writes.added_to(status))
+        status = self._snapshots.added_to(status)
         if status.HasField("running_since") and not before.HasField("running_since"):
             self._host.counters.starts.observe(self._backends.clock.monotonic() - self._assigned_at)
         self.record = replace(self.record, status=status)
@@ -313,7 +316,7 @@ class TaskWorker:
             await steps.run(launches, launch, self._may_start)
         await self.container.create(launch)
         await self._writes.begin(launch)
-        if self._upgrade is not None or task.lease:
+        if self._upgrade is not None or task.lease or task.HasField("snapshot_at"):
             await self._before_start(launch, launch)
         if launch.spec.HasField("one_off"):
             self._post(events.PrepareProgress(AWAITS_CLIENT, urgent=True, cause=types.TASK_CAUSE_AWAITS_CLIENT))
@@ -335,6 +338,7 @@ class TaskWorker:
             await self._others.wait_for_old_writers(self.task)
             await self._wait_for_lease()
 
+        await self._snapshots.take(self.task, main.spec, turn)
         await (self._upgrade.begin(main, first, turn) if self._upgrade else turn())
 
     async def _wait_for_lease(self) -> None:

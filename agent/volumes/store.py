@@ -104,6 +104,7 @@ class VolumeStore(VolumeUses):
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._released = Pulse()
         self._provided: set[str] = set()  # the containers that got volumes from this process
+        self.skipped_snapshots: dict[str, tuple[str, str]] = {}  # volume → the last one that it did not get, and why
         self.sole_users: dict[str, str] = {}  # volume → a container; the entry goes when another one gets the volume
         # Old contents that were set aside → the volume that has all their writes. They go if a comparison confirms that.
         self.duplicates: dict[str, str] = {}
@@ -283,6 +284,12 @@ class VolumeStore(VolumeUses):
     def without_files(self) -> list[str]:
         """The `used` volumes that are empty at this moment, even if tasks use them. Reads files."""
         return [each.name for each in self.used() if is_empty(self.path(each.name))]
+
+    def has_no_files(self, name: str) -> bool:
+        """Whether the volume is an empty directory of this node. Reads files."""
+        with suppress(OSError):
+            return self.is_directory(name) and is_empty(self.path(name))
+        return False
 
     def differing_files(self, name: str) -> list[str]:
         """The volumes with versions of this volume's files that comparisons have set aside. Reads files."""

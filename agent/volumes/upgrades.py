@@ -1,4 +1,4 @@
-"""The snapshots that a node keeps before a database gets another version or a stack a one-way release, and their return.
+"""The snapshots that a node keeps before a service gets another version or a stack a one-way release, and their return.
 
 A snapshot is an ordinary volume, `NAME.before-TIME`. It returns as a copy and never changes, so a power cut at any step leaves
 it whole. Its label has a fingerprint of its files: a snapshot to which a user has written is never pruned.
@@ -15,7 +15,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
 from pathlib import Path
 
 from swarm.basics.clock import Clock
-from swarm.basics.errors import AlreadyExists, InUse
+from swarm.basics.errors import AlreadyExists, InUse, ResourceExhausted
 from swarm.host import durable
 from swarm.host.paths import exists
 
@@ -32,8 +32,11 @@ SNAPSHOT, FAILED = (
     "swarm.failed-upgrade",
 )  # labels; the second marks the files that were set aside
 RELEASE = "swarm.before-release"  # the label of a snapshot before a one-way release; upgrades do not displace it
-KEPT = {SNAPSHOT: 2, FAILED: 1, RELEASE: 2}  # for each volume
+APPLICATION = "swarm.before-version"  # the label of an application's snapshot; it displaces none of a database
+KEPT = {SNAPSHOT: 2, FAILED: 1, RELEASE: 2, APPLICATION: 2}  # for each volume
 _LIMITS = Limits(max_frozen=3600.0)  # the database is down anyway
+_WHILE_SERVING = Limits(max_frozen=2.0)  # requests wait meanwhile
+MAX_COPIED = 1 << 30  # bytes of an application's volumes, without reflinks
 
 
 async def fingerprint(path: Path) -> str:
@@ -60,6 +63,36 @@ async def take_snapshots(store: VolumeStore, snapshots: Mapping[str, str], quies
     async with _copied(store, snapshots, quiesce, clock) as contents:
         for name, content in contents.items():
             await store.change(store.keep, snapshots[name], content, {SNAPSHOT: await fingerprint(content)})
+
+
+async def too_costly(store: VolumeStore, names: Collection[str]) -> dict[str, str]:
+    """The volumes of an application that get no snapshot, each with the reason. Small ones get theirs first."""
+    sizes = {}
+    for name in names:
+        if not has_reflinks(store.local(name), store.path(name).parent):
+            size = await store.size(name)
+            sizes[name] = MAX_COPIED if size is None else size
+    found, total = {}, 0
+    for name in sorted(sizes, key=sizes.__getitem__):
+        total += sizes[name]
+        if total >= MAX_COPIED:
+            found[name] = "the file system has no reflinks, and the copy would take 1 GiB or more"
+            continue
+        try:
+            check_room(store.path(name), 2 * total)  # the new version needs room too
+        except ResourceExhausted:
+            found[name] = "the disk has too little room"
+    return found
+
+
+async def take_for_application(
+    store: VolumeStore, snapshots: Mapping[str, str], quiesce: Quiesce, clock: Clock
+) -> None:
+    """Like `take_snapshots`, for volumes that may be in use. The earlier snapshots stay if it fails."""
+    async with _copied(store, snapshots, quiesce, clock, _WHILE_SERVING) as contents:
+        for name, content in contents.items():
+            await _prune(store, name, APPLICATION)
+            await store.change(store.keep, snapshots[name], content, {APPLICATION: await fingerprint(content)})
 
 
 async def keep_for_release(store: VolumeStore, volume: str, name: str, content: Path) -> None:
@@ -97,7 +130,7 @@ async def restore(store: VolumeStore, snapshots: Mapping[str, str], is_alone: Ca
 
 @asynccontextmanager
 async def _copied(
-    store: VolumeStore, names: Collection[str], quiesce: Quiesce, clock: Clock
+    store: VolumeStore, names: Collection[str], quiesce: Quiesce, clock: Clock, limits: Limits = _LIMITS
 ) -> AsyncIterator[dict[str, Path]]:
     """Synced scratch directories with the files that the volumes have at one moment."""
     async with AsyncExitStack() as stack:
@@ -106,7 +139,7 @@ async def _copied(
         sizes = [await store.size(name) or 0 for name in names if not has_reflinks(store.local(name), place)]
         check_room(place, sum(sizes))
         targets = {store.local(name): content for name, content in contents.items()}
-        await within_room(place, capture_together(targets, quiesce, clock, _LIMITS))
+        await within_room(place, capture_together(targets, quiesce, clock, limits))
         await durable.sync_trees(*contents.values())
         yield contents
 

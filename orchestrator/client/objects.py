@@ -120,6 +120,7 @@ def change_service(
     canary_tasks: int = 0,
     canary_percent: int | None = None,
     take_routes: bool = False,
+    keeps_data: bool = False,
 ) -> Changed:
     """Reads a service, calls `change` on its spec, and writes it. Repeats this if another client wrote the service
     meanwhile. `login`: the service's new login for the image's registry; without it, the service keeps its logins."""
@@ -136,6 +137,7 @@ def change_service(
             canary_tasks=canary_tasks,
             canary_percent=canary_percent,
             take_routes=take_routes,
+            keeps_data=keeps_data,
         )
         return Changed(read, managers.call(lambda stub: stub.UpdateService, request, timeout=RESOLVE_TIMEOUT))
 
@@ -154,12 +156,23 @@ def spec_to_change(managers: Caller[ControlStub], service: types.Service, *, can
 
 
 def roll_back(
-    managers: Caller[ControlStub], reference: str, *, revision: int = 0, dry_run: bool = False, if_failed: bool = False
+    managers: Caller[ControlStub],
+    reference: str,
+    *,
+    revision: int = 0,
+    dry_run: bool = False,
+    if_failed: bool = False,
+    keeps_data: bool = False,
 ) -> Changed:
     """Returns a service to its previous revision, or to the given one. `if_failed`: only after the user's failed change."""
     read = get_service(managers, reference) if dry_run else types.Service()
     request = control.UpdateServiceRequest(
-        reference=reference, rollback=True, revision=revision, dry_run=dry_run, if_failed=if_failed
+        reference=reference,
+        rollback=True,
+        revision=revision,
+        dry_run=dry_run,
+        if_failed=if_failed,
+        keeps_data=keeps_data,
     )
     return Changed(read, managers.call(lambda stub: stub.UpdateService, request))
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
 from copy import deepcopy
-from pathlib import PurePosixPath
 
 from swarm.basics.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, SwarmError
 from swarm.basics.names import CLONE_LABEL, PREDEFINED_NETWORKS, QUORUM_LABEL, some_of
@@ -240,16 +239,6 @@ def _lost_mounts(
             earlier = (mount for old in pruned if is_same_program(old, spec) for mount in _volume_mounts(old))
             lost = [old for old in earlier if old.source not in used and any(old.target == new.target for new in own)]
         yield from ((spec, mount) for mount in lost if binds(mount.volume.spec))
-
-
-def replaced_volumes(
-    stack: Stack, current: CurrentObjects, *, prune: bool
-) -> Iterator[tuple[str, types.Mount, types.Mount]]:
-    """The paths that get another volume: the name of each service, with its old and its new mount."""
-    for spec, old in _lost_mounts(stack, current, prune=prune):
-        for new in spec.task.container.mounts:
-            if new.type == types.MOUNT_TYPE_VOLUME and PurePosixPath(new.target) == PurePosixPath(old.target):
-                yield spec.name, old, new
 
 
 def _unmounted_volumes(stack: Stack, current: CurrentObjects, *, prune: bool) -> Iterator[str]:

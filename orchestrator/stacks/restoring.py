@@ -3,12 +3,12 @@
 As for a single service, a rollback never removes or changes a guard (`basic-auth`, `allow`). A route that returns has the
 guards that it had last. A secret with users keeps its newest content, so that a removed user stays removed.
 
-It also takes no volume from its path, because the data of the later release is there.
+It also takes no volume with files from its path, because the data of the later release is there.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from copy import deepcopy
 from pathlib import PurePosixPath
 
@@ -47,8 +47,10 @@ def restored_stack(target: Stack, history: Sequence[Stack], current: CurrentObje
     return stack, kept
 
 
-def keep_volumes(stack: Stack, served: Stack) -> list[str]:
-    """Gives the services of `stack` the volumes that they have in `served` and would lose. Returns a warning for each."""
+def keep_volumes(stack: Stack, served: Stack, unwritten: Collection[str] = ()) -> list[str]:
+    """Gives the services of `stack` the volumes that they have in `served` and would lose. Returns a warning for each.
+
+    The `unwritten` ones give way to the earlier volumes."""
     later = {spec.name: spec for spec in served.services}
     users: dict[tuple[str, str, str], list[str]] = {}
     for spec in stack.services:
@@ -56,14 +58,14 @@ def keep_volumes(stack: Stack, served: Stack) -> list[str]:
             continue
         known = {mount.target: mount.source for mount in volume_mounts(spec.task)}
         for mount in volume_mounts(later[spec.name].task):
-            if mount.source not in known.values():
+            if mount.source not in (*known.values(), *unwritten):
                 _replace_mount(spec.task.container, mount)
                 for used in (used for step in spec.task.pre_start for used in step.mounts):
                     used.source = mount.source if used.source == known.get(mount.target) else used.source
                 users.setdefault((mount.source, mount.target, known.get(mount.target, "")), []).append(spec.name)
     return [
         f"the rollback keeps the volume {volume} at {target} of {' and '.join(names)}"
-        + (f";\n  to return to {earlier}, deploy files that name it" if earlier else "")
+        + (f";\n  the earlier data is in {earlier}; to return to it, deploy files that name it" if earlier else "")
         for (volume, target, earlier), names in users.items()
     ]
 

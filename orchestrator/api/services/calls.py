@@ -16,6 +16,7 @@ from swarm.rules.feature_levels import check_managers
 from swarm.specs.https.routes import route_secrets, take_labels
 from swarm.specs.images.registries import registry_of
 from swarm.specs.services import check_service_spec
+from swarm.specs.storage.replacements import emptying_refusal
 from swarm.specs.teams.ownership import default_network_of
 from swarm.v1 import control_pb2, types_pb2
 from swarm.v1.audit_pb2 import Actor
@@ -57,6 +58,7 @@ from orchestrator.core.store.threads import in_thread
 from orchestrator.core.teams.builds import rights_of
 from orchestrator.core.teams.sight import seen_by, seen_service_ids
 from orchestrator.core.volumes.anonymous import written_path
+from orchestrator.core.volumes.emptying import emptied, replacements_between
 from orchestrator.features.findings.routes.proxies import missing_proxies
 
 COMPARE_INTERVAL = 1.0  # seconds between two readings of the proxies for one watcher
@@ -169,6 +171,7 @@ class ServiceCalls(TrustCalls):
             await check_ports_free(self.store.snapshot(), new_ports, self.agent_channel)
         now = self.clock.wall()
         change = partial(requests.change_service, request=request, now=now, ids=self.ids, user=user)
+        warnings += await self._check_emptied(request, current, change)
         if request.rollback or request.promote:
             warnings += await self._admit_changes(request.request_id, lambda snapshot: change(snapshot).changes)
         if request.dry_run:
@@ -181,6 +184,23 @@ class ServiceCalls(TrustCalls):
         if service.spec.routes != current.spec.routes:
             await self.until_served(service.spec)
         return control_pb2.UpdateServiceResponse(service=service, warnings=warnings)
+
+    async def _check_emptied(
+        self,
+        request: control_pb2.UpdateServiceRequest,
+        service: types_pb2.Service,
+        change: Callable[[Snapshot], Admitted],
+    ) -> list[str]:
+        """Warns of the paths that would get an empty volume in the place of files, or raises FailedPrecondition."""
+        snapshot, spec = self.store.snapshot(), request.spec
+        if request.rollback and service.spec.task.container.mounts:
+            with suppress(SwarmError):  # the rollback itself reports it
+                spec = snapshot.with_changes(change(snapshot).changes).services[service.id].spec
+        found = replacements_between(snapshot, [service.spec], [spec] if spec.name == service.spec.name else [])
+        found = emptied(snapshot, found, await self._volumes.empty(snapshot, found))
+        if found and request.keeps_data and not request.dry_run:
+            raise emptying_refusal(list(map(str, found)))
+        return [each.sentence("gets") for each in found]
 
     async def _note_failure(
         self, request: control_pb2.UpdateServiceRequest, user: str

@@ -51,6 +51,7 @@ from orchestrator.core.store.threads import in_thread
 from orchestrator.core.teams.admission import owning_team
 from orchestrator.core.teams.sources import admit_release, check_stack_name, deploying
 from orchestrator.core.volumes.backups.sets import volumes_with_backups
+from orchestrator.core.volumes.emptying import emptied, replacements
 from orchestrator.features.delivery.clones.settings import as_deployed
 from orchestrator.features.delivery.releases import beginning, recipes
 from orchestrator.features.delivery.releases.beginning import Submitted
@@ -64,6 +65,7 @@ from orchestrator.features.delivery.releases.contents import (
     stack_of,
 )
 from orchestrator.features.delivery.releases.history import forget_stack
+from orchestrator.features.delivery.releases.left_data import replaced_by_rollbacks
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.requests.approval import approve
 from orchestrator.features.delivery.requests.deploying import abandon, deploy
@@ -88,6 +90,12 @@ class StackCalls(ServiceCalls):
 
     async def CheckStack(self, request: control.CheckStackRequest, context: Context) -> control.CheckStackResponse:
         snapshot = await self._read()
+        response = await self._check_stack(snapshot, request)
+        found = replacements(snapshot, request.services)
+        response.emptied.extend(map(str, emptied(snapshot, found, await self._volumes.empty(snapshot, found))))
+        return response
+
+    async def _check_stack(self, snapshot: Snapshot, request: control.CheckStackRequest) -> control.CheckStackResponse:
         response = await in_thread(snapshot, partial(check_stack, request=request, ids=self.ids), about=request)
         used = {port_key(port) for service in snapshot.services for port in service.spec.ports}
         ports = [port for spec in request.services for port in spec.ports if port_key(port) not in used]
@@ -105,7 +113,7 @@ class StackCalls(ServiceCalls):
         snapshot = await self._read()
         prepare = partial(_prepared, caller=current_peer(), request=request)
         stack, lost, to_check = await in_thread(snapshot, prepare, about=request)
-        checked = await self.CheckStack(to_check, context)
+        checked = await self._check_stack(snapshot, to_check)
         refuse(map(FailedPrecondition, checked.problems), NOTHING_DEPLOYED)
         warnings = [*lost, *await self._pin_all(request, stack), *interval_warnings(snapshot, stack.volumes)]
         warnings += room_warnings(snapshot, stack.volumes)
@@ -123,7 +131,8 @@ class StackCalls(ServiceCalls):
         trigger = (
             stacks.StackRequest.TRIGGER_PUSH if current_peer().followed_stack else stacks.StackRequest.TRIGGER_DEPLOY
         )
-        decide = partial(deploy, stack=stack, options=options, request=request, trigger=trigger)
+        empty = await self._volumes.empty(snapshot, replacements(snapshot, stack.services))
+        decide = partial(deploy, stack=stack, options=options, request=request, trigger=trigger, empty=empty)
         return await self._submit(request.request_id, decide, about=request)
 
     async def AbandonDeployment(
@@ -154,6 +163,7 @@ class StackCalls(ServiceCalls):
             options=options,
             crosses_one_way=request.crosses_one_way,
             if_failed=request.if_failed,
+            empty=await self._volumes.empty(snapshot, replaced_by_rollbacks(snapshot, request.name)),
         )
         if request.dry_run:
             made = await in_thread(snapshot, partial(decide, now=self.clock.wall(), ids=self.ids, dry_run=True))

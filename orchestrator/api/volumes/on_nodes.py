@@ -27,6 +27,7 @@ from swarm.v1.node_pb2_grpc import NodeVolumesStub
 from orchestrator.api.listing import MAX_PAGE, Predicate, matching, page
 from orchestrator.api.nodes.agents import call_agent
 from orchestrator.api.nodes.reads import AgentReader
+from orchestrator.api.volumes.emptiness import empty_volumes
 from orchestrator.core.objects.backups import backed_up
 from orchestrator.core.objects.in_use import check_removable
 from orchestrator.core.queries.lookup import find_node, name_of_task
@@ -36,6 +37,7 @@ from orchestrator.core.store.tables import node_name, reported_volumes
 from orchestrator.core.teams.sight import Sight
 from orchestrator.core.volumes.backups.schedule import repository
 from orchestrator.core.volumes.contents import candidates, on_node
+from orchestrator.core.volumes.emptying import Replacement
 from orchestrator.core.volumes.homes import copies_of, is_gone, is_lost, report_of
 from orchestrator.core.volumes.leftovers import removable_on
 from orchestrator.core.volumes.removal import check_dispensable, check_idle
@@ -68,6 +70,9 @@ class NodeVolumes:
 
     def _agent(self, node: types_pb2.Node) -> NodeVolumesAsyncStub:
         return NodeVolumesStub(self._agents.channel(node))
+
+    async def empty(self, snapshot: Snapshot, replacements: Iterable[Replacement]) -> set[str]:
+        return await empty_volumes(self._agents, snapshot, replacements)
 
     async def listed(
         self, snapshot: Snapshot, request: control_pb2.ListVolumesRequest, caller: Peer

@@ -14,6 +14,8 @@ from orchestrator.cli.formatting import output
 CHECK_TIMEOUT = 30.0  # seconds for the managers to ask a registry whether it accepts credentials
 Text = str | None
 
+AcceptsEmpty = Annotated[bool, typer.Option("--yes", "-y", help="Accept that a path with data gets an empty volume")]
+
 
 @dataclass
 class WaitFlags:

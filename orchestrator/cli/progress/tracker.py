@@ -6,6 +6,7 @@ import math
 from dataclasses import dataclass, field
 
 from swarm.basics.clock import seconds_of
+from swarm.basics.names import some_of
 from swarm.specs.scheduling.modes import is_job
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
@@ -27,12 +28,20 @@ class Tracker:
         self.latest = progress
         found = []
         for task in progress.tasks:
-            problem = self.problem_of(task)
-            key = (task_label(task), problem)
-            if problem and key not in self._shown:
-                self._shown.add(key)
-                found.append(f"{key[0]}: {problem}")
+            for problem in (self.problem_of(task), self._about_snapshots(task)):
+                key = (task_label(task), problem)
+                if problem and key not in self._shown:
+                    self._shown.add(key)
+                    found.append(f"{key[0]}: {problem}")
         return found
+
+    def _about_snapshots(self, task: types.Task) -> str:
+        """Says that an application's new version got no snapshot, or names the snapshots if that version has failed."""
+        status, service = task.status, self.latest.summary.service
+        if status.snapshots and status.state == types.TASK_STATE_FAILED:
+            return f"it may have changed its data; the earlier files are in {some_of(list(status.snapshots))}"
+        is_new = task.canary or service.update_status.state == types.UPDATE_STATE_UPDATING
+        return status.snapshot_problem if is_new else ""
 
     def problem_of(self, task: types.Task) -> str:
         """Empty for a task of another revision that has exited: its error is not the result of this change."""

@@ -1,6 +1,7 @@
-"""What a new task needs for its data: a lasting host name, and protection if it is a database's new version. Pure.
+"""What a new task needs for its data: a lasting host name, and protection if it is a new version. Pure.
 
-`agent.tasks.data` takes the snapshots, and reports what the new version did to the files.
+`agent.tasks.data` takes a database's snapshots, and reports what the new version did to the files.
+`agent.tasks.snapshots` takes those of an application.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from swarm.specs.storage.writers import written_paths, written_volumes
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.queries.clones import clone_owning
-from orchestrator.core.queries.update_status import is_paused
+from orchestrator.core.queries.update_status import is_paused, is_rollback
 from orchestrator.core.services import databases
 from orchestrator.core.services.update_defaults import failure_action
 from orchestrator.core.store import Snapshot, kinds
@@ -25,7 +26,7 @@ from orchestrator.core.store.task_table import slot_key
 
 
 def with_data_settings(snapshot: Snapshot, service: types.Service, new: types.Task) -> types.Task:
-    """Sets `new.hostname`, `new.upgrade` and `new.is_database`."""
+    """Sets `new.hostname`, `new.upgrade`, `new.snapshot_at` and `new.is_database`."""
     spec = (snapshot.revisions.get(new.revision_id) or service).spec
     if not databases.may_be_database(spec):
         return new
@@ -38,13 +39,17 @@ def with_data_settings(snapshot: Snapshot, service: types.Service, new: types.Ta
     slot = snapshot.tasks.in_slot(service.id, slot_key(new))
     ready = next((task for task in reversed(slot) if databases.was_ready(task, _spec_of(snapshot, task))), None)
     earlier = _spec_of(snapshot, ready) if ready else databases.renamed_from(snapshot, spec)
-    if earlier and databases.is_other_version(earlier, spec) and databases.is_database(snapshot, service):
-        attempts = slot[slot.index(ready) + 1 :] if ready else slot
+    if not (earlier and databases.is_other_version(earlier, spec)):
+        return new
+    attempts = slot[slot.index(ready) + 1 :] if ready else slot
+    if databases.is_database(snapshot, service):
         new.upgrade.CopyFrom(_upgrade(snapshot, service, new, attempts))
         new.upgrade.listens = ready is None or bool(ready.status.open_ports)
         if ready and not new.expected.ports:
             new.expected.ports.extend(ready.status.open_ports)  # it gets no clients while it converts
             new.expected.has_deadline = True
+    elif _protects_application(snapshot, service, new, attempts):
+        new.snapshot_at.seconds = _released_at(snapshot, service, new) - 1  # no snapshot of a database has this name
     return new
 
 
@@ -73,13 +78,32 @@ def _upgrade(
     return upgrade
 
 
+def _protects_application(
+    snapshot: Snapshot, service: types.Service, new: types.Task, attempts: Sequence[types.Task]
+) -> bool:
+    """Rollbacks and retries take no snapshots, which would displace the good one."""
+    is_retry = any(task.revision_id == new.revision_id and databases.may_have_written(task) for task in attempts)
+    is_return = is_rollback(service) and new.revision_id == service.revision_id
+    return not (is_retry or is_return or _declines_snapshots(service.spec) or clone_owning(snapshot, service.spec.name))
+
+
+def _released_at(snapshot: Snapshot, service: types.Service, new: types.Task) -> int:
+    """The same second for all tasks of one release or update, so that a volume which they share gets one snapshot."""
+    release = snapshot.releases.last_of(service)
+    if release is not None and any(each.revision_id == new.revision_id for each in release.services):
+        return release.meta.created_at.seconds
+    return (snapshot.revisions.get(new.revision_id) or service).meta.created_at.seconds
+
+
 def _declines_snapshots(spec: types.ServiceSpec) -> bool:
     return label_of(spec, SNAPSHOT_LABEL) is False
 
 
 def snapshot_warnings(snapshot: Snapshot, old: types.Service, spec: types.ServiceSpec) -> Iterator[str]:
-    """Says beforehand if a database gets a new version without a snapshot of all its data."""
-    if not (databases.is_other_version(old.spec, spec) and databases.is_database(snapshot, old)):
+    """Says beforehand if a service gets a new version without a snapshot of all its data."""
+    if not (databases.may_be_database(spec) and databases.is_other_version(old.spec, spec)):
+        return
+    if _declines_snapshots(spec) and not databases.is_database(snapshot, old):
         return
     elsewhere = sorted(written_paths(spec))
     for mount in volume_mounts(spec.task):

@@ -96,6 +96,7 @@ def fit_status(status: TaskStatus) -> TaskStatus:
         return status
     short = _copy(status)
     short.message, short.error = _cut(status.message), _cut(status.error)
+    short.snapshot_problem = _cut(status.snapshot_problem)
     if status.HasField("container"):
         short.container.last_output = _cut(status.container.last_output)
     lists = (
@@ -104,6 +105,7 @@ def fit_status(status: TaskStatus) -> TaskStatus:
         short.changed_directories,
         short.network_directories,
         short.project_files,
+        short.snapshots,
     )
     while short.ByteSize() > MAX_STATUS_BYTES and any(lists):
         longest = lists[max(range(len(lists)), key=lambda position: len(lists[position]))]

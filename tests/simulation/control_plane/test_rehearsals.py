@@ -177,7 +177,7 @@ def test_a_check_that_the_old_version_lacks_stops_no_release(world: World) -> No
         ("db", "shop_data", "/elsewhere", False, True),
         ("pg", "shop_data", "/data", True, False),
         ("pg", "shop_other", "/data", True, True),
-        ("pg", "shop_other", "/data", False, False),
+        ("pg", "shop_other", "/data", False, True),
     ],
 )
 def test_which_data_is_left(name: str, source: str, target: str, prune: bool, is_left: bool) -> None:

@@ -18,6 +18,7 @@ from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.features.delivery.releases import carrying
 from orchestrator.features.findings.stacks.releases import release_findings
 from orchestrator.features.findings.workloads.services import service_findings
+from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_served, is_finished
 from tests.simulation.control_plane.databases import DataWorld, forum, only, service
 from tests.simulation.control_plane.stacks import version_of
@@ -562,3 +563,38 @@ def test_a_conversion_has_a_deadline(world: DataWorld) -> None:
     db.spec.task.container.image = "db:2"
     new = with_data_settings(world.snapshot, db, types.Task(service_id=db.id, slot=1))
     assert new.HasField("upgrade") and new.expected.has_deadline
+
+
+# ------------------------------------------------------------------------------------------------------- applications
+
+
+def snapshot_times(world: DataWorld, *keys: str) -> set[int]:
+    tasks = (task for key in keys for task in world.snapshot.tasks.of_service(world.service(key).id))
+    return {task.snapshot_at.seconds for task in tasks if task.HasField("snapshot_at")}
+
+
+def test_the_applications_of_a_release_ask_for_one_snapshot_and_a_rollback_for_none() -> None:
+    def site(image: str, version: str = "A") -> Stack:
+        stack = only(service("shop", "a", image, volume="uploads"))
+        stack.services.append(service("shop", "b", image, volume="uploads"))
+        stack.services[1].depends_on.add(service="shop_a")
+        for spec in stack.services:
+            spec.labels[DATABASE_LABEL] = "false"
+            spec.task.container.env.extend(("SHARED=1", f"SETTING={version}"))
+        return stack
+
+    world = DataWorld(1)
+    for version in "AB":
+        assert has_served(world.release_of(site("good", version)))
+    assert not snapshot_times(world, "a", "b"), "a variable changes no format"
+    assert has_served(world.release_of(site("other")))
+    times = snapshot_times(world, "a")
+    assert len(times) == 1 and times == snapshot_times(world, "b")
+    world.roll_back_stack()
+    world.finish()
+    declining = site("other", "C")
+    for spec in declining.services:
+        spec.labels[SNAPSHOT_LABEL] = "false"
+    assert has_served(world.release_of(declining))
+    assert snapshot_times(world, "a", "b") <= times
+    assert not any(task.HasField("upgrade") for task in world.snapshot.tasks)

@@ -80,7 +80,7 @@ BY_ROLE = {
     "a task": """
         TaskStatusUpdate: task_id
         TaskStatus: state at message error health running_since open_ports partner_id cause data
-        TaskStatus: changed_directories network_directories project_files
+        TaskStatus: changed_directories network_directories project_files snapshots snapshot_problem
         AnonymousVolume: target name is_unused
         ContainerStatus: container_id pid exit_code last_output image_digest out_of_memory
         MemoryKills: count last_at
@@ -106,7 +106,7 @@ BY_ROLE = {
         ContentsVersion.Branch: id position
         Term: series number
         Successor: node_name since
-        FindNodeVolumeResponse: found
+        FindNodeVolumeResponse: found is_empty
         ListNodeVolumesResponse: unconfirmed
         VolumeCopyOnNode: node_id node_name contents_at compared_at differing_files
         StoredCopy: name size_bytes volume_id generation earlier

@@ -17,7 +17,7 @@ from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import Managers, Service, Services, for_each, session
 from orchestrator.cli.progress import wait
 from orchestrator.cli.progress.finish import DRY_RUN, finish
-from orchestrator.cli.progress.flags import WaitFlags, show_warnings, wait_seconds
+from orchestrator.cli.progress.flags import AcceptsEmpty, WaitFlags, show_warnings, wait_seconds
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.objects import get_service, restart_service, roll_back
 
@@ -71,6 +71,7 @@ class RollbackFlags(WaitFlags):
         bool, typer.Option("--if-failed", help="Undo only your last change, and only if it has failed")
     ] = False
     dry_run: Annotated[bool, typer.Option("--dry-run", help=DRY_RUN)] = False
+    yes: AcceptsEmpty = False
 
 
 @takes(RollbackFlags)
@@ -80,7 +81,12 @@ def rollback(context: typer.Context, service: Service, *, options: RollbackFlags
     managers = session(context).control()
     before = get_service(managers, service)
     changed = roll_back(
-        managers, service, revision=options.to or 0, dry_run=options.dry_run, if_failed=options.if_failed
+        managers,
+        service,
+        revision=options.to or 0,
+        dry_run=options.dry_run,
+        if_failed=options.if_failed,
+        keeps_data=not options.yes,
     )
     show_warnings(changed.response.warnings)
     after = changed.response.service

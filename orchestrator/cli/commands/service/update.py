@@ -19,7 +19,7 @@ from orchestrator.cli.formatting import output
 from orchestrator.cli.images.credentials import service_login
 from orchestrator.cli.invocation import Service, session
 from orchestrator.cli.progress.finish import DRY_RUN, finish
-from orchestrator.cli.progress.flags import ChangeFlags, show_warnings, wait_seconds
+from orchestrator.cli.progress.flags import AcceptsEmpty, ChangeFlags, show_warnings, wait_seconds
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.objects import change_service, get_service, roll_back, spec_to_change
 
@@ -55,6 +55,7 @@ class UpdateFlags(ChangeFlags):
         ),
     ] = None
     dry_run: Annotated[bool, typer.Option("--dry-run", help=DRY_RUN)] = False
+    yes: AcceptsEmpty = False
 
 
 @takes(UpdateFlags, flags(new=False))
@@ -72,7 +73,7 @@ def update(context: typer.Context, service: Service, *, options: UpdateFlags, gi
             raise InvalidArgument(
                 "--rollback returns to the task spec of the previous revision; give it without other changes"
             )
-        changed = roll_back(managers, service, dry_run=options.dry_run)
+        changed = roll_back(managers, service, dry_run=options.dry_run, keeps_data=not options.yes)
     else:
 
         @cache
@@ -94,6 +95,7 @@ def update(context: typer.Context, service: Service, *, options: UpdateFlags, gi
             login=login,
             canary_tasks=options.canary or 0,
             canary_percent=options.canary_share,
+            keeps_data=not options.yes,
         )
     show_warnings(changed.response.warnings)
     finish(managers, service, changed, options, dry_run=options.dry_run, canary=bool(options.canary))

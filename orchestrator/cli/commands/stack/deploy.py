@@ -28,13 +28,13 @@ from orchestrator.cli.formatting.routes import note_routes
 from orchestrator.cli.images.credentials import service_login
 from orchestrator.cli.invocation import Managers, for_each, session
 from orchestrator.cli.progress import wait as progress
-from orchestrator.cli.progress.flags import WaitFlags, show_warnings, wait_seconds
+from orchestrator.cli.progress.flags import AcceptsEmpty, WaitFlags, show_warnings, wait_seconds
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.calls import retry_conflicts
 from orchestrator.client.stacks.current import check_with_managers, read_current, read_swarm
 from orchestrator.client.stacks.removal import begin_removal, finish_removal
 from orchestrator.client.stacks.target import RemoteTarget
-from orchestrator.stacks.checks import left_over, left_over_warnings, line_refusals, replaced_secrets, replaced_volumes
+from orchestrator.stacks.checks import left_over, left_over_warnings, line_refusals, replaced_secrets
 from orchestrator.stacks.execution import NOTHING_DEPLOYED, execute, leave_timeout, refuse
 from orchestrator.stacks.hooks import drop_phases
 from orchestrator.stacks.model import CurrentObjects, Stack
@@ -42,7 +42,7 @@ from orchestrator.stacks.plan import Plan, plan
 from orchestrator.stacks.replicas import keep_replicas
 
 _ABOUT_ROLES = (
-    "Only databases get a snapshot before each new image. "
+    "Only databases must get a snapshot before each new image. "
     f"If a guess is wrong, label that service {DATABASE_LABEL}=true or false."
 )
 
@@ -65,9 +65,7 @@ class DeployFlags(CloneFlags, FileFlags, WaitFlags):
         bool,
         typer.Option("--with-registry-auth", help="Nodes pull the images with your registry credentials"),
     ] = False
-    yes: Annotated[bool, typer.Option("--yes", "-y", help="Accept that a path with data gets a new, empty volume")] = (
-        False
-    )
+    yes: AcceptsEmpty = False
 
     def __post_init__(self) -> None:
         if self.resolve_image not in ("always", "changed", "never"):
@@ -115,17 +113,20 @@ def deploy_stack(context: typer.Context, stack: Stack, options: DeployFlags, att
     if builds or not is_release or stack.has_manifests:
         _check_first(managers, stack, first, current, builds=bool(builds))
     show_warnings(warnings := _warnings(managers, stack, first, current, options))
-    leaves_data = options.yes or confirm_empty_volumes(managers, stack, current, prune=options.prune)
+    agreed = confirm_empty_volumes(managers, stack, first, current) if _asks(context, options) else ()
     attempt.failure = "a build failed"
     built = build_images(made, stack, cluster, quiet=options.quiet) if builds else {}
     attempt.failure = "it was refused"
     if builds:  # other users may have changed the stack meanwhile
-        earlier, current = current, read_current(managers)
+        current = read_current(managers)
         kept = kept if is_clone else keep_replicas(stack, current)
-        leaves_data = _check_again(managers, stack, earlier, current, options, shown=warnings) or leaves_data
+        planned = _plan_again(managers, stack, current, options, shown=warnings)
+        agreed = confirm_empty_volumes(managers, stack, planned, current, agreed) if _asks(context, options) else ()
     if not is_clone:  # a user may also scale just after this
         asked.uncounted.extend(sorted(stack.uncounted))
-    _complete(asked, built, leaves_data=leaves_data, is_whole=options.prune or not left_over(stack, current))
+    _complete(
+        asked, built, leaves_data=options.yes or bool(agreed), is_whole=options.prune or not left_over(stack, current)
+    )
     asked.built.extend(built if is_temporary else ())
     resolving = {spec.name: note_build(spec, built, options.resolve_image) for spec in stack.services}
     logins = _logins(managers, stack) if options.with_registry_auth else {}
@@ -143,6 +144,11 @@ def deploy_stack(context: typer.Context, stack: Stack, options: DeployFlags, att
         target = RemoteTarget(managers, show_warnings, resolving, logins, leave_timeout(stack, current))
         attempt.failure = ""
         _deploy_from_here(target, stack, options, show_notes)
+
+
+def _asks(context: typer.Context, options: DeployFlags) -> bool:
+    """Whether an empty volume needs the user's consent. A push waits for approval instead."""
+    return not (options.yes or context.find_root().obj.unattended)
 
 
 def _follow(managers: Managers, begun: ReleaseProgress, options: DeployFlags, show_notes: Callable[..., None]) -> bool:
@@ -171,22 +177,14 @@ def _warnings(
     return found
 
 
-def _check_again(
-    managers: Managers,
-    stack: Stack,
-    earlier: CurrentObjects,
-    current: CurrentObjects,
-    options: DeployFlags,
-    *,
-    shown: list[str],
-) -> bool:
-    """Refuses, warns and asks about what is new since `earlier`. Returns whether the user has agreed to an empty volume."""
+def _plan_again(
+    managers: Managers, stack: Stack, current: CurrentObjects, options: DeployFlags, *, shown: list[str]
+) -> Plan:
+    """Refuses and warns about what has changed since the first plan."""
     planned = plan(stack, current, prune=options.prune)
     refuse(planned.refusals, NOTHING_DEPLOYED)
     show_warnings([each for each in _warnings(managers, stack, planned, current, options) if each not in shown])
-    known = list(replaced_volumes(stack, earlier, prune=options.prune))
-    is_new = any(each not in known for each in replaced_volumes(stack, current, prune=options.prune))
-    return is_new and not options.yes and confirm_empty_volumes(managers, stack, current, prune=options.prune)
+    return planned
 
 
 def _complete(asked: DeployStackRequest, built: Mapping[str, Built], *, leaves_data: bool, is_whole: bool) -> None:

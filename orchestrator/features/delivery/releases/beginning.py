@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from copy import deepcopy
 from typing import NamedTuple
@@ -64,10 +64,16 @@ def deploy(snapshot: Snapshot, stack: Stack, options: ReleaseOptions, now: float
 
 
 def roll_back(
-    history: History, target: Release, options: ReleaseOptions, now: float, *, dry_run: bool = False
+    history: History,
+    target: Release,
+    options: ReleaseOptions,
+    now: float,
+    *,
+    dry_run: bool = False,
+    empty: Collection[str] = (),
 ) -> Submitted:
     """Begins a return to `target`. A dry run only gives the lines and warnings that it would get. Raises SwarmError."""
-    snapshot, release = history.snapshot, return_to(history, target, options)
+    snapshot, release = history.snapshot, return_to(history, target, options, empty)
     trial = _try(snapshot, stack_of(history.snapshot, release), release, now, history.ids)
     if not dry_run:
         return Submitted(history.commits(), release)

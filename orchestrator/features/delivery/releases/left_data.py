@@ -6,6 +6,7 @@ A database without its files starts empty and looks healthy. So only the specs c
 from __future__ import annotations
 
 import re
+from collections.abc import Collection
 from posixpath import normpath
 
 from swarm.specs.scheduling.modes import is_job
@@ -15,32 +16,49 @@ from swarm.v1.types_pb2 import ServiceSpec
 from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.services.databases import is_database
 from orchestrator.core.store import Snapshot
+from orchestrator.core.volumes.emptying import Replacement, emptied, had_files, replacements
 from orchestrator.features.delivery.releases.contents import by_name
 from orchestrator.stacks.model import Stack
 
 _DATA_SETTING = re.compile(r"(data|data.?(dir|directory|path)|dbpath)$", re.IGNORECASE)
 
 
-def left_data(snapshot: Snapshot, stack: Stack, *, prune: bool) -> list[str]:
-    """A sentence for each volume that no service would mount any more, and for each mount or path that a database loses."""
+def left_data(snapshot: Snapshot, stack: Stack, *, prune: bool, empty: Collection[str] = ()) -> list[str]:
+    """A sentence for each volume that no service would mount any more, and for each mount or path that a database loses.
+
+    Also for each other path that would get an empty volume. `empty`: as in `volumes.emptying`."""
     services, named = services_of(snapshot, stack.name), by_name(stack, "service")
     current = {service.spec.name: service.spec for service in services}
     after = named if prune else {**current, **named}
     added = [spec for name, spec in named.items() if name not in current and not is_job(spec)]
     mounted = {source_of(spec, mount) for spec in after.values() for mount in spec.task.container.mounts}
-    found = []
+    found, left = [], set(empty)
     for service in services:
         name, volumes = service.spec.name, written_volumes(service.spec)
         heirs = [after.get(name, ServiceSpec()), *added]  # it may be renamed
         kept = {place for spec in heirs for place in data_mounts(spec)}
         for source, _, target in sorted(data_mounts(service.spec) - kept):
-            if source in volumes - mounted or is_database(snapshot, service):
+            if source not in empty and (source in volumes - mounted or is_database(snapshot, service)):
+                left.add(source)
                 change = f"start without that data at {target}" if name in after else "be removed"
                 found.append(f"{name} has data in {source}, and would {change}")
         heir = next((spec for spec in heirs if data_mounts(spec) & data_mounts(service.spec)), None)
         if heir and (paths := _changed_paths(service.spec, heir)) and is_database(snapshot, service):
             found.append(f"{name} may look for its data elsewhere, because its setting for {min(paths)} changes")
-    return found
+    others = emptied(snapshot, replacements(snapshot, stack.services), empty)
+    return [*found, *(str(each) for each in others if source_of(each.mounts.before, each.mounts.old) not in left)]
+
+
+def replaced_by_rollbacks(snapshot: Snapshot, name: str) -> list[Replacement]:
+    """The paths at which earlier releases of the stack had other volumes."""
+    return [each for old in snapshot.releases.of_stack(name) for each in replacements(snapshot, old.contents.services)]
+
+
+def unwritten_volumes(snapshot: Snapshot, stack: Stack, empty: Collection[str]) -> set[str]:
+    """The volumes without files that `stack` would replace, as the specs name them."""
+    found = replacements(snapshot, stack.services)
+    written = {each.mounts.old.source for each in found if had_files(snapshot, each, empty)}
+    return {each.mounts.old.source for each in found if each.new} - written
 
 
 def _changed_paths(old: ServiceSpec, new: ServiceSpec) -> set[str]:

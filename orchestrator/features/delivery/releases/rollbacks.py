@@ -20,7 +20,7 @@ from orchestrator.features.delivery.releases.contents import by_name, captured, 
 from orchestrator.features.delivery.releases.data import downgrade_warnings, fallback_of, with_version
 from orchestrator.features.delivery.releases.history import History, end
 from orchestrator.features.delivery.releases.later_edits import LaterEdits, kept_since
-from orchestrator.features.delivery.releases.left_data import left_data
+from orchestrator.features.delivery.releases.left_data import left_data, unwritten_volumes
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.releases.scope import keep_objects, named_by, spare, taken_from
 from orchestrator.stacks import checks
@@ -33,8 +33,10 @@ MAX_NAMED = 3  # routes in a warning
 _SETTLED = (stacks.RELEASE_STATE_SERVED, stacks.RELEASE_STATE_FAILED, stacks.RELEASE_STATE_PAUSED)  # their changes stay
 
 
-def return_to(history: History, target: Release, options: ReleaseOptions) -> Release:
-    """Adds the release that returns the whole stack to `target`, because a user asks for it."""
+def return_to(history: History, target: Release, options: ReleaseOptions, empty: Collection[str] = ()) -> Release:
+    """Adds the release that returns the whole stack to `target`, because a user asks for it.
+
+    `empty`: as in `volumes.emptying`."""
     stack = history.as_served(target)
     own = {spec.name for spec in (*stack.secrets, *stack.configs)}
     kept = {key for revision in history.snapshot.revisions for key in kinds.named_by(revision.spec.task)}
@@ -44,7 +46,7 @@ def return_to(history: History, target: Release, options: ReleaseOptions) -> Rel
                 reference.id = ""  # the newest version: external secrets may have been rotated since
     release = _going_back(target, options, stacks.RELEASE_SOURCE_ROLLBACK)
     release.warnings.extend(downgrade_warnings(history.snapshot, stack))
-    return _add(history, release, stack, spared=())
+    return _add(history, release, stack, spared=(), empty=empty)
 
 
 def undo(history: History, failed: Release, error: SwarmError) -> None:
@@ -159,7 +161,9 @@ def _going_back(target: Release, options: ReleaseOptions, source: stacks.Release
     return release
 
 
-def _add(history: History, release: Release, stack: Stack, spared: Collection[str]) -> Release:
+def _add(
+    history: History, release: Release, stack: Stack, spared: Collection[str], empty: Collection[str] = ()
+) -> Release:
     snapshot, current = history.snapshot, current_objects(history.snapshot)
     running = captured(snapshot, history.name)
     kept = {spec.name: spec for spec in running.services if spec.name in spared}
@@ -172,7 +176,8 @@ def _add(history: History, release: Release, stack: Stack, spared: Collection[st
     for spec in stack.services:
         for secret in route_secrets(spec.routes):
             secret.id = ""
-    release.warnings.extend(keep_volumes(stack, history.ever_served_stack()))
+    unwritten = unwritten_volumes(snapshot, stack, empty)
+    release.warnings.extend(keep_volumes(stack, history.ever_served_stack(), unwritten))
     release.warnings.extend(checks.warnings(stack, current, prune=True))
     if guarded:
         release.warnings.append(f"the rollback keeps the guards of {some_of(list(map(str, guarded)), MAX_NAMED)}")
@@ -188,7 +193,7 @@ def _add(history: History, release: Release, stack: Stack, spared: Collection[st
             f"the rollback leaves {some_of(differing)} alone, because the failed release did not touch that"
         )
     if release.source == stacks.RELEASE_SOURCE_ROLLBACK:
-        for each in left_data(snapshot, stack, prune=True):
+        for each in left_data(snapshot, stack, prune=True, empty=empty):
             release.warnings.append(f"the rollback changes which data is live: {each}")
     release.warnings.extend(_password_warnings(LaterEdits(snapshot, release, stack).kept(), running))
     return history.add(release, stack)

@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from copy import deepcopy
 from dataclasses import replace
 from itertools import chain
 
 from swarm.basics.errors import FailedPrecondition
 from swarm.basics.ids import IdSource
+from swarm.specs.storage.replacements import emptying_refusal
 from swarm.v1.control_pb2 import DeployStackRequest
 from swarm.v1.stacks_pb2 import Author, Rehearsal, Release, ReleaseCheck, StackRequest
 
 from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.store import Change, Snapshot
+from orchestrator.core.volumes.emptying import emptied, replacements
 from orchestrator.features.delivery.clones import rehearsals
 from orchestrator.features.delivery.clones.settings import is_in_use, lasting_settings, with_policy
 from orchestrator.features.delivery.releases import candidates
@@ -40,10 +43,14 @@ def deploy(
     request: DeployStackRequest,
     ids: IdSource,
     trigger: StackRequest.Trigger.ValueType = StackRequest.TRIGGER_DEPLOY,
+    empty: Collection[str] = (),
 ) -> Submitted:
     """Submits a stack from `clones.settings.as_deployed`. The result may be a rehearsal. Raises SwarmError.
 
-    An image update names the request that it retries in `options.request`."""
+    An image update names the request that it retries in `options.request`. `empty`: as in `volumes.emptying`."""
+    is_attended = trigger not in UNATTENDED and not request.rehearse.only
+    if is_attended and not (request.leaves_data or request.rehearse.leaves_data):
+        _check_nothing_emptied(snapshot, stack, empty)
     ledger = Ledger(snapshot, stack.name)
     if request.uncounted:
         stack = replace(stack, services=deepcopy(stack.services), uncounted=request.uncounted)
@@ -55,12 +62,17 @@ def deploy(
     options = replace(options, request=entry.number if is_request else 0)
     if is_request and request.HasField("policy"):
         options = replace(options, policy=request.policy)
-    made = _begin(snapshot.with_changes(changes), entry, stack, options, now, request=request, ids=ids)
+    made = _begin(snapshot.with_changes(changes), entry, stack, options, now, request=request, ids=ids, empty=empty)
     made = made._replace(commits=preceded_by(changes, made.commits))
     if not is_request:
         return made
     _supersede(ledger, entry, {spec.name for spec in stack.services}, prune=bool(options.pruning))
     return submitted(ledger, entry, made, ids)
+
+
+def _check_nothing_emptied(snapshot: Snapshot, stack: Stack, empty: Collection[str]) -> None:
+    if found := emptied(snapshot, replacements(snapshot, stack.services), empty):
+        raise emptying_refusal(list(map(str, found)))
 
 
 def _with_authors(request: DeployStackRequest, author: Author) -> DeployStackRequest:
@@ -83,6 +95,7 @@ def _begin(
     *,
     request: DeployStackRequest,
     ids: IdSource,
+    empty: Collection[str],
 ) -> Submitted:
     """Takes the first step of a request: holds it for approval, begins its rehearsal, or begins its release."""
     name, prune, asks_rehearsal = stack.name, bool(options.pruning), request.HasField("rehearse")
@@ -96,8 +109,8 @@ def _begin(
     options = replace(
         options, rehearsal=Rehearsal(spec=request.rehearse, is_skipped=not rehearses), uncounted=request.uncounted
     )
-    if may_wait:
-        risks += left_data(snapshot, stack, prune=prune)
+    if may_wait:  # a volume may get files during a rehearsal
+        risks += left_data(snapshot, stack, prune=prune, empty=() if rehearses else empty)
     if risks := [*risks, *newer_changes(entry, changed_since(snapshot, entry, stack, prune=prune))]:
         history, held = History(snapshot, name, ids), candidates.numbered(snapshot, name, options, ids)
         history.adopt(now)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from copy import deepcopy
 from dataclasses import replace
 
@@ -55,10 +55,11 @@ def roll_back(
     dry_run: bool = False,
     crosses_one_way: bool = False,
     if_failed: bool = False,
+    empty: Collection[str] = (),
 ) -> Submitted:
     """Returns to release `number`, or with 0 to the last one that served. Raises SwarmError.
 
-    `if_failed`: only if the last release is a deployment that has not served."""
+    `if_failed`: only if the last release is a deployment that has not served. `empty`: as in `volumes.emptying`."""
     if number and if_failed:
         raise InvalidArgument("--if-failed returns to what ran before the failed release; give it without --to")
     beginning.check_size(snapshot, Stack(name))
@@ -91,7 +92,7 @@ def roll_back(
                 )
                 raise FailedPrecondition(f"{risk}; {advice}")
             options = replace(options, warnings=[*options.warnings, risk])
-        made = beginning.roll_back(history, target, options, now, dry_run=dry_run)
+        made = beginning.roll_back(history, target, options, now, dry_run=dry_run, empty=empty)
     if ledger.source.id and target:
         note_rollback(ledger.source, target.number)
         made.release.warnings.append("a rollback pauses following; to continue: " + swarmctl("source resume {}", name))

@@ -96,7 +96,7 @@ def common_data(one: ServiceSpec, other: ServiceSpec) -> set[str]:
 
 def is_same_program(one: ServiceSpec, other: ServiceSpec) -> bool:
     """Whether their images differ at most in registry and version."""
-    return _repository(one) == _repository(other)
+    return repository_of(one) == repository_of(other)
 
 
 def source_of(spec: ServiceSpec, mount: Mount) -> str:
@@ -111,5 +111,5 @@ def _is_for_one_task(mount: Mount) -> bool:
     return ".Task.ID" in mount.source or ".Task.Name" in mount.source
 
 
-def _repository(spec: ServiceSpec) -> str:
+def repository_of(spec: ServiceSpec) -> str:
     return spec.task.container.image.partition("@")[0].rpartition("/")[2].partition(":")[0]

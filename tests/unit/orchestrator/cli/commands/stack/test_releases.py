@@ -168,12 +168,15 @@ def test_a_terminal_is_asked_before_a_path_gets_an_empty_volume(swarm: Swarm, mo
     with monkeypatch.context() as terminal:
         terminal.setattr(empty_volumes, "sys", Mock())
         terminal.setattr("sys.stdin", io.StringIO("n\n"))
-        assert "s_db would get a new, empty volume at /data. Its data is in s_data." in swarm.deploy(misspelt, code=1)
+        assert (
+            "s_db would get the empty volume s_date at /data, but its data is in s_data.\nDeploy anyway?"
+            in swarm.deploy(misspelt, code=1)
+        )
         assert len(swarm.history()) == 1
         assert "Deploy anyway?" not in swarm.deploy(misspelt, "-q --yes")
-    assert "s_db no longer gets the volume s_date at /data" in swarm.deploy(DATABASE)
+    assert "s_db no longer gets the volume s_date at /data" in swarm.deploy(DATABASE, "-q --yes")
     renamed = misspelt.replace("  db:", "  postgres:")
-    assert "s_postgres no longer gets the volume s_data at /data" in swarm.deploy(renamed, "-q --prune")
+    assert "s_postgres no longer gets the volume s_data at /data" in swarm.deploy(renamed, "-q --prune --yes")
 
 
 def test_init_containers_are_retried(swarm: Swarm) -> None:
@@ -457,7 +460,9 @@ def test_a_rollback_takes_no_volume_from_its_path(swarm: Swarm, earlier: str) ->
     (swarm.file.parent / "seed").mkdir()
     (swarm.file.parent / "seed/row").write_text("1")
     for image, mount in (("web:1", earlier), ("web:2", "'new:/data'")):
-        swarm.deploy(COMPOSE.replace("'web:1'", f"'{image}', volumes: [{mount}]") + "volumes: {old: , new: }")
+        swarm.deploy(
+            COMPOSE.replace("'web:1'", f"'{image}', volumes: [{mount}]") + "volumes: {old: , new: }", "-q --yes"
+        )
     assert "the rollback keeps the volume s_new at /data of s_web" in swarm.run("stack rollback -q s")
     container = swarm.api.snapshot.services.named("s_web")[0].spec.task.container
     assert (container.image, [mount.source for mount in container.mounts]) == ("web:1", ["s_new"])

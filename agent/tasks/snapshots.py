@@ -1,0 +1,112 @@
+"""Keeps a snapshot of an application's volumes before its new version starts, if that is cheap.
+
+Unlike that of a database (`data`), it never fails the task, and never returns by itself: other tasks may use the volume too.
+All tasks of one release get the same time for it, so the first one takes it for all.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
+from copy import deepcopy
+
+from swarm.basics.errors import SwarmError
+from swarm.basics.names import superseded_volume
+from swarm.specs.storage.volumes import is_cache
+from swarm.specs.storage.writers import written_data, written_volumes
+from swarm.v1 import types_pb2 as types
+
+from agent.containers.backends import Backends
+
+log = logging.getLogger(__name__)
+
+TIMEOUT = 60.0  # seconds by which a snapshot may delay a task, before and again after its turn has come
+Turn = Callable[[], Awaitable[None]]
+
+
+class ApplicationSnapshots:
+    """Those of one task."""
+
+    def __init__(self, backends: Backends) -> None:
+        self._backends, self._store = backends, backends.volumes
+        self._snapshots: dict[str, str] = {}  # by volume
+        self._problems: dict[str, str] = {}  # by volume: why it has none
+
+    async def take(self, task: types.Task, spec: types.TaskSpec, wait_for_turn: Turn) -> None:
+        """Call this before the task starts. The old task serves until `wait_for_turn` is called, if it is."""
+        if not task.HasField("snapshot_at") or self._snapshots:
+            return
+        self._snapshots = {name: superseded_volume(name, task.snapshot_at.seconds) for name in self._volumes(spec)}
+        async with AsyncExitStack() as locks:
+            try:
+                async with asyncio.timeout(TIMEOUT) as deadline:
+                    for name in self._snapshots.values():
+                        await locks.enter_async_context(self._store.activation_lock(name))
+                    await self._take_missing(task.id, lambda: _off_the_clock(deadline, wait_for_turn))
+            except TimeoutError:
+                self._give_up(dict.fromkeys(self._missing(), f"the copy took more than {TIMEOUT:g} s"))
+            except (OSError, SwarmError) as error:
+                self._give_up(dict.fromkeys(self._missing(), str(error)))
+
+    def added_to(self, status: types.TaskStatus) -> types.TaskStatus:
+        if not self._snapshots:
+            return status
+        status = deepcopy(status)
+        status.snapshots[:] = [kept for name, kept in self._snapshots.items() if name not in self._problems]
+        status.snapshot_problem = "; ".join(
+            f"no snapshot of {name} was taken: {why}" for name, why in self._problems.items()
+        )
+        return status
+
+    def _volumes(self, task: types.TaskSpec) -> list[str]:
+        """Those that are directories of this node, and have data."""
+        spec, store = types.ServiceSpec(task=task), self._store
+        return [
+            name
+            for name in sorted(written_volumes(spec) & written_data(spec))
+            if store.is_directory(name) and store.path(name).exists() and not store.has_no_files(name)
+            if not is_cache(types.VolumeSpec(labels=store.labels(name)))
+        ]
+
+    def _missing(self) -> list[str]:
+        found = (name for name, kept in self._snapshots.items() if not self._store.path(kept).exists())
+        return [name for name in found if name not in self._problems]
+
+    async def _take_missing(self, task_id: str, wait_for_turn: Turn) -> None:
+        from agent.volumes.upgrades import take_for_application, too_costly  # most hosts never need it
+
+        store, freezer = self._store, self._backends.freezer
+        for name in self._missing():  # the new version may have written there by now
+            kept, why = store.skipped_snapshots.get(name, ("", ""))
+            if kept == self._snapshots[name]:
+                self._problems[name] = why
+        self._give_up(await too_costly(store, self._missing()))
+        names = self._missing()
+
+        def others() -> set[str]:
+            return {user for name in names for user in store.users(name)} - {task_id}
+
+        @asynccontextmanager
+        async def quiesce() -> AsyncIterator[None]:
+            await wait_for_turn()
+            async with freezer.frozen(others) if freezer and others() else nullcontext():
+                yield
+
+        if names:
+            await take_for_application(
+                store, {name: self._snapshots[name] for name in names}, quiesce, self._backends.clock
+            )
+
+    def _give_up(self, problems: Mapping[str, str]) -> None:
+        for name, why in problems.items():
+            log.warning("no snapshot of the volume %s was taken: %s", name, why)
+            self._problems[name] = why
+            self._store.skipped_snapshots[name] = self._snapshots[name], why
+
+
+async def _off_the_clock(deadline: asyncio.Timeout, wait: Turn) -> None:
+    deadline.reschedule(None)
+    await wait()
+    deadline.reschedule(asyncio.get_running_loop().time() + TIMEOUT)

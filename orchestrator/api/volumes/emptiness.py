@@ -1,0 +1,34 @@
+"""Asks the nodes which volumes have no files right now."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+
+from swarm.rpc import reads
+from swarm.v1.node_pb2 import FindNodeVolumeRequest, FindNodeVolumeResponse
+
+from orchestrator.api.nodes.reads import AgentReader
+from orchestrator.core.store import Snapshot
+from orchestrator.core.volumes.contents import nodes_with
+from orchestrator.core.volumes.emptying import Replacement
+from orchestrator.core.volumes.usage import tasks_using
+
+TIMEOUT = 5.0  # seconds for a node's response
+MAX_ASKED = 100  # volumes; further ones count as having files
+
+
+async def empty_volumes(agents: AgentReader, snapshot: Snapshot, replacements: Iterable[Replacement]) -> set[str]:
+    """Those of the old and new volumes for which all their nodes confirm that."""
+    names = sorted({name for each in replacements for name in (each.old, each.new)})[:MAX_ASKED]
+    used = tasks_using(snapshot) if names else {}
+
+    async def is_empty(name: str) -> bool:
+        ids = {node.id for node in nodes_with(snapshot, name)} | {id_ for id_, volume in used if volume == name}
+        requests = [(snapshot.nodes[id_], FindNodeVolumeRequest(name=name)) for id_ in ids]
+        answers, missing = await agents.read(reads.FIND_VOLUME, requests, TIMEOUT) if ids else ([], [])
+        confirmed = (isinstance(each, FindNodeVolumeResponse) and each.is_empty for _, each in answers)
+        return bool(answers) and not missing and all(confirmed)
+
+    results = await asyncio.gather(*map(is_empty, names))
+    return {name for name, result in zip(names, results, strict=True) if result}

@@ -1,0 +1,126 @@
+"""Says whether a change would give a service an empty volume in the place of its files. That is usually a typing error. Pure.
+
+A node's report never calls a volume empty while a task uses it. So the API asks the nodes, and passes their answers as `empty`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+
+from swarm.basics.names import STACK_LABEL
+from swarm.specs.storage.replacements import ReplacedMount, replaced_mounts
+from swarm.specs.storage.volumes import is_cache, is_directory, plugin_of
+from swarm.specs.storage.writers import source_of
+from swarm.specs.templates import expanded, values_of
+from swarm.v1.types_pb2 import (
+    MOUNT_TYPE_VOLUME,
+    TASK_STATE_RUNNING,
+    TASK_STATE_STARTING,
+    Mount,
+    Service,
+    ServiceSpec,
+    Task,
+    VolumeSpec,
+)
+
+from orchestrator.core.store import Snapshot, kinds
+from orchestrator.core.store.states import has_run
+from orchestrator.core.volumes.contents import candidates
+from orchestrator.core.volumes.directories import directories_of_service
+from orchestrator.core.volumes.slots import has_no_files
+
+
+@dataclass(frozen=True)
+class Replacement:
+    """A path that gets another volume. A name with placeholders makes one for each slot or node."""
+
+    mounts: ReplacedMount
+    old: str
+    new: str  # empty for an anonymous volume
+    was_used: bool  # a task may have written there, whatever the nodes have reported so far
+
+    def __str__(self) -> str:
+        return self.sentence("would get")
+
+    def sentence(self, verb: str) -> str:
+        new = f"the empty volume {self.new}" if self.new else "an empty anonymous volume"
+        return f"{self.mounts.after.name} {verb} {new} at {self.mounts.new.target}, but its data is in {self.old}"
+
+
+def replacements(snapshot: Snapshot, wanted: Sequence[ServiceSpec]) -> list[Replacement]:
+    """Those of a deployment. `wanted` are services of one stack."""
+    stack = wanted[0].labels.get(STACK_LABEL) if wanted else None
+    current = [each.spec for each in snapshot.services if stack and each.spec.labels.get(STACK_LABEL) == stack]
+    return replacements_between(snapshot, current, wanted)
+
+
+def replacements_between(
+    snapshot: Snapshot, current: Sequence[ServiceSpec], wanted: Sequence[ServiceSpec]
+) -> list[Replacement]:
+    """`current` are the specs of stored services. Caches are left out."""
+    return [
+        each
+        for mounts in replaced_mounts(current, wanted)
+        for service in snapshot.services.named(mounts.before.name)
+        if not is_cache(_storage(snapshot, mounts.old), _storage(snapshot, mounts.new))
+        for each in _by_name(snapshot, service, mounts)
+    ]
+
+
+def _by_name(snapshot: Snapshot, service: Service, mounts: ReplacedMount) -> Iterator[Replacement]:
+    old, new = source_of(mounts.before, mounts.old), source_of(mounts.after, mounts.new)
+    if ".Task.ID" in old or ".Task.Name" in old:
+        return  # each task starts empty anyway
+    is_used = {} if "{{" in old + new else {(old, new): False}
+    for task in snapshot.tasks.of_service(service.id):
+        if node := snapshot.nodes.get(task.node_id):
+            values = values_of(task, mounts.before, node.description)
+            names = expanded(old, values), expanded(new, values)
+            has_written = _has_mounted(snapshot, task, mounts.old) and not has_no_files(snapshot, node, names[0])
+            is_used[names] = is_used.get(names, False) or has_written
+    for (one, other), was_used in sorted(is_used.items()):
+        if one != other:
+            yield Replacement(mounts, one, other, was_used)
+
+
+def _has_mounted(snapshot: Snapshot, task: Task, mount: Mount) -> bool:
+    has_started = has_run(task) or task.status.state in (TASK_STATE_STARTING, TASK_STATE_RUNNING)
+    revision = snapshot.revisions.get(task.revision_id) if has_started else None
+    return revision is not None and any(each.source == mount.source for each in revision.spec.task.container.mounts)
+
+
+def _storage(snapshot: Snapshot, mount: Mount) -> VolumeSpec:
+    """The mount's spec of the volume, completed by its declaration."""
+    spec = VolumeSpec()
+    spec.MergeFrom(mount.volume.spec)
+    if declared := snapshot.table(kinds.VOLUME).by_name(mount.source):
+        spec.MergeFrom(declared.spec)
+    return spec
+
+
+def emptied(snapshot: Snapshot, found: Iterable[Replacement], empty: Collection[str] = ()) -> list[Replacement]:
+    """Those that replace files by none. `empty`: the volumes in which the nodes have just found no file."""
+    return [each for each in found if had_files(snapshot, each, empty) and _starts_empty(snapshot, each, empty)]
+
+
+def had_files(snapshot: Snapshot, replacement: Replacement, empty: Collection[str]) -> bool:
+    mounts, name = replacement.mounts, replacement.old
+    if mounts.old.type != MOUNT_TYPE_VOLUME:
+        services = snapshot.services.named(mounts.before.name)
+        return any(each.data.name == name for one in services for each in directories_of_service(snapshot, one))
+    if name in empty or _storage(snapshot, mounts.old).options.get("type") == "tmpfs":
+        return False
+    return replacement.was_used or _has_contents(snapshot, name)
+
+
+def _starts_empty(snapshot: Snapshot, replacement: Replacement, empty: Collection[str]) -> bool:
+    """Options name storage that exists, such as an NFS export. A plugin makes new storage for a new name."""
+    storage = _storage(snapshot, replacement.mounts.new)
+    if not is_directory(storage):
+        return bool(plugin_of(storage)) or storage.options.get("type") == "tmpfs"
+    return replacement.new in empty or not _has_contents(snapshot, replacement.new)
+
+
+def _has_contents(snapshot: Snapshot, name: str) -> bool:
+    return any(not each.is_empty for each in candidates(snapshot, name))
