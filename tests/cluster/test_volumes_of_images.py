@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import re
+import signal
 from pathlib import Path
 
 from tests.support.lab import TestLab
@@ -47,11 +49,19 @@ def test_the_volume_of_an_image_follows_its_slot(lab: TestLab, tmp_path: Path) -
     said = status()
     assert "stops each task before the next one starts" in said and "-image.before-" in said
     lab.swarmctl("service", "stop", "store")
+    eventually(lambda: not lab.running("store"))
     lab.swarmctl("volume", "prune", "--all", "--force")
     lab.swarmctl("service", "start", "store")
     assert len(inside("cat /data/dump")) == 3
 
-    first = lab.running("store")[0].node
+    crashed = lab.running("store")[0]
+    lab.kill_daemon(first := crashed.node)
+    lab.start_daemon(first)
+    lab.wait_ready(first)
+    os.kill(lab.task_pid(crashed.id)[1], signal.SIGKILL)
+    eventually(lambda: {task.id for task in lab.running("store")} - {crashed.id})
+    assert len(inside("cat /data/dump")) == 3
+
     lab.swarmctl("node", "drain", first, timeout=120)
     (second,) = (task.node for task in lab.wait_running("store", 1))
     assert second != first and len(inside("cat /data/dump")) == 4
@@ -63,11 +73,14 @@ def test_the_volume_of_an_image_follows_its_slot(lab: TestLab, tmp_path: Path) -
     lab.start(second)
     lab.wait_ready(second)
     save, remove = re.search(
-        r"save them: (.*?) > files.tar; .*? them: (swarmctl volume rm \S+ \S+ \S+)", status()
+        r"save them: swarmctl (.*?) > files.tar; .*? them: swarmctl (volume rm \S+ \S+ \S+)", status()
     ).groups()
     assert lab.shell(f"{save} | tar -xO ./dump").split() == ["dump"] * 4
     lab.shell(remove)
     eventually(lambda: "runs without the files" not in status())
+
+    lab.shell(re.search(r"has files of its own.*? swarmctl (volume rm \S+)", status())[1])
+    eventually(lambda: "-image.before-" not in status())
 
     inside("echo new >/data/rows")
     lab.swarmctl("service", "rm", "store")

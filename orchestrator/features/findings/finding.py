@@ -28,7 +28,7 @@ STEP = "the search for problems"  # for faults
 # `tests/simulation/advice/test_kinds.py` says for each kind how its advice is tried.
 Kind = Literal[
     "address-doubled", "address-excluded", "address-unheld", "backup-failed", "backup-missing",
-    "backup-partial", "backups-damaged", "backups-unread", "restoring", "files-left-behind", "stops-first",
+    "backup-partial", "backups-damaged", "backups-unread", "restoring", "files-left-behind", "files-set-aside", "stops-first",
     "backups-elsewhere", "ca-expiring", "ca-rotation", "canary", "canary-failed", "cannot-encrypt", "certificate-expired",
     "cloned", "contents-conflict", "contents-ignored", "contents-set-aside", "copies-late", "copies-slow", "copies-unusable",
     "comparison-overdue", "copy-differs", "copy-failed", "copy-in-use", "file-unreadable",

@@ -30,6 +30,7 @@ NOT_RUN = {
         nodes:* paths:*""",
 }  # MODULE:* stands for the open kinds of that module
 IN_A_LAB = {  # these cluster tests run the printed advice, and see the finding end
+    "service:files-set-aside": "test_volumes_of_images.py::test_the_volume_of_an_image_follows_its_slot",
     "service:files-left-behind": "test_volumes_of_images.py::test_the_volume_of_an_image_follows_its_slot",
     "manager:state-differs": "test_own_faults.py::test_a_swarm_contains_its_own_faults",
     "service:egress-refused": "test_team_limits.py::test_a_task_reaches_only_what_its_team_may",

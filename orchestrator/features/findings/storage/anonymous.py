@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from swarm.basics.names import FRESH_LABEL, is_superseded_volume
+from swarm.basics.names import FRESH_LABEL, is_superseded_volume, some_of
 from swarm.specs.storage.anonymous import keeps_anonymous_volumes, lasting_name
 from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
@@ -19,11 +19,14 @@ from orchestrator.core.volumes.anonymous import holder_of, written_by, written_p
 from orchestrator.core.volumes.usage import mounts_volume
 from orchestrator.features.findings.finding import NOTE, WARNING, finding
 
+MAX_NAMED = 3  # volumes in one finding
+
 
 def anonymous_volume_findings(snapshot: Snapshot) -> Iterator[Finding]:
     for service in snapshot.services:
         if not service.removing and keeps_anonymous_volumes(service.spec):
             yield from _stops_first(snapshot, service)
+            yield from _set_aside(snapshot, service)
             for node in snapshot.nodes.with_anonymous(service.id):
                 yield from _left_on(snapshot, service, node)
 
@@ -37,6 +40,27 @@ def _stops_first(snapshot: Snapshot, service: Service) -> Iterator[Finding]:
             "stops-first",
             f"stops each task before the next one starts, because that continues with its anonymous volume at {path}",
             f"if each task may start without these files: {origin_of(snapshot, service.spec.labels).lasting(command)}",
+            severity=NOTE,
+        )
+
+
+def _set_aside(snapshot: Snapshot, service: Service) -> Iterator[Finding]:
+    found = sorted(
+        (name, node_name(node))
+        for node in snapshot.nodes.with_anonymous(service.id)
+        for name, owner in anonymous_volumes(node).items()
+        if owner.service_id == service.id and owner.has_image_files and name not in node.discarded
+    )
+    if found:
+        shown = some_of([f"{name} on {node}" for name, node in found], MAX_NAMED)
+        yield finding(
+            "service",
+            service.spec.name,
+            "files-set-aside",
+            "writes to a VOLUME where its image has files of its own, and each task starts with only those; "
+            f"what was written last is in {shown}",
+            "to keep such writes, mount a named volume; if you no longer need these: "
+            + swarmctl("volume rm {}", [name for name, _ in found[:MAX_NAMED]]),
             severity=NOTE,
         )
 
