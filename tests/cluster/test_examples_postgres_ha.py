@@ -107,6 +107,11 @@ def replaces(shop: Shop, old: str, new: str) -> None:
     lab.add(new)
     isolate(lab, new)
     with shop.writing() as writes:
+        if lab.state(old) == "down":
+            (forecast,) = lab.json("status", "--without", old)["forecasts"]
+            for volume in (each["name"] for each in forecast["effects"] if each["type"] == "volume"):
+                if volume.rpartition("-")[0] in (MEMBERS, ETCD):
+                    lab.swarmctl("volume", "promote", "--empty", "--force", volume)
         lab.swarmctl("node", "replace", "--yes", old, new, timeout=600)
         assert all(new in {task.node for task in lab.running(service)} for service in (MEMBERS, ETCD, WEB))
     assert not writes.lost
