@@ -6,9 +6,10 @@ commit (see `calls`): the other modules of this package decide what to change.
 
 from __future__ import annotations
 
+import asyncio
 import logging
-from collections.abc import AsyncIterator
-from contextlib import aclosing
+from collections.abc import AsyncIterator, Collection
+from contextlib import aclosing, suppress
 from typing import Any
 
 import grpc
@@ -38,8 +39,10 @@ from orchestrator.core.objects import backups, networks, plain
 from orchestrator.core.queries.lookup import find, find_network, find_node, find_task
 from orchestrator.core.store import Change, Snapshot, kinds
 from orchestrator.core.store.hidden import without_hidden
+from orchestrator.core.store.tables import node_name
 from orchestrator.core.teams.sight import hide_private
 from orchestrator.core.volumes.given import give
+from orchestrator.core.volumes.patterns import pattern_for
 from orchestrator.validation.clusters import check_node_spec
 from orchestrator.validation.networks import check_network_spec
 
@@ -52,6 +55,8 @@ _ROUTES = {
     "WatchRelease": Route.LEADER_RESUMED,
     "ServiceLogs": Route.ANYWHERE_IF_FOUND,
 }
+
+REPORT_TIMEOUT = 30.0  # seconds for a node to report that a volume is gone
 
 
 class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUpdates, RestoreCalls, SiteCalls):
@@ -227,11 +232,20 @@ class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUp
         self, request: control_pb2.RemoveVolumeRequest, context: Context
     ) -> control_pb2.RemoveVolumeResponse:
         response = await self._volumes.removed(await self._read(), request)
+        if not request.node and pattern_for(self.store.snapshot(), request.name):
+            await self._until_unreported(request.name, response.nodes)
         declared = self.store.snapshot().table(kinds.VOLUME).by_name(request.name)
         if declared is not None and not request.node:
             remove = control_pb2.RemoveRequest(kind="volume", reference=declared.id, request_id=request.request_id)
             await self.RemoveObject(remove, context)
         return response
+
+    async def _until_unreported(self, volume: str, nodes: Collection[str]) -> None:
+        """A pattern would declare a removed volume again while the last report of its node still has it."""
+        with self.store.changes(kinds.NODE) as watch, suppress(TimeoutError):
+            async with asyncio.timeout(REPORT_TIMEOUT):
+                while any(node_name(node) in nodes for node in self.store.snapshot().nodes.with_volume(volume)):
+                    await watch.next()
 
     async def RemoveVolumeCopy(
         self, request: control_pb2.RemoveVolumeRequest, context: Context

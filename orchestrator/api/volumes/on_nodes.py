@@ -19,6 +19,7 @@ from swarm.identity.peers import Peer
 from swarm.rpc import reads
 from swarm.rpc.streams import first_of, relayed
 from swarm.rules.volume_versions import Relation, compare
+from swarm.specs.storage.patterns import is_pattern
 from swarm.specs.storage.volumes import DRIVER, copy_holders, driver_name, plugin_of
 from swarm.specs.syntax.fields import label_matches
 from swarm.v1 import control_pb2, node_pb2, types_pb2
@@ -40,6 +41,7 @@ from orchestrator.core.volumes.contents import candidates, on_node
 from orchestrator.core.volumes.emptying import Replacement
 from orchestrator.core.volumes.homes import copies_of, is_gone, is_lost, report_of
 from orchestrator.core.volumes.leftovers import removable_on
+from orchestrator.core.volumes.patterns import follows_pattern, pattern_for
 from orchestrator.core.volumes.removal import check_dispensable, check_idle
 from orchestrator.core.volumes.stranded import stranded_volumes
 from orchestrator.core.volumes.usage import mounts_volume, services_using, tasks_using
@@ -78,6 +80,8 @@ class NodeVolumes:
         self, snapshot: Snapshot, request: control_pb2.ListVolumesRequest, caller: Peer
     ) -> control_pb2.ListVolumesResponse:
         summaries, missing = await self._summaries(snapshot, sizes=request.sizes, reported=not request.sizes)
+        if request.patterns:
+            summaries += _patterns(snapshot, summaries)
         sight = Sight(snapshot, caller)
         found = matching(
             (each for each in summaries if sight.sees("volume", each.spec.name)), request.filters, _FILTERS
@@ -306,6 +310,8 @@ def _check_may_read_backups(snapshot: Snapshot, node: types_pb2.Node, start: con
 
 def _summary(snapshot: Snapshot, volume: types_pb2.Volume) -> control_pb2.VolumeSummary:
     summary = control_pb2.VolumeSummary(id=volume.id, spec=volume.spec)
+    if follows_pattern(volume) and snapshot.table(kinds.VOLUME_PATTERN).by_name(volume.model.name):
+        summary.pattern = volume.model.name
     if volume.home.node_id:
         summary.home.CopyFrom(volume.home)
         summary.backup.CopyFrom(volume.backup)
@@ -320,6 +326,16 @@ def _summary(snapshot: Snapshot, volume: types_pb2.Volume) -> control_pb2.Volume
                 differing_files=comparison.differing,
             )
     return summary
+
+
+def _patterns(snapshot: Snapshot, volumes: Sequence[control_pb2.VolumeSummary]) -> list[control_pb2.VolumeSummary]:
+    stored = snapshot.table(kinds.VOLUME_PATTERN)
+    found = {each.spec.name: control_pb2.VolumeSummary(id=each.id, spec=each.spec) for each in stored}
+    for volume in sorted(volumes, key=lambda each: each.spec.name):
+        if pattern := pattern_for(snapshot, volume.spec.name):
+            entry = found[pattern.name]
+            (entry.followers if volume.pattern == pattern.name else entry.left_out).append(volume.spec.name)
+    return list(found.values())
 
 
 def _entry(found: dict[str, control_pb2.VolumeSummary], name: str) -> control_pb2.VolumeSummary:
@@ -383,7 +399,7 @@ def _is_contained(
 
 
 def _is_used(volume: control_pb2.VolumeSummary) -> bool:
-    return bool(volume.services) or any(node.tasks for node in volume.nodes)
+    return bool(volume.services) or is_pattern(volume.spec.name) or any(node.tasks for node in volume.nodes)
 
 
 def _truth(value: str, key: str) -> bool:

@@ -5,13 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
+from swarm.basics.errors import InvalidArgument
 from swarm.basics.names import is_superseded_volume
 from swarm.specs.storage.anonymous import owner_of_anonymous
+from swarm.specs.storage.patterns import KIND, is_pattern
 from swarm.specs.storage.volumes import plugin_of
 from swarm.v1 import control_pb2 as control
 
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import Managers
+from orchestrator.cli.objects.generic import ObjectCommands
 from orchestrator.client.calls import ALL_NODES_TIMEOUT, pages
 from orchestrator.docker.volumes import ANONYMOUS
 
@@ -22,6 +25,18 @@ REMOVE_TIMEOUT = 600.0
 
 
 OF_TASKS = "anonymous."  # begins the names of tasks' anonymous volumes; those of standalone containers have a label
+
+
+def declarations(name: str) -> ObjectCommands:
+    """The commands for the object of this name: a volume or a pattern."""
+    return ObjectCommands(KIND if is_pattern(name) else "volume")
+
+
+def remove_pattern(managers: Managers, name: str, node: str) -> None:
+    if node:
+        raise InvalidArgument(f'"{name}" is a pattern, which no node has; leave out --node, or name a volume')
+    managers.call(lambda stub: stub.RemoveObject, control.RemoveRequest(kind=KIND, reference=name))
+    output.note(f"Only the pattern {name} was removed. Its volumes stay, with their copies and backups.")
 
 
 def remove_everywhere(managers: Managers, name: str, node: str = "", *, force: bool = False) -> int:
@@ -89,13 +104,15 @@ def remove_copy(managers: Managers, copy: Copy) -> int:
 
 
 def all_volumes(
-    managers: Managers, wanted: list[control.Filter], *, sizes: bool, quiet: bool = False
+    managers: Managers, wanted: list[control.Filter], *, sizes: bool, quiet: bool = False, patterns: bool = False
 ) -> list[control.VolumeSummary]:
     """All volumes that pass the filters. Names the nodes that did not respond, unless it is `quiet`."""
     timeout = SIZES_TIMEOUT if sizes else ALL_NODES_TIMEOUT
 
     def fetch(token: str) -> control.ListVolumesResponse:
-        request = control.ListVolumesRequest(filters=wanted, sizes=sizes, page_token=token, large_pages=True)
+        request = control.ListVolumesRequest(
+            filters=wanted, sizes=sizes, page_token=token, large_pages=True, patterns=patterns
+        )
         return managers.call(lambda stub: stub.ListVolumes, request, timeout=timeout)
 
     responses = list(pages(fetch))

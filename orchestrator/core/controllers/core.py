@@ -33,6 +33,7 @@ from swarm.v1.types_pb2 import (
     ServiceRevision,
     Task,
     Volume,
+    VolumePattern,
 )
 
 from orchestrator.core import allocator, scheduler
@@ -158,7 +159,7 @@ class ControlCore:
                 self._networks = True
                 if obj.spec.ingress:
                     self._touch_services(snapshot.services.ids())
-            elif isinstance(obj, Volume):
+            elif isinstance(obj, Volume | VolumePattern):
                 self._volumes_at = 0.0
                 self.volume_primaries.at_rest.discard(obj.spec.name)
                 self._touch_services(_users(snapshot, obj.spec.name))

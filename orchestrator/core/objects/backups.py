@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from shlex import quote
+
 from swarm.basics.errors import FailedPrecondition, InUse, InvalidArgument, PermissionDenied
 from swarm.identity.authorization import Action, ActionTarget, allowed
 from swarm.identity.peers import Peer
@@ -32,7 +34,8 @@ def check_swarm_plan(snapshot: Snapshot, old: types.ClusterSpec, new: types.Clus
 
 def check_secret_removal(snapshot: Snapshot, secret: types.Secret) -> None:
     """Raises InUse if backups need the secret."""
-    for subject in subjects(snapshot):
+    patterns = (types.Volume(spec=each.spec) for each in snapshot.table(kinds.VOLUME_PATTERN))
+    for subject in (*patterns, *subjects(snapshot)):
         if subject.spec.backups.secret == secret.spec.name:
             raise InUse(
                 f'secret "{secret.spec.name}" is used by backups; end them first: {_update(subject)} --backup-to none'
@@ -61,7 +64,9 @@ def check_secret_update(snapshot: Snapshot, old: types.FileSpec, new: types.File
 
 def _update(subject: Subject) -> str:
     return (
-        f"swarmctl volume update {subject.spec.name}" if isinstance(subject, types.Volume) else "swarmctl swarm update"
+        f"swarmctl volume update {quote(subject.spec.name)}"
+        if isinstance(subject, types.Volume)
+        else "swarmctl swarm update"
     )
 
 

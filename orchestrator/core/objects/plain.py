@@ -16,6 +16,7 @@ from swarm.basics.names import STACK_LABEL
 from swarm.basics.packing import unpacked
 from swarm.specs.https.console import ENABLE
 from swarm.specs.https.routes import route_secrets
+from swarm.specs.storage.patterns import check_pattern, check_pattern_spec
 from swarm.specs.storage.volumes import check_volume_spec
 from swarm.specs.syntax.checks import check_labels, check_name
 from swarm.v1 import control_pb2
@@ -89,6 +90,12 @@ PLAIN: dict[Kind[Any], Checks] = {
         creation=declarations.check_new,
         update=declarations.check_update,
         removal=declarations.check_removal,
+    ),
+    kinds.VOLUME_PATTERN: Checks(
+        check_pattern,
+        spec=check_pattern_spec,
+        creation=declarations.check_new_pattern,
+        update=lambda snapshot, _, spec: backups.check_secret(snapshot, spec.backups),
     ),
     kinds.SOURCE: Checks(
         spec=check_source_spec, creation=sources.check_new, completion=sources.complete, update=sources.check_update

@@ -7,7 +7,7 @@ uses the name.
 
 from __future__ import annotations
 
-from swarm.basics.errors import FailedPrecondition, InvalidArgument
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, ResourceExhausted
 from swarm.basics.names import is_volume_name
 from swarm.specs.storage.volumes import has_primary, is_directory, is_single_writer, volume_mounts
 from swarm.v1 import types_pb2 as types
@@ -15,10 +15,12 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.objects.backups import check_secret
 from orchestrator.core.objects.in_use import check_unused
 from orchestrator.core.services.references import check_driver
-from orchestrator.core.store import Snapshot
+from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.volumes.single_writers import check_declaration
 from orchestrator.core.volumes.slots import local_volumes, primaries_of
 from orchestrator.core.volumes.usage import mounts_volume
+
+MAX_PATTERNS = 100  # the leader compares each volume with all of them
 
 
 def check_new(snapshot: Snapshot, spec: types.VolumeSpec) -> None:
@@ -38,6 +40,15 @@ def check_new(snapshot: Snapshot, spec: types.VolumeSpec) -> None:
         check_unused(
             snapshot, f'volume "{spec.name}" exists already: it', lambda user: mounts_volume(user.task, spec.name)
         )
+
+
+def check_new_pattern(snapshot: Snapshot, spec: types.VolumeSpec) -> None:
+    """Raises SwarmError."""
+    if not (spec.copies.count or spec.backups.target):
+        raise InvalidArgument(f'the pattern "{spec.name}" would give its volumes nothing; add --copies or --backup-to')
+    if len(snapshot.table(kinds.VOLUME_PATTERN)) >= MAX_PATTERNS:
+        raise ResourceExhausted(f"a swarm has at most {MAX_PATTERNS} patterns of volumes; remove one first")
+    check_secret(snapshot, spec.backups)
 
 
 def check_update(snapshot: Snapshot, old: types.VolumeSpec, new: types.VolumeSpec) -> None:

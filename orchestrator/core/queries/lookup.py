@@ -24,7 +24,12 @@ from orchestrator.core.store.tables import Table
 MAX_LISTED = 5  # objects that the error about an ambiguous reference lists
 DETECTION = 300.0  # seconds; a host may have joined again before its old node counts as down
 # The command that lists a kind, if it is not `KIND ls`.
-_LISTED_BY = {"task": "service ps SERVICE", "login": "registry ls", "trust-rule": "trust ls"}
+_LISTED_BY = {
+    "task": "service ps SERVICE",
+    "login": "registry ls",
+    "trust-rule": "trust ls",
+    "volume-pattern": "volume ls",
+}
 _OF_STACKS = ("service", "secret", "config")
 
 

@@ -27,6 +27,15 @@ from orchestrator.core.teams.references import References
 from orchestrator.core.teams.settings import check_settings, forbidden_settings
 from orchestrator.core.teams.sight import OWNED_BY_NAME
 
+_JUDGED: Collection[Kind[Any]] = (
+    kinds.SERVICE,
+    kinds.NETWORK,
+    kinds.VOLUME,
+    kinds.VOLUME_PATTERN,
+    kinds.SECRET,
+    kinds.CONFIG,
+)
+
 
 def team_specs(snapshot: Snapshot, names: Collection[str]) -> list[TeamSpec]:
     """At least one."""
@@ -66,7 +75,7 @@ def check_changes(before: Snapshot, changes: Collection[Change], teams: Collecti
 
 def _new_specs(snapshot: Snapshot, kind: Kind[Any], old: Any, new: Any) -> Iterable[Any]:
     """Members may stop and remove what they could not create. A revision counts when a service begins to use it."""
-    if new is None or kind not in (kinds.SERVICE, kinds.NETWORK, kinds.VOLUME, kinds.SECRET, kinds.CONFIG):
+    if new is None or kind not in _JUDGED:
         return ()
     if kind is not kinds.SERVICE:
         return () if old is not None and old.spec == new.spec else [new.spec]
@@ -124,7 +133,7 @@ def spec_obstacles(snapshot: Snapshot, team: TeamSpec, kind: Kind[Any], spec: An
     found = [*forbidden_settings(team, spec), *references.of_labels(spec.labels)]
     if kind is kinds.SERVICE:
         found += references.of_service(spec)
-    elif kind is kinds.VOLUME:
+    elif kind in (kinds.VOLUME, kinds.VOLUME_PATTERN):
         found += references.of_volume(spec)
     yield from references.of_name(kind.name, spec.name)
     yield from about(f'{kind.name} "{spec.name[:80]}"', found)

@@ -30,6 +30,7 @@ OWNED_BY_NAME: Mapping[Kind[Any], Callable[[Any], str]] = {
         attrgetter("spec.name"),
     ),
     kinds.SOURCE: attrgetter("spec.name"),
+    kinds.VOLUME_PATTERN: attrgetter("spec.name"),
     kinds.TASK: attrgetter("service_name"),
     kinds.RELEASE: attrgetter("stack"),
     kinds.RELEASE_FILE: attrgetter("stack"),

@@ -220,7 +220,7 @@ def plain_calls(kind: str) -> dict[tuple[str, str], frozenset[Role]]:
 # The generic object methods serve many kinds. A caller needs permission for the method and for (method, kind).
 ALLOWED_KINDS: dict[tuple[str, str], frozenset[Role]] = {
     row: roles
-    for kind in ("secret", "config", "volume", "login", "team", "trust-rule", "source")
+    for kind in ("secret", "config", "volume", "volume-pattern", "login", "team", "trust-rule", "source")
     for row, roles in plain_calls(kind).items()
 }
 ALLOWED_KINDS |= dict.fromkeys((*plain_calls("user"), *plain_calls("provider")), _WRITE)
@@ -267,7 +267,7 @@ _INSTEAD = {
     "/swarm.v1.BuildHost/Load": "; build the image with `swarmctl image build`, or push it to a registry",
 }
 _KINDS_OF_STACKS = ("secret", "config", "volume")
-_KINDS_OF_TEAMS = (*_KINDS_OF_STACKS, "source")
+_KINDS_OF_TEAMS = (*_KINDS_OF_STACKS, "source", "volume-pattern")
 # What `stack deploy` needs. A deployment from Git may do nothing else, whatever its role.
 _SOURCES_MAY = frozenset((
     *(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 import time
 from dataclasses import dataclass
+from shlex import quote
 from typing import Annotated, Any
 
 import typer
@@ -27,7 +28,7 @@ from orchestrator.cli.flags.backups import BackupFlags
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import Managers, for_each, session
 from orchestrator.cli.objects.generic import ChangeFlags, ObjectCommands, change_labels
-from orchestrator.cli.objects.volumes import summary_of
+from orchestrator.cli.objects.volumes import declarations, summary_of
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.objects import get_node, get_service
 
@@ -113,7 +114,7 @@ def update(
     *,
     options: VolumeChanges,
 ) -> None:
-    """Change the labels, copies and backups of declared volumes."""
+    """Change the labels, copies and backups of declared volumes, or of patterns and their volumes."""
     managers = session(context).control()
 
     def apply(spec: types.VolumeSpec) -> None:
@@ -124,13 +125,13 @@ def update(
 
     def update_one(name: str) -> None:
         try:
-            _VOLUMES.get(managers, name)
+            declarations(name).get(managers, name)
         except NotFound:
             raise NotFound(
-                f'volume "{name}" is not declared; `swarmctl volume create --copies 1 {name}` (or --backup-to) '
+                f'volume "{name}" is not declared; `swarmctl volume create --copies 1 {quote(name)}` (or --backup-to) '
                 "declares it and keeps its contents"
             ) from None
-        _VOLUMES.change(managers, name, apply)
+        declarations(name).change(managers, name, apply)
         output.line(name)
 
     for_each(volumes, update_one)

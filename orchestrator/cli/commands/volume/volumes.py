@@ -8,6 +8,8 @@ from typing import Annotated
 
 import typer
 from swarm.basics.errors import AlreadyExists, NotFound
+from swarm.basics.names import some_of
+from swarm.specs.storage.patterns import is_pattern
 from swarm.specs.storage.volumes import is_single_writer
 from swarm.specs.syntax.fields import assignments
 from swarm.v1 import control_pb2 as control
@@ -29,12 +31,14 @@ from orchestrator.cli.invocation import (
     inspect_each,
     session,
 )
-from orchestrator.cli.objects.generic import NewFlags, ObjectCommands
+from orchestrator.cli.objects.generic import NewFlags
 from orchestrator.cli.objects.volumes import (
     all_volumes,
+    declarations,
     leftovers,
     remove_copy,
     remove_everywhere,
+    remove_pattern,
     unused,
     unused_copies,
 )
@@ -49,7 +53,6 @@ Names = Annotated[list[str], typer.Argument(metavar="VOLUME…", help="Names", a
 Node = Annotated[
     str, typer.Option("--node", metavar="NODE", help="Only on this node", autocompletion=completion.names_of("node"))
 ]
-_VOLUMES = ObjectCommands("volume")
 
 
 @dataclass
@@ -76,20 +79,24 @@ class VolumeListOptions(ListOptions):
 @takes(VolumeFlags)
 def create(
     context: typer.Context,
-    name: Annotated[str, typer.Argument(metavar="[VOLUME]", help="Name; chosen at random if it is left out")] = "",
+    name: Annotated[
+        str, typer.Argument(metavar="[VOLUME]", help="Name, or a pattern with *; default: a random name")
+    ] = "",
     *,
     options: VolumeFlags,
 ) -> None:
-    """Declare a volume. Each node creates its own when a task first needs it."""
+    """Declare a volume. Each node creates its own when a task first needs it.
+
+    A pattern such as 'jupyterhub-user-*' gives its copies and backups to each volume that matches, also to later ones."""
     name = name or secrets.token_hex(32)
     spec = types.VolumeSpec(driver=options.driver, options=assignments(options.opt or (), "--opt"))
     set_copies(spec, options)
     options.set_backups(spec)
     options.set_writers(spec)
     try:
-        _VOLUMES.new(context, name, options, spec)
+        declarations(name).new(context, name, options, spec)
     except AlreadyExists:  # as in Docker, it is no error if the volume is the same
-        found = _VOLUMES.get(session(context).control(), name)
+        found = declarations(name).get(session(context).control(), name)
         if (found.spec.driver, dict(found.spec.options)) != (spec.driver, dict(spec.options)):
             raise
         differs = any(
@@ -103,7 +110,7 @@ def create(
 @takes(VolumeListOptions)
 def ls(context: typer.Context, filter_: FilterFlag = None, *, options: VolumeListOptions) -> None:
     """List the volumes of the swarm, and the nodes that hold them."""
-    found = all_volumes(session(context).control(), filters(filter_), sizes=options.size)
+    found = all_volumes(session(context).control(), filters(filter_), sizes=options.size, patterns=not options.quiet)
     output.print_list(
         options,
         (*COLUMNS, *(("SIZE",) if options.size else ())),
@@ -117,12 +124,19 @@ def ls(context: typer.Context, filter_: FilterFlag = None, *, options: VolumeLis
 def _row(volume: control.VolumeSummary, options: VolumeListOptions) -> list[str | Cell]:
     name = volume.spec.name if options.no_trunc else volume.spec.name[:64]
     cells: list[str | Cell] = [volume.spec.driver, Cell(name, "bold")]
+    if is_pattern(volume.spec.name):
+        return [*cells, _coverage(volume), "", *([""] if options.size else [])]
     cells += [_nodes(volume), ", ".join(volume.services)]
     if options.size:
         places: list[control.VolumeOnNode | control.UnusedCopy] = [*volume.nodes, *volume.unused_copies]
         is_known = all(place.HasField("size_bytes") for place in places)
         cells.append(words.size(sum(place.size_bytes for place in places)) if is_known else "unknown")
     return cells
+
+
+def _coverage(pattern: control.VolumeSummary) -> Cell:
+    others = f"; not for {some_of(list(pattern.left_out))}" if pattern.left_out else ""
+    return Cell(f"(pattern for {words.plural(len(pattern.followers), 'volume')}{others})", value="")
 
 
 def _nodes(volume: control.VolumeSummary) -> Cell:
@@ -164,7 +178,9 @@ def inspect(
 ) -> None:
     """Show volumes in full."""
     output.check_format(form, ("json",), templates=True)
-    found = {volume.spec.name: volume for volume in all_volumes(session(context).control(), [], sizes=False)}
+    found = {
+        volume.spec.name: volume for volume in all_volumes(session(context).control(), [], sizes=False, patterns=True)
+    }
 
     def get(name: str) -> control.VolumeSummary:
         if name not in found:
@@ -182,12 +198,17 @@ def rm(
         bool, typer.Option("--force", "-f", help="No error if there is no such volume, or if its plugin fails")
     ] = False,
 ) -> None:
-    """Remove volumes and all data in them. Tasks and services must not use them."""
+    """Remove volumes and all data in them. Tasks and services must not use them.
+
+    For a pattern it removes only the pattern, and no volume."""
     managers = session(context).control()
 
     def remove_one(name: str) -> None:
         try:
-            remove_everywhere(managers, name, node, force=force)
+            if is_pattern(name):
+                remove_pattern(managers, name, node)
+            else:
+                remove_everywhere(managers, name, node, force=force)
         except NotFound:
             if not force:
                 raise

@@ -49,6 +49,7 @@ from orchestrator.core.volumes.homes import (
     set_primary,
 )
 from orchestrator.core.volumes.moves import end_namesake
+from orchestrator.core.volumes.patterns import apply_patterns
 from orchestrator.core.volumes.sets import copy_sets
 
 VOLUMES_STEP = "the controller of volumes"
@@ -71,6 +72,9 @@ class VolumePrimaries:
         if awaited_node(snapshot) is not None:
             return Decision()
         changes: list[Change] = []
+        with faults.guard("the patterns of volumes"):
+            declared = apply_patterns(snapshot, new_id)
+            snapshot, changes = snapshot.with_changes(declared) if declared else snapshot, declared
         wakes: list[float | None] = []
         volumes = sorted(snapshot.table(kinds.VOLUME), key=lambda volume: volume.id)
         sets: Mapping[str, str] = {volume.id: volume.copy_set for volume in volumes}

@@ -11,7 +11,6 @@ from swarm.basics.names import superseded_volume
 from swarm.v1 import types_pb2 as types
 
 from agent.session.mirror import Mirror
-from agent.tasks import snapshots
 from agent.volumes import upgrades
 from tests.support.waiting import until
 from tests.unit.agent.fakes import make_revision, make_task, mirror_of
@@ -62,21 +61,25 @@ async def test_the_tasks_of_a_release_share_one_snapshot_and_two_releases_keep_t
 
 
 @pytest.mark.parametrize(
-    ("module", "name", "value", "reason"),
+    ("name", "value", "reason"),
     [
-        (upgrades, "MAX_COPIED", 1, "no reflinks"),
-        (upgrades, "check_room", Mock(side_effect=ResourceExhausted("full")), "too little room"),
-        (upgrades, "capture_together", AsyncMock(side_effect=DeadlineExceeded("it changes too fast")), "too fast"),
-        (snapshots, "TIMEOUT", 0, "took more than"),
+        ("volumes.upgrades.MAX_COPIED", 1, "no reflinks"),
+        ("volumes.upgrades.check_room", Mock(side_effect=ResourceExhausted("full")), "too little room"),
+        (
+            "volumes.upgrades.capture_together",
+            AsyncMock(side_effect=DeadlineExceeded("it changes too fast")),
+            "too fast",
+        ),
+        ("tasks.snapshots.TIMEOUT", 0, "took more than"),
     ],
 )
 async def test_it_starts_without_one_and_says_so(
-    agents: Agents, rows: Path, monkeypatch: pytest.MonkeyPatch, module: object, name: str, value: object, reason: str
+    agents: Agents, rows: Path, monkeypatch: pytest.MonkeyPatch, *, name: str, value: object, reason: str
 ) -> None:
     monkeypatch.setattr(upgrades, "has_reflinks", lambda *_: False)
     await agents.start()
     with monkeypatch.context() as obstacle:
-        obstacle.setattr(module, name, value)
+        obstacle.setattr(f"agent.{name}", value)
         first = await started(agents, 1000)
     second = await started(agents, 1000, 1000)  # the new version has had the files by now
     for status in (first, second):

@@ -1,0 +1,101 @@
+"""Gives volumes the copies and backups of the pattern that matches their name.
+
+It starts from the nodes' reports, so it does not matter which program made a volume. Nodes report neither caches nor volumes
+with options. A volume gets a declaration like the one that a user would write, and `Volume.model` remembers the pattern. It
+follows that pattern until a user gives it other copies or backups. If the pattern is removed, it keeps what it has.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+
+from swarm.basics.errors import FailedPrecondition, InUse, InvalidArgument, NotFound
+from swarm.basics.names import is_superseded_volume
+from swarm.specs.scheduling.declarations import quorum_of
+from swarm.specs.storage.anonymous import owner_of_anonymous
+from swarm.specs.storage.patterns import matches, precision
+from swarm.specs.storage.volumes import DRIVER, asks_to_spread, binds, check_volume_spec
+from swarm.v1.types_pb2 import NODE_STATE_READY, Volume, VolumeSpec
+
+from orchestrator.core.queries.clones import clone_owning
+from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of, kinds
+from orchestrator.core.volumes.contents import candidates
+from orchestrator.core.volumes.single_writers import check_declaration
+from orchestrator.core.volumes.users import RELEASED, Users
+
+MAX_CHANGED = 100  # volumes in one round; their changes start the next one
+
+
+def pattern_for(snapshot: Snapshot, name: str) -> VolumeSpec | None:
+    """The most precise pattern that matches. One of a team covers only that team's volumes, and any other those of no team."""
+    found = [each.spec for each in snapshot.table(kinds.VOLUME_PATTERN) if matches(each.spec.name, name)]
+    if not found or is_superseded_volume(name) or owner_of_anonymous(name) or clone_owning(snapshot, name):
+        return None
+    team = snapshot.teams.owner_of(name)
+    own = (each for each in found if snapshot.teams.owner_of(each.name) == team)
+    return max(own, key=lambda each: precision(each.name), default=None)
+
+
+def follows_pattern(volume: Volume) -> bool:
+    """Whether its copies and backups are those that the managers gave it, and not a user's."""
+    spec, model = volume.spec, volume.model
+    return volume.HasField("model") and (spec.copies, spec.backups) == (model.copies, model.backups)
+
+
+def apply_patterns(snapshot: Snapshot, new_id: Callable[[], str]) -> list[Change]:
+    """Declares the volumes that match a pattern, and updates those whose pattern has changed."""
+    users, changes = Users(snapshot), list[Change]()
+    for name, pattern in _outdated(snapshot):
+        stored = snapshot.volumes.by_name(name)
+        if not (stored and stored.home.node_id) and not _has_one_home(snapshot, users, name):
+            continue
+        if pattern.copies.HasField("failover") and any(quorum_of(each.service.spec) for each in users.mounts(name)):
+            continue  # a member must not return to older data
+        volume = _with_settings(stored or Volume(spec=VolumeSpec(name=name, driver=DRIVER)), pattern)
+        with suppress(FailedPrecondition, InUse, InvalidArgument, NotFound):  # a user could not declare that either
+            check_volume_spec(volume.spec)
+            check_declaration(snapshot, volume.spec)
+            volume.id = volume.id or new_id()
+            changes.append(Update(volume) if stored else Create(volume))
+        if len(changes) == MAX_CHANGED:
+            break
+    return changes
+
+
+def _outdated(snapshot: Snapshot) -> Iterator[tuple[str, VolumeSpec]]:
+    """The volumes that lack the settings of their pattern. A less precise pattern never replaces one that was removed."""
+    if not len(snapshot.table(kinds.VOLUME_PATTERN)):
+        return
+    ready = (snapshot.nodes[id_] for id_ in snapshot.nodes.ids_in(NODE_STATE_READY))
+    names = {used.name for node in ready for used in node.description.used_volumes}
+    for name in sorted(names.union(each.spec.name for each in snapshot.volumes if each.model.name)):
+        stored, pattern = snapshot.volumes.by_name(name), pattern_for(snapshot, name)
+        if pattern is None or (stored and (stored.model == pattern or not follows_pattern(stored))):
+            continue
+        if stored is None or precision(pattern.name) >= precision(stored.model.name):
+            yield name, pattern
+
+
+def _has_one_home(snapshot: Snapshot, users: Users, name: str) -> bool:
+    """Whether one node has the files, and no service has or wants a volume of this name on another."""
+    holders = {each.node_id for each in candidates(snapshot, name) if each.is_own and not each.is_empty}
+    if len(holders) != 1 or snapshot.volumes.namesakes(name):
+        return False
+    for each in users.mounts(name):
+        if each.is_global or not binds(each.spec) or (not each.slot and asks_to_spread(each.service.spec)):
+            return False
+    return {user.node_id for user in users.of(name)} <= {*holders, "", RELEASED}
+
+
+def _with_settings(volume: Volume, pattern: VolumeSpec) -> Volume:
+    changed = copy_of(volume)
+    spec = changed.spec
+    for key in volume.model.labels:
+        spec.labels.pop(key, None)
+    spec.ClearField("copies")
+    spec.ClearField("backups")
+    spec.MergeFrom(pattern)
+    spec.name = volume.spec.name
+    changed.model.CopyFrom(pattern)
+    return changed
