@@ -85,8 +85,8 @@ def test_the_steps_show_the_real_output(tmp_path: Path) -> None:
         page.example()
 
         uploads = lab.running("shop_web")[0].node
-        assert lab.running("shop_db")[0].node != uploads
-        page.own |= {"shop_db server2": f"shop_db {uploads}", "--without server2": f"--without {uploads}"}
+        assert lab.running("shop_db")[0].node == uploads
+        page.own |= {"--without server2": f"--without {uploads}"}
         page.example()
 
         def has_copies() -> bool:
