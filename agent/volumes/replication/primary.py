@@ -35,7 +35,7 @@ from agent.volumes.copies import About, copied_to
 from agent.volumes.replication.comparison.schedule import Comparisons
 from agent.volumes.replication.freezing import Freezer
 from agent.volumes.replication.generations import activate, note_successor, set_namesakes_aside
-from agent.volumes.replication.reporting import differs, is_last_copy, urgency, without_progress
+from agent.volumes.replication.reporting import differs, is_last_copy, order_for_cutting, without_progress
 from agent.volumes.replication.room import RoomReporter, Subjects
 from agent.volumes.replication.sizes import ReplacedSizes
 from agent.volumes.replication.snapshots import next_label
@@ -244,10 +244,10 @@ class PrimaryVolumes:
 
         They may have changed since `run` asked for it. So `run` compares them with what was sent, not with what it saw."""
         self._reported, contents = self.held(), self.store.contents()
-        rank = urgency(contents, self.mirror().every(types.Volume))
-        description.volumes.extend(sorted(self._reported, key=rank))
-        description.contents.extend(sorted(contents, key=rank))
-        description.used_volumes.extend(sorted(self.used, key=rank))
+        description.volumes.extend(self._reported)
+        description.contents.extend(contents)
+        description.used_volumes.extend(self.used)
+        order_for_cutting(description, self.mirror().every(types.Volume))
         description.missing_volumes.extend(self.missing)
         self._reported_contents = list(map(without_progress, contents))
         self._room.describe(description)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 
 from swarm.basics.clock import seconds_of
 from swarm.basics.names import is_superseded_volume
@@ -23,14 +23,20 @@ def without_progress(report: types.Contents) -> types.Contents:
     return report
 
 
-def urgency(
-    contents: Sequence[types.Contents], declared: Iterable[types.Volume]
-) -> Callable[[types.Contents | types.HeldVolume | types.UsedVolume], tuple[bool, bool]]:
-    """The sort key for the lists of a report, whose ends may be cut off. Moving volumes come first, and leftovers last."""
+def order_for_cutting(description: types.NodeDescription, declared: Iterable[types.Volume]) -> None:
+    """Sorts the lists of volumes, whose ends may be cut off. Moving volumes come first, and leftovers last."""
     moving = {volume.spec.name for volume in declared if volume.home.next_node_id}
-    left = {each.name for each in contents if is_left_behind(each)}
-    left -= {each.name for each in contents if each.HasField("contents_at")}  # this node also has a copy
-    return lambda report: (report.name not in moving, report.name in left or is_superseded_volume(report.name))
+    left = {each.name for each in description.contents if is_left_behind(each) and not each.HasField("contents_at")}
+    for used in description.used_volumes:
+        used.left_behind = used.name in left
+    left -= {each.name for each in description.contents if each.HasField("contents_at")}  # this node also has a copy
+
+    def rank(report: types.Contents | types.HeldVolume | types.UsedVolume) -> tuple[bool, bool]:
+        return report.name not in moving, report.name in left or is_superseded_volume(report.name)
+
+    description.volumes.sort(key=rank)
+    description.contents.sort(key=rank)
+    description.used_volumes.sort(key=rank)
 
 
 def differs(reported: Sequence[types.HeldVolume], held: Sequence[types.HeldVolume], age: float) -> bool:

@@ -132,6 +132,7 @@ def is_superseded(snapshot: Snapshot, name: str, node: Node) -> bool:
     moved = (each for each in (volume, *snapshot.volumes.namesakes(name)) if each and each.id == own.contents.volume_id)
     return (
         versions.is_left_behind(own.contents)
+        or (own.used is not None and own.used.left_behind)
         or any(each.home.node_id != node.id and own.contents.generation < each.home.generation for each in moved)
         or any(each.is_own and _replaces(each, own) for each in found if each is not own)
     )

@@ -11,12 +11,14 @@ from swarm.basics.clock import timestamp
 from swarm.basics.errors import FailedPrecondition
 from swarm.rules import volume_versions
 from swarm.rules.feature_levels import SUPPORTED
+from swarm.rules.reports import fit_description, is_cut
 from swarm.rules.volume_versions import Source
 from swarm.v1.types_pb2 import HeldVolume, NodeDescription, Successor, UsedVolume, Volume
 
 from agent.volumes.copies import About, copied_to
 from agent.volumes.history import History
 from agent.volumes.replication.generations import is_succeeded, must_keep, on_primary
+from agent.volumes.replication.reporting import order_for_cutting
 
 Files = frozenset[int]
 
@@ -152,3 +154,7 @@ class Host:
                 held[name].leased = volume.home.node_id == node_id and volume.spec.copies.HasField("failover")
                 held[name].compared_with = self.compared_with.get(name, "")
         description.volumes.extend(held.values())
+        order_for_cutting(description, declared)
+        if is_cut(description):
+            description.ClearField("problems")
+        description.CopyFrom(fit_description(description))

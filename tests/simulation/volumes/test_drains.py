@@ -8,6 +8,7 @@ from contextlib import suppress
 
 import pytest
 from swarm.basics.errors import FailedPrecondition, NotFound
+from swarm.rules import reports
 from swarm.rules.feature_levels import OLDEST
 from swarm.v1.types_pb2 import AVAILABILITY_ACTIVE, AVAILABILITY_DRAIN, AVAILABILITY_PAUSE
 
@@ -29,6 +30,20 @@ def test_idle_volumes_leave_a_few_at_a_time_and_spread() -> None:
     assert world.drain("n1", 60) == {}
     assert {name: world.files(world.home(name), name) for name in names} == before
     assert Counter(map(world.home, names)) == {"n2": 4, "n3": 4, "n4": 4}
+
+
+@pytest.mark.slow
+def test_a_drain_empties_a_node_with_more_volumes_than_it_can_report(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(reports, "MAX_DESCRIPTION_BYTES", 4 << 10)
+    monkeypatch.setattr(reports, "_ROUNDS", (512, 2 << 10, 4 << 10))
+    world, names = ManyVolumes(), [f"jupyterhub-user-{number}" for number in range(80)]
+    world.leave("n1", *names)
+    before = {name: world.files("n1", name) for name in names}
+    assert world.drain("n1", 0)[""] == "UNREPORTED"
+    assert world.drain("n1", 150) == {}
+    assert {name: world.files(world.home(name), name) for name in names} == before
+    assert not [each for each in world.findings() if each.severity != "note"]
+    assert all(world.places(world.start(f"user{at}", names[at])) for at in (0, 9, 79))
 
 
 def test_a_move_continues_if_its_service_goes() -> None:

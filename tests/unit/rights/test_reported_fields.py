@@ -100,7 +100,7 @@ BY_ROLE = {
         HeldVolume: shortest_interval compared_with compared_bytes labels
         CopyComparison: began_at finished_at differing found_at found example not_set_aside unreadable
         VolumeRoom: name size_bytes room_bytes
-        UsedVolume: name used_at by_hand empty size_bytes differing_files in_container
+        UsedVolume: name used_at by_hand empty size_bytes differing_files in_container left_behind
         Contents: name volume_id generation contents_at compared
         ContentsVersion: forgotten
         ContentsVersion.Branch: id position

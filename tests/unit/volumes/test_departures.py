@@ -11,7 +11,7 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import Stack
 
-from agent.volumes.replication.reporting import urgency
+from agent.volumes.replication.reporting import order_for_cutting
 from orchestrator.api.volumes.moves import move_volume
 from orchestrator.cli import main
 from orchestrator.core.controllers.volumes.primaries import decide_primary
@@ -104,8 +104,10 @@ def test_a_volume_is_not_lost_because_its_report_was_cut_off() -> None:
 def test_a_report_begins_with_moving_volumes_and_ends_with_leftovers() -> None:
     moving, left = volume(), types.Contents(name="left", successor={"term": {"series": 1, "number": 2}})
     moving.home.next_node_id = "n2"
-    used = holder("left", SNAPSHOT, "idle", "data").description.used_volumes
-    assert [each.name for each in sorted(used, key=urgency([left], [moving]))] == ["data", "idle", "left", SNAPSHOT]
+    report = holder("left", SNAPSHOT, "idle", "data").description
+    report.contents.append(left)
+    order_for_cutting(report, [moving])
+    assert [each.name for each in report.used_volumes] == ["data", "idle", "left", SNAPSHOT]
 
 
 @pytest.mark.parametrize(("labels", "taken"), [({"owner": "ann"}, True), ({"swarm.owner": "ann"}, False)])
