@@ -27,8 +27,7 @@ def test_the_volume_of_an_image_follows_its_slot(lab: TestLab, tmp_path: Path) -
         return lab.swarmctl("exec", "store", "sh", "-c", command).split()
 
     def status() -> str:
-        print(text := lab.run("status").stdout)
-        return " ".join(text.split())
+        return " ".join(lab.run("status").stdout.split())
 
     def volumes() -> list[str]:
         return [name for name in lab.swarmctl("volume", "ls", "-q").split() if name.startswith("store.")]
@@ -73,11 +72,11 @@ def test_the_volume_of_an_image_follows_its_slot(lab: TestLab, tmp_path: Path) -
     lab.start(second)
     lab.wait_ready(second)
     save, remove = re.search(
-        r"save them: swarmctl (.*?) > files.tar; .*? them: swarmctl (volume rm \S+ \S+ \S+)", status()
+        r"save them: swarmctl (.*?) > files.tar; .*? them: swarmctl (volume rm \S+)", status()
     ).groups()
     assert lab.shell(f"{save} | tar -xO ./dump").split() == ["dump"] * 4
     lab.shell(remove)
-    eventually(lambda: "runs without the files" not in status())
+    eventually(lambda: "The swarm is healthy" in status())
 
     lab.shell(re.search(r"has files of its own.*? swarmctl (volume rm \S+)", status())[1])
     eventually(lambda: "-image.before-" not in status())

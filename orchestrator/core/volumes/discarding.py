@@ -11,10 +11,11 @@ from collections.abc import Collection, Iterator
 
 from swarm.specs.storage.anonymous import owner_of_anonymous
 from swarm.specs.storage.volumes import is_fresh_service, volume_mounts
-from swarm.v1.types_pb2 import Node
+from swarm.v1.types_pb2 import Node, Volume
 
 from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.tables import anonymous_volumes
+from orchestrator.core.volumes.homes import is_gone, users_of
 
 MAX_UNREPORTED = 32  # removed services of which a node reports no volume yet; the oldest go first
 
@@ -33,7 +34,9 @@ def discard_volumes(snapshot: Snapshot) -> Iterator[Change]:
     gone = {*removing, *(id_ for node in snapshot.nodes.with_anonymous() for id_ in node.removed_services)}
     for volume in snapshot.volumes:
         owner = None if volume.spec.name in mounted else owner_of_anonymous(volume.spec.name)
-        if owner is not None and (owner.service_id in gone or _is_fresh(snapshot, owner.service_id)):
+        if owner and (
+            owner.service_id in gone or _is_fresh(snapshot, owner.service_id) or _is_given_up(snapshot, volume)
+        ):
             yield Remove(kinds.VOLUME, volume.id)
     last = _last_set_aside(snapshot)
     for node in filter(None, map(snapshot.nodes.get, sorted(removed))):
@@ -56,6 +59,11 @@ def _unwanted(snapshot: Snapshot, node: Node, last: dict[str, str]) -> Iterator[
         is_older = owner.has_image_files and name < last.get(_series(node, name, owner.slot), "")
         if is_older or owner.service_id in node.removed_services or _is_fresh(snapshot, owner.service_id):
             yield name
+
+
+def _is_given_up(snapshot: Snapshot, volume: Volume) -> bool:
+    """Whether no slot needs a volume that was moved once, and a user has removed it from its node."""
+    return bool(volume.home.node_id) and is_gone(snapshot, volume) and not any(users_of(snapshot, volume))
 
 
 def _is_fresh(snapshot: Snapshot, service_id: str) -> bool:

@@ -91,7 +91,7 @@ def _path_of(name: str, tasks: tuple[Task, ...]) -> str:
 def _left_behind(snapshot: Snapshot, service: Service, node: Node, name: str, path: str) -> Finding:
     there, is_down = reference(snapshot, node), node.status.state == NODE_STATE_DOWN
     save = swarmctl("volume backup --node {} {} > files.tar", there, name)
-    remove = swarmctl("volume rm --node {} {}", there, name)
+    remove = swarmctl("volume rm {}", name)
     return finding(
         "service",
         service.spec.name,
