@@ -22,7 +22,7 @@ from swarm.v1 import node_pb2 as node
 from swarm.v1.node_pb2_grpc import NodeVolumesServicer
 from swarm.v1.types_pb2 import BackupSet
 
-from agent.host.disk import disk_error
+from agent.host.disk import disk_error, within_room
 from agent.volumes import archive
 from agent.volumes.replication.earlier_copies import earlier_copy
 from agent.volumes.replication.freezing import Freezer, Frozen
@@ -157,7 +157,9 @@ class NodeVolumesService(NodeVolumesServicer):
         from swarm.host.restic import Restic
 
         restic = Restic(_named(request.repository))
-        return node.CheckBackupsResponse(damage=await restic.read_back(request.part, request.parts))
+        async with self.volumes.scratch() as cache:
+            damage = await within_room(cache, restic.read_back(request.part, request.parts, cache))
+        return node.CheckBackupsResponse(damage=damage)
 
     async def _backup(self, start: control.VolumeTransfer.Start) -> AsyncGenerator[control.VolumeTransfer, None]:
         size, name = 0, _checked(start.name)

@@ -17,6 +17,7 @@ from swarm.basics.clock import Clock, seconds_of
 from swarm.basics.errors import SwarmError
 from swarm.concurrency.task_groups import first_failure
 from swarm.host.restic import DATA_TIMEOUT, Restic
+from swarm.specs.storage.backups import read_back_of
 from swarm.v1.node_pb2 import CheckBackupsRequest
 from swarm.v1.node_pb2_grpc import NodeVolumesStub
 from swarm.v1.types_pb2 import Cluster, ReadBack, Volume
@@ -27,6 +28,7 @@ from orchestrator.core.store import Change, Snapshot, Store, Transactions, Updat
 from orchestrator.core.volumes.backups import read_back
 from orchestrator.core.volumes.backups.read_back import PARTS, progress_of
 from orchestrator.core.volumes.backups.schedule import RETRY, Subject, repository_of, subjects
+from orchestrator.core.volumes.backups.spared import count_part
 
 log = logging.getLogger(__name__)
 
@@ -58,19 +60,24 @@ class BackupReader:
             attempt.cancel()
 
     async def _attempt(self, snapshot: Snapshot, subject: Subject) -> None:
-        before = progress_of(subject)
+        before, damage, problem = progress_of(subject), None, ""
         try:
             damage = await self._read(snapshot, subject, before.part)
-            after = read_back.after_result(before, damage, read_back.interval_of(snapshot.cluster), self.clock.wall())
         except (SwarmError, OSError) as error:
             log.warning("the backups of %s were not read back: %s", subject.spec.name, error)
-            after = read_back.after_failure(before, str(error), self.clock.wall())
+            problem = str(error)
 
         def record(newest: Snapshot) -> list[Change]:
             current = newest.cluster if isinstance(subject, Cluster) else newest.table(kinds.VOLUME).get(subject.id)
             if current is None:
                 return []
-            changed = copy_of(current)
+            changed, now = copy_of(current), self.clock.wall()
+            progress = read_back_of(current.backup, before.target)  # a backup may have changed it meanwhile
+            if damage is None:
+                after = read_back.after_failure(progress, problem, now)
+            else:
+                after = read_back.after_result(progress, damage, read_back.interval_of(snapshot.cluster), now)
+                count_part(after, before)
             read_back.record(changed.backup, after)
             return [Update(changed)]
 

@@ -8,8 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import shutil
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager
 from copy import deepcopy
 from dataclasses import KW_ONLY, dataclass
@@ -17,12 +16,14 @@ from functools import partial
 from pathlib import Path
 
 from swarm.basics.clock import Clock, timestamp
-from swarm.basics.errors import Conflict, ResourceExhausted, SwarmError
+from swarm.basics.errors import Conflict, SwarmError
 from swarm.basics.names import SNAPSHOT_IMAGES_SUFFIX
 from swarm.host.restic import Restic
+from swarm.host.spare_room import check_spare_room
 from swarm.rules.volume_versions import of_latest
-from swarm.specs.storage.backup_sets import kept_sets
-from swarm.v1.control_pb2 import Backup, BackupRepository
+from swarm.specs.storage.backup_sets import as_tags, kept_sets
+from swarm.specs.storage.backups import has_images
+from swarm.v1.control_pb2 import Backup
 from swarm.v1.node_pb2_grpc import NodeVolumesStub
 from swarm.v1.types_pb2 import NODE_STATE_READY, BackupPlan, BackupSet, BackupStatus, Cluster, Contents, Volume
 
@@ -31,6 +32,7 @@ from orchestrator.backups.jobs import PERIOD, Job, run_jobs
 from orchestrator.backups.sets import Attempt, BackupSets
 from orchestrator.core.store import Change, Snapshot, Store, Transactions, Update, copy_of, kinds
 from orchestrator.core.volumes.backups.dates import next_date
+from orchestrator.core.volumes.backups.read_back import interval_of
 from orchestrator.core.volumes.backups.schedule import (
     Subject,
     due_at,
@@ -39,13 +41,14 @@ from orchestrator.core.volumes.backups.schedule import (
     repository,
     repository_of,
     secret_id,
+    spared,
 )
-from orchestrator.core.volumes.backups.sets import DueSet, due_sets
+from orchestrator.core.volumes.backups.sets import DueSet, due_sets, groups
+from orchestrator.core.volumes.backups.spared import record_backup
 from orchestrator.core.volumes.contents import awaited_node, has_unknown_backups, not_given
 
 log = logging.getLogger(__name__)
 
-RESERVE_BYTES = 512 << 20  # that a copy of the images leaves free, because the Raft log is on the same disk
 CHECK_TIMEOUT = 20.0  # seconds to list a repository's backups; tasks may wait for it
 
 
@@ -88,15 +91,17 @@ class ScheduledBackups:
                     latest[volume.spec.name] = await self._latest(snapshot, volume)
 
         def record(newest: Snapshot) -> Iterator[Change]:
+            spared_sets = _spared_sets(newest, due.volumes[0])
             for volume in due.volumes:
                 if (current := newest.table(kinds.VOLUME).get(volume.id)) is None:
                     continue
                 changed, outcome = copy_of(current), attempt.outcomes[volume.spec.name]
                 status = changed.backup
-                _record_set(status, attempt, volume.spec.backups)
+                _record_set(status, attempt, volume.spec.backups, spared_sets)
                 self._record_attempt(status, snapshot, volume, latest[volume.spec.name], str(outcome.error or ""))
                 if outcome.backup is not None:
                     status.node_id, status.node_name = volume.home.node_id, snapshot.nodes.name_of(volume.home.node_id)
+                    record_backup(status, interval_of(newest.cluster), self.clock.wall())
                 yield Update(changed)
             if (
                 any(each is not None for each in latest.values())
@@ -110,16 +115,25 @@ class ScheduledBackups:
         await self._record(due.volumes[0], lambda newest: list(record(newest)))
 
     async def _back_up_state(self, snapshot: Snapshot, cluster: Cluster) -> None:
-        made, problem = None, ""
+        made, missing, problem = None, "", ""
         try:
-            made, problem = await self._save_state(cluster, repository_of(snapshot, cluster))
+            made, missing = await self._save_state(snapshot, cluster)
+            if not missing:  # else an old backup may have the only copy of an image
+                await self._remove_old_states(cluster)
         except (SwarmError, OSError) as error:
             problem = str(error)
             log.warning("the backup of %s failed: %s", cluster.spec.name, problem)
 
         def record(newest: Snapshot) -> list[Change]:
             changed = copy_of(newest.cluster or cluster)
-            self._record_attempt(changed.backup, snapshot, cluster, made, problem)
+            status = changed.backup
+            if made is not None and status.stored_in != cluster.spec.backups.target:
+                status.ClearField("complete_at")
+            self._record_attempt(status, snapshot, cluster, made, missing or problem)
+            status.incomplete = status.incomplete + 1 if missing else 0
+            if made is not None and not missing:
+                status.complete_at.CopyFrom(made.contents_at)
+                record_backup(status, interval_of(newest.cluster), self.clock.wall())
             return [Update(changed)]
 
         await self._record(cluster, record)
@@ -172,18 +186,22 @@ class ScheduledBackups:
             return None
         return listed.backups[-1] if listed.backups else None
 
-    async def _save_state(self, cluster: Cluster, request: BackupRepository) -> tuple[Backup, str]:
+    async def _save_state(self, snapshot: Snapshot, cluster: Cluster) -> tuple[Backup, str]:
         """Returns the backup, and why it lacks images if it does."""
-        restic = Restic(request)
+        restic = Restic(repository_of(snapshot, cluster))
         await restic.prepare()
         at = next_date([cluster], self.clock.wall())  # the snapshot has at least all changes until now
         async with self.saved() as path:
             images = Path(f"{path}{SNAPSHOT_IMAGES_SUFFIX}")
-            problem = await self._save_images(images) if request.plan.images else ""
-            made = await restic.back_up(path, at, beside=[images.name] if images.exists() else [])
-        if not problem:  # else an old backup may have the only copy of an image
-            await restic.remove_old()
-        return made, problem
+            missing = await self._save_images(images) if has_images(cluster.spec.backups) else ""
+            tags = as_tags(BackupSet(at=timestamp(int(at)), is_partial=bool(missing)))
+            return await restic.back_up(path, at, tags, beside=[images.name] if images.exists() else []), missing
+
+    async def _remove_old_states(self, cluster: Cluster) -> None:
+        """Asks the store again, because a read-back may have found damage since the backup began."""
+        snapshot = self.store.snapshot()
+        if snapshot.cluster is not None and snapshot.cluster.spec.backups == cluster.spec.backups:
+            await Restic(repository_of(snapshot, snapshot.cluster)).remove_old()
 
     async def _save_images(self, path: Path) -> str:
         """Returns why images are missing, if some are. The state is worth a backup without them."""
@@ -195,13 +213,12 @@ class ScheduledBackups:
                 await asyncio.to_thread(_append, path, chunk)
         except (SwarmError, OSError) as error:
             path.unlink(missing_ok=True)
-            return f"its images were not saved: {error}"
+            return f"the leader could not save them: {error}"
         return archive.left_out[0] if archive.left_out else ""
 
 
 def _append(path: Path, chunk: bytes) -> None:
-    if shutil.disk_usage(path.parent).free < RESERVE_BYTES:
-        raise ResourceExhausted("the leader's disk has no room for a copy of them")
+    check_spare_room(path.parent, len(chunk))
     with path.open("ab") as file:
         file.write(chunk)
 
@@ -213,11 +230,18 @@ def _record_latest(status: BackupStatus, latest: Backup | None, plan: BackupPlan
         status.newest.CopyFrom(of_latest([latest]) or Contents(contents_at=latest.contents_at))
 
 
-def _record_set(status: BackupStatus, attempt: Attempt, plan: BackupPlan) -> None:
+def _spared_sets(snapshot: Snapshot, volume: Volume) -> list[BackupSet]:
+    """If one volume of a set spares its backup, all do. So the whole stack can return to that moment."""
+    group = next((each for _, each in groups(snapshot) if any(other.id == volume.id for other in each)), [])
+    return [label for each in group for label in spared(each.backup, each.spec.backups.target)]
+
+
+def _record_set(status: BackupStatus, attempt: Attempt, plan: BackupPlan, spared_sets: Sequence[BackupSet]) -> None:
     sets = list(status.sets) if status.stored_in == plan.target else []
     if attempt.complete is not None:
         sets.append(BackupSet(at=attempt.complete.at, release_id=attempt.complete.release_id))
-    kept = deepcopy(kept_sets(plan, sets))
+    dates = {each.at.seconds for each in (*kept_sets(plan, sets), *spared_sets)}
+    kept = deepcopy([each for each in sets if each.at.seconds in dates])
     del status.sets[:]
     status.sets.extend(kept)
     status.set_problem = attempt.set_problem

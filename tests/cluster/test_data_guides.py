@@ -140,7 +140,7 @@ def test_the_shop_returns_after_a_mistake_and_after_the_loss_of_everything(tmp_p
     with shop(tmp_path) as lab:
         shell, own = in_lab(lab.name, tmp_path), {"s3:https://s3.example.com": str(tmp_path)}
         lab.swarmctl("secret", "create", "vault", str(vault))
-        lab.swarmctl("swarm", "update", f"--backup-to={tmp_path}/swarm", "--backup-secret=vault", "--backup-images")
+        lab.swarmctl("swarm", "update", f"--backup-to={tmp_path}/swarm", "--backup-secret=vault")
         lab.swarmctl("stack", "backups", "--now", "shop", timeout=300)
         visit(lab, "/orders", "item=mistake")
         page = Page(RELEASING, shell, {"/backups": str(tmp_path)}, only=[RESTORE])

@@ -214,15 +214,14 @@ def test_a_restored_swarm_starts_its_services_and_rolls_them_back(tmp_path: Path
             (tmp_path / "shop.tar").write_bytes(classic_archive({"shop:latest": image(version)}))
             lab.swarmctl("image", "push", "-i", str(tmp_path / "shop.tar"), "shop")
             lab.swarmctl("service", command[0], "--stop-grace-period", "0s", *command[1:])
-        assert (
-            "only nodes have the images shop:latest" in lab.run("swarm", "snapshot", "save", f"{snapshot}-bare").stderr
-        )
-        lab.swarmctl("swarm", "snapshot", "save", "--images", str(snapshot))
+        bare = lab.run("swarm", "snapshot", "save", "--no-images", f"{snapshot}-bare")
+        assert "only nodes have the images shop:latest" in bare.stderr and not Path(f"{snapshot}-bare.images").exists()
+        lab.swarmctl("swarm", "snapshot", "save", str(snapshot))
         saved = Path(f"{snapshot}.images").read_bytes()
         assert len(BASE) < len(saved) < 2 * len(BASE), "the common layer is saved once"
 
         assert lab.run("secret", "create", "vault", "-", stdin="RESTIC_PASSWORD=x").returncode == 0
-        lab.swarmctl("swarm", "update", "--backup-to", str(target), "--backup-secret", "vault", "--backup-images")
+        lab.swarmctl("swarm", "update", "--backup-to", str(target), "--backup-secret", "vault")
         eventually(lambda: list(target.glob("swarm/snapshots/" + "[0-9a-f]" * 64)), timeout=120)
         for host in lab.layout.hosts:
             lab.kill(host.name)

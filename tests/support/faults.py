@@ -78,7 +78,7 @@ class Certificates:
 
     def __init__(self, lab: TestLab, directory: Path) -> None:
         file = directory / "authority"
-        lab.swarmctl("swarm", "snapshot", "save", str(file))
+        lab.swarmctl("swarm", "snapshot", "save", "--no-images", str(file))
         cluster = load(recovery.inspect(file).index, recovery.state_of(file))[0].cluster
         assert cluster is not None
         self._lab = lab

@@ -12,6 +12,7 @@ from swarm.basics.errors import Conflict, SwarmError
 from swarm.host.restic import Restic
 from swarm.rules import volume_versions
 from swarm.specs.storage.backup_sets import as_tags
+from swarm.specs.storage.backups import read_back_of
 from swarm.v1.control_pb2 import BackupRepository
 from swarm.v1.node_pb2 import BackUpTogetherResponse
 from swarm.v1.types_pb2 import BackupSet
@@ -48,10 +49,11 @@ class VolumeBackups:
                 with self._noting(results[name]):
                     made = await restic.back_up(paths[name], at, [volume_versions.as_tag(version), *tags])
                     results[name].backup.CopyFrom(made)
-        for name, (restic, _) in ready.items():
-            if not results[name].error:
-                with self._noting(results[name]):
-                    await restic.remove_old()
+        for each in repositories:
+            if not results[each.volume].error and not self._is_damaged(each):
+                with self._noting(results[each.volume]):
+                    async with self.store.scratch() as cache:
+                        await ready[each.volume][0].remove_old(cache)
         return list(results.values())
 
     async def _prepare(self, name: str, restic: Restic) -> About:
@@ -64,6 +66,11 @@ class VolumeBackups:
             self.store.history.fork(name)
             raise Conflict("the latest backup has writes that the volume lacks, so it stays the latest")
         return version
+
+    def _is_damaged(self, repository: BackupRepository) -> bool:
+        """A read-back may have found damage since the backup began."""
+        declared = self.store.swarm.declared(repository.volume)
+        return declared is not None and bool(read_back_of(declared.backup, repository.plan.target).damage)
 
     async def _update_copies(self, name: str) -> None:
         """No copy takes over while a backup is newer."""

@@ -48,7 +48,8 @@ def gains_read_back(spec: ClusterSpec) -> bool:
 
 def coming_changes(swarm: Inventory) -> list[str]:
     """A few sentences for each change."""
-    return [*_defaults(swarm.spec), *_cleanup(swarm), *_reserve(swarm), *_read_back(swarm), *_settings(swarm)]
+    parts = _cleanup, _reserve, _read_back, _backup_images, _settings
+    return [*_defaults(swarm.spec), *(change for part in parts for change in part(swarm))]
 
 
 def _defaults(spec: ClusterSpec) -> Iterator[str]:
@@ -98,6 +99,15 @@ def _read_back(swarm: Inventory) -> Iterator[str]:
         if unknown := sorted(name for name, count in swarm.backed_up.items() if count is None):
             text += f" That leaves out {some_of(unknown)}, whose size is not known."
     yield f"{text} Your provider may charge for the traffic; `swarmctl swarm update --backup-read-back 0` turns it off."
+
+
+def _backup_images(swarm: Inventory) -> Iterator[str]:
+    plan = swarm.spec.backups
+    if plan.target and not (plan.images or plan.without_images):
+        yield (
+            "The backups of the swarm's state include the own images that services use. "
+            "After the upgrade, `swarmctl swarm update --no-backup-images` leaves them out."
+        )
 
 
 def _settings(swarm: Inventory) -> Iterator[str]:

@@ -15,18 +15,21 @@ from orchestrator.servers.upgrade.host import TIMEOUT
 
 ENCRYPTED = ".snapshot.enc"
 _CIPHER = "openssl enc -aes-256-cbc -pbkdf2"
+# Images would make the upgrade slow, and a lost one would stop it. The previous release has no such flag, and saves none.
+_NO_IMAGES = "$({swarmctl} swarm snapshot save --help </dev/null | grep -o -m 1 -e --no-images || true)"
 
 
 def save(server: Server, label: str, unlock_key: str) -> Path:
     """Earlier encrypted snapshots are removed, because their key may have been rotated for a reason."""
     server.run(f"install -d -m 700 {layout.SNAPSHOTS}")
     path = layout.SNAPSHOTS / f"before-{label}{ENCRYPTED if unlock_key else '.snapshot'}"
+    command = f"{hosts.SWARMCTL} swarm snapshot save {_NO_IMAGES.format(swarmctl=hosts.SWARMCTL)}"
     if not unlock_key:
-        server.run(f"{hosts.SWARMCTL} swarm snapshot save {path}", timeout=TIMEOUT)
+        server.run(f"{command} {path}", timeout=TIMEOUT)
         return path
     script = f"""
         umask 077; memory=$(mktemp -d -p /dev/shm); trap 'rm -rf "$memory" {path}.partial' EXIT; trap 'exit 1' HUP PIPE TERM
-        {hosts.SWARMCTL} swarm snapshot save "$memory/snapshot" </dev/null
+        {command} "$memory/snapshot" </dev/null
         {_CIPHER} -pass stdin -in "$memory/snapshot" -out {path}.partial
         sync {path}.partial; mv {path}.partial {path}; sync {layout.SNAPSHOTS}
         find {layout.SNAPSHOTS} -maxdepth 1 -name 'before-*{ENCRYPTED}' ! -name {path.name} -delete"""

@@ -2,6 +2,9 @@
 
 Each volume has a repository of its own, TARGET/volumes/NAME, and the swarm's snapshots have TARGET/swarm. So backups never wait
 for each other's locks. Passwords reach restic in its environment, and SSH keys in files that exist only in memory.
+
+Without a cache, restic fetches each directory of each backup by itself. So commands that walk all backups of a volume get a
+`cache`: a new directory, which the caller removes afterwards. They then fetch whole packs, and no old cache hides damage.
 """
 
 from __future__ import annotations
@@ -106,14 +109,14 @@ class Restic:
         self._check(done)
         return Backup(id=_snapshot_id(done), contents_at=timestamp(int(at)), tags=tags)
 
-    async def remove_old(self) -> None:
+    async def remove_old(self, cache: Path | None = None) -> None:
         """Applies the retention, unless the repository is in use or damaged. Backups that another swarm made stay."""
         if self._is_damaged:
             return
         keep = [f"--keep-{key}={number}" for key, number in kept(self._plan).items()]
         keep += (f"--keep-tag={tag_of(each)}" for each in self._kept_sets)
         words = "forget", "--prune", self._ours, "--group-by=host", *keep
-        done = await self._run(*words, check=False, timeout=DATA_TIMEOUT)
+        done = await self._run(*words, check=False, cache=cache, timeout=DATA_TIMEOUT)
         if done.exit_code != 0 and _LOCKED in _errors(done):
             # The lock of a lost host expires by itself. Breaking it would do harm if that host is only cut off.
             log.warning("%s is locked, so old backups stay until the next backup", self._location())
@@ -148,7 +151,7 @@ class Restic:
         except (OSError, ValueError) as error:
             raise FailedPrecondition(f"the backup {backup_id} cannot be restored: {error}") from error
 
-    async def read_back(self, part: int, parts: int) -> ReadBack.Damage.ValueType:
+    async def read_back(self, part: int, parts: int, cache: Path | None = None) -> ReadBack.Damage.ValueType:
         """Checks the repository's structure, and reads one of `parts` shares of its data. Raises if it cannot tell.
 
         It takes no lock, so it never hinders a backup. But a concurrent prune then makes files seem to be missing. The next
@@ -156,7 +159,7 @@ class Restic:
         words = "check", "--no-lock", f"--read-data-subset={part + 1}/{parts}"
         reports = []
         for _ in range(2):
-            done = await self._run(*words, check=False, timeout=DATA_TIMEOUT)
+            done = await self._run(*words, check=False, cache=cache, timeout=DATA_TIMEOUT)  # each check begins anew
             if done.exit_code == 0:
                 return ReadBack.DAMAGE_NONE
             reports.append(_errors(done))
@@ -173,9 +176,9 @@ class Restic:
         raise self._failure(done)
 
     async def _create(self) -> None:
-        if not self._credentials.variables["RESTIC_PASSWORD"]:
+        if not self._credentials.password:
             raise FailedPrecondition(
-                f'secret "{self._plan.secret}": RESTIC_PASSWORD is empty; '
+                f'secret "{self._plan.secret}": RESTIC_PASSWORD is empty, or its file is broken UTF-16; '
                 f"set one with `swarmctl secret rotate {self._plan.secret} FILE`"
             )
         done = await self._run("init", check=False)
@@ -201,13 +204,13 @@ class Restic:
         check: bool = True,
         cwd: Path | None = None,
         timeout: float = METADATA_TIMEOUT,
-        stdin: bytes | None = None,
+        cache: Path | None = None,
         kill_on: re.Pattern[bytes] = _CANNOT_OPEN,
     ) -> Completed:
         target, variables = self._plan.target, self._credentials.variables
         if target.startswith("/"):
             await _check_mounted(target)
-        options = ["--quiet", "--no-cache"]
+        options = ["--quiet", f"--cache-dir={cache}" if cache else "--no-cache"]
         with ExitStack() as files:
             if sftp := SFTP.fullmatch(target):
                 key = files.enter_context(_in_memory(self._credentials.private_key))
@@ -219,12 +222,9 @@ class Restic:
                 target = f"sftp:{sftp['host']}:{sftp['path']}"
             environment = {**variables, "RESTIC_REPOSITORY": f"{target.rstrip('/')}/{self._path}", "TZ": "UTC"}
             command = ["restic", *options, *words]
-            watched = None if stdin else kill_on  # `run` cannot do both
             for password in self._credentials.passwords:
                 environment["RESTIC_PASSWORD"] = password
-                done = await run(
-                    command, env=environment, cwd=cwd, stdin=stdin, timeout=timeout, check=False, kill_on=watched
-                )
+                done = await run(command, env=environment, cwd=cwd, timeout=timeout, check=False, kill_on=kill_on)
                 if done.exit_code == 0 or WRONG_PASSWORD not in _errors(done):
                     break
         if check:

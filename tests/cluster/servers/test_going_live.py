@@ -34,7 +34,7 @@ NO_LIMITS = "--limit-pids 0 --limit-build-memory 0"  # test servers may lack the
 STEPS = f"""
 swarmctl monitoring enable --image prometheus
 swarmctl secret create vault ~/vault.txt
-swarmctl swarm update --backup-to {{storage}}/swarm --backup-secret vault --backup-images
+swarmctl swarm update --backup-to {{storage}}/swarm --backup-secret vault
 swarmctl team create shop --domain {DOMAIN} --allow egress={{laptop}} {NO_LIMITS} --allow volume-backup={{storage}}/shop
 grep -E '^(RESTIC|AWS)' .env | swarmctl secret create shop-backups -
 sops encrypt --in-place --encrypted-regex 'PASSWORD|KEY' --age "$(swarmctl team key shop),{{key}}" .env

@@ -10,14 +10,16 @@ from pathlib import Path
 import pytest
 from swarm.basics.clock import timestamp
 from swarm.basics.errors import FailedPrecondition
+from swarm.specs.storage.backups import has_images
 from swarm.v1.control_pb2 import Backup, BackupRepository
 from swarm.v1.node_pb2 import BackUpTogetherResponse, CheckBackupsRequest, CheckBackupsResponse
 from swarm.v1.types_pb2 import Node, ReadBack
 
 from orchestrator.backups import read_back, scheduled
 from orchestrator.core.store import Update, copy_of
+from orchestrator.core.volumes.backups.dates import completed_at
 from orchestrator.core.volumes.backups.schedule import RETRY
-from orchestrator.features.findings.storage.backups import LATE
+from orchestrator.features.findings.storage.backups import LATE, backup_ages
 from tests.simulation.advice.cases import advised, follows, found, lose, opened
 from tests.simulation.advice.command_line import CommandLine
 from tests.simulation.control_plane.copying import EVERY, CopyingWorld
@@ -31,12 +33,14 @@ class BackupWorld(CopyingWorld):
         self.damaged: set[str] = set()
         self.unreadable: set[str] = set()
         self.parts_read: list[int] = []
+        self.requests: list[BackupRepository] = []
         self.loss_rate = 0.0
         self.leader = Leader(self)
 
     def agent_backup(self, node: Node | None, request: BackupRepository) -> Backup:
         if request.plan.target in self.full:
             raise FailedPrecondition("no space left on device")
+        self.requests.append(request)
         return Backup(contents_at=timestamp(self.now))
 
     def agent_checkbackups(self, node: Node | None, request: CheckBackupsRequest) -> CheckBackupsResponse:
@@ -163,6 +167,64 @@ def test_a_backup_of_the_swarm(terminal: CommandLine, world: BackupWorld, findin
             world.run(RETRY)
         else:
             advice.enter("--backup-to", TARGET="/larger")
+
+
+def last_complete(world: BackupWorld) -> float:
+    return backup_ages(world.snapshot, world.now)[-1].at.seconds
+
+
+@follows("swarm:backup-failed")
+@pytest.mark.parametrize("waits", [True, False])
+def test_a_backup_without_an_image_is_not_complete(
+    terminal: CommandLine, world: BackupWorld, finding: str, waits: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    missing = ["image web was not saved"]
+
+    async def save_images(*_: object) -> str:
+        return "".join(missing)
+
+    monkeypatch.setattr(scheduled.ScheduledBackups, "_save_images", save_images)
+    terminal.enter("swarmctl swarm update --backup-to /backups --backup-secret vault")
+    world.run(10)
+    assert "but without all its images: image web" in found(terminal, finding)[0].problem and not last_complete(world)
+    with advised(terminal, finding, "bring back the node with the image") as advice:
+        if waits:
+            world.run(3 * RETRY)
+            assert len(world.requests) == 3, "each attempt waits twice as long"
+            missing.clear()
+            world.run(4 * RETRY)
+        else:
+            advice.enter("--no-backup-images")
+    assert last_complete(world)
+
+
+def test_a_plan_of_the_previous_release_gets_a_complete_backup_at_once(
+    terminal: CommandLine, world: BackupWorld
+) -> None:
+    terminal.enter("swarmctl swarm update --backup-to /backups --backup-secret vault")
+    world.run(10)
+    cluster = copy_of(world.snapshot.cluster)
+    assert has_images(cluster.spec.backups) and not cluster.spec.backups.images
+    cluster.backup.ClearField("complete_at")
+    assert not completed_at(cluster.backup, world.now)
+    world._api([Update(cluster)])
+    world.run(30)
+    assert len(world.requests) == 2 and last_complete(world)
+
+
+def test_a_node_is_told_to_keep_the_backup_from_before_the_last_read_back(
+    terminal: CommandLine, world: BackupWorld
+) -> None:
+    terminal.enter("swarmctl swarm update --backup-read-back 2m")
+    back_up_data(terminal, "--backup-keep last=1 --backup-schedule '* * * * *'")
+    first = world.volume.backup.contents_at.seconds
+    world.run(200)
+    progress = world.volume.backup.read_backs[-1]
+    assert progress.verified_at.seconds == first < progress.candidate_at.seconds
+    assert all(first in [each.at.seconds for each in request.kept_sets] for request in world.requests[1:])
+    assert first in [each.at.seconds for each in world.volume.backup.sets], "its release stays too"
+    world.run(300)
+    assert first not in [each.at.seconds for each in (*world.requests[-1].kept_sets, *world.volume.backup.sets)]
 
 
 def read_back_often(terminal: CommandLine, finding: str) -> None:

@@ -56,7 +56,7 @@ SHOWN = """
     VolumeOnNode: created_at mountpoint size_bytes tasks used_at services newest leftover
     VolumeSpec: labels driver options
     VolumeCopies: count every failover before after
-    BackupPlan: target schedule secret keep_last keep_daily keep_weekly keep_monthly images
+    BackupPlan: target schedule secret keep_last keep_daily keep_weekly keep_monthly images without_images
     FindLogsResponse: task_names
     RemoveNodeVolumeResponse: reclaimed_bytes
 """

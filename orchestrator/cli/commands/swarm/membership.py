@@ -200,7 +200,8 @@ class UpdateFlags(BackupFlags, ClusterFlags):
     backup_images: Annotated[
         bool | None,
         typer.Option(
-            "--backup-images/--no-backup-images", help="Backups include the swarm's own images that are in use"
+            "--backup-images/--no-backup-images",
+            help="Whether backups include the swarm's own images that are in use (default: yes)",
         ),
     ] = None
     backup_read_back: Annotated[
@@ -222,9 +223,7 @@ class UpdateFlags(BackupFlags, ClusterFlags):
         if self.backup_images and not spec.backups.target:
             raise InvalidArgument("--backup-images needs a place for backups; name one with --backup-to")
         if self.backup_images is not None and spec.backups.target:
-            spec.backups.images = self.backup_images
-        elif self.backup_to and spec.backups.target and not spec.backups.images and not spec.default_registry:
-            output.note("These backups lack the images that only nodes have; --backup-images includes them.")
+            spec.backups.images, spec.backups.without_images = self.backup_images, not self.backup_images
         if self.backup_read_back is not None:
             spec.backup_read_back.CopyFrom(quantities.duration(self.backup_read_back, "--backup-read-back"))
         if self.autolock is not None:

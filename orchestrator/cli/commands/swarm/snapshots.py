@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Annotated, Any, BinaryIO
@@ -22,6 +22,7 @@ from swarm.basics.names import SNAPSHOT_IMAGES_SUFFIX, some_of
 from swarm.host import durable
 from swarm.host.process import run
 from swarm.host.python import python
+from swarm.host.spare_room import check_spare_room
 from swarm.rules.feature_levels import RESTORED_LABEL
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
@@ -58,8 +59,12 @@ def save(
     context: typer.Context,
     file: Annotated[Path, typer.Argument(metavar="FILE", help="A new file")],
     images: Annotated[
-        bool, typer.Option("--images", help="Also save the swarm's own images that services use, as FILE.images")
-    ] = False,
+        bool | None,
+        typer.Option(
+            "--images/--no-images",
+            help="Whether to save the swarm's own images that services use, as FILE.images (default: yes)",
+        ),
+    ] = None,
 ) -> None:
     """Save the state of the swarm. The file contains the swarm's secrets and the key of its CA: keep it safe."""
     for path in (file, _images_of(file)) if images else (file,):
@@ -67,45 +72,55 @@ def save(
             raise AlreadyExists(f"{path} exists; choose another name")
     managers = session(context).control()
     try:
-        with _partial(file) as state, _partial(_images_of(file)) as archive:
-            last = _receive(managers, state, archive, images=images)
-            contents, archive_bytes = read(Path(state.name)), archive.tell()
-            if archive_bytes:
-                durable.rename(Path(archive.name), _images_of(file))
+        with _partial(file) as state:
+            own_images = _receive(managers, state, images=False).own_images
+            contents = read(Path(state.name))
             durable.rename(Path(state.name), file)
     except OSError as error:
         raise InvalidArgument(f"{file} cannot be written: {error.strerror}") from error
     counts = f"{words.plural(contents['services'], 'service')}, {words.plural(contents['nodes'], 'node')}"
     output.line(f"Saved {file}: entry {contents['index']}, {counts}; checked.")
-    if archive_bytes:
-        output.line(f"Saved {_images_of(file)}: {words.size(archive_bytes)} of images; keep it beside the snapshot.")
-    if last.left_out:
-        raise FailedPrecondition("\n".join(last.left_out))
-    if images and not last.own_images:
-        output.note("No service uses an image of the swarm's own, so there are no images to save.")
-    if last.own_images and not images:
-        output.note(
-            f"Warning: only nodes have the images {some_of(last.own_images)}, and the snapshot lacks them; "
-            "--images saves them too"
-        )
+    if not own_images:
+        return
+    if images is False:
+        output.note(f"Warning: only nodes have the images {some_of(own_images)}, and the snapshot lacks them.")
+    elif missing := _save_images(managers, _images_of(file)):
+        raise FailedPrecondition("\n".join([f"{file} has the state, but the backup is not complete:", *missing]))
 
 
-def _receive(managers: Managers, state: BinaryIO, archive: BinaryIO, *, images: bool) -> control.SnapshotChunk:
-    """Writes both files to the disk. Returns the last message."""
+def _save_images(managers: Managers, file: Path) -> list[str]:
+    """Returns why images are missing, if some are. It has a call of its own, so that no failure costs the state.
+
+    A script may have removed only the earlier snapshot. Its images give way, but only to a complete archive."""
+    try:
+        with _partial(file) as archive:
+            missing = list(_receive(managers, archive, images=True).left_out)
+            if missing and file.exists():
+                return [*missing, f"{file} stays as it was, because it may have these images"]
+            if archive.tell():
+                durable.rename(Path(archive.name), file)
+                output.line(f"Saved {file}: {words.size(archive.tell())} of images; keep it beside the snapshot.")
+            return missing
+    except (SwarmError, OSError) as error:
+        reason = error.strerror if isinstance(error, OSError) else error
+        return [f"no image was saved: {reason}; remove the cause and save again, or add --no-images"]
+
+
+def _receive(managers: Managers, stream: BinaryIO, *, images: bool) -> control.SnapshotChunk:
+    """Writes either the state or the images to the disk. Returns the last message."""
 
     def request() -> control.SaveSnapshotRequest:
         # After a lost connection, another manager sends its snapshot from the beginning.
-        for stream in (state, archive):
-            stream.seek(0)
-            stream.truncate()
+        stream.seek(0)
+        stream.truncate()
         return control.SaveSnapshotRequest(images=images)
 
     chunk, timeout = control.SnapshotChunk(), IMAGES_TIMEOUT if images else TRANSFER_TIMEOUT
     for chunk in managers.stream(lambda stub: stub.SaveSnapshot, request, timeout=timeout):
-        state.write(chunk.data)
-        archive.write(chunk.images)
-    for stream in (state, archive):
-        durable.sync_stream(stream)
+        if chunk.images:
+            check_spare_room(Path(stream.name).parent, len(chunk.images))
+        stream.write(chunk.images if images else chunk.data)
+    durable.sync_stream(stream)
     return chunk
 
 
@@ -179,15 +194,17 @@ def restore(
         advertise_address=advertise_addr, data_path_address=data_path_addr, listen_address=listen_addr
     )
     with ExitStack() as cleanup:
+        earlier: Path | None = None
         if file is None:
             from orchestrator.cli.commands.swarm.fetching import fetched_snapshot
 
             assert secret is not None
-            file = cleanup.enter_context(fetched_snapshot(target, secret))
-        _restore(client, request, file, images)
+            file, earlier = cleanup.enter_context(fetched_snapshot(target, secret))
+        beside = [_images_of(each) for each in (earlier, file) if each and _images_of(each).exists()]
+        _restore(client, request, file, [images] if images else beside)
 
 
-def _restore(client: Session, request: node.RestoreRequest, file: Path, images: Path | None) -> None:
+def _restore(client: Session, request: node.RestoreRequest, file: Path, archives: Sequence[Path]) -> None:
     caller, request.path = client.local(), str(file.absolute())
 
     def call(method: Callable[[Any], Any]) -> Any:
@@ -197,9 +214,10 @@ def _restore(client: Session, request: node.RestoreRequest, file: Path, images: 
             request.unlock_key = ask_for_key()
             return caller.call(method, request, timeout=TRANSFER_TIMEOUT)
 
-    if images is not None or _images_of(file).exists():
+    if archives:
         call(lambda stub: stub.CheckRestore)  # loading takes long, and the images would stay
-        _load_images(client, images or _images_of(file))  # first, so that the first tasks find them
+    for archive in archives:
+        _load_images(client, archive)  # first, so that the first tasks find them
     restored = call(lambda stub: stub.Restore)
     output.line(
         f"Restored the swarm with {words.plural(restored.services, 'service')}, up to entry {restored.index} of its log. "

@@ -15,6 +15,13 @@ def next_date(subjects: Iterable[Volume | Cluster], now: float) -> float:
     return max([now, *(status.contents_at.seconds + 1 for status in here)])
 
 
+def completed_at(status: BackupStatus, now: float) -> float:
+    """Like `backed_up_at`, for the newest backup of the swarm's state that lacks no image."""
+    is_newest = status.complete_at == status.contents_at or (status.plan.images and not status.problem)
+    date = seconds_of(status.complete_at)
+    return backed_up_at(status, now) if is_newest else 0.0 if is_ahead(date, now) else date
+
+
 def backed_up_at(status: BackupStatus, now: float) -> float:
     """The time of the newest backup, for its age. 0 if there is none, or if its date is wrong and its age is unknown."""
     date, attempt = seconds_of(status.contents_at), seconds_of(status.attempted_at)

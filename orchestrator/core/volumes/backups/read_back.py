@@ -61,14 +61,14 @@ def after_result(progress: ReadBack, damage: ReadBack.Damage.ValueType, interval
     """The progress after the next part was read."""
     # At double speed, a backlog of half a period lasts for one pass over all parts. A longer one would only repeat them.
     planned = max(_planned_at(progress, now), now - interval * PARTS / 2)
-    return ReadBack(
-        target=progress.target,
-        part=progress.part if damage else (progress.part + 1) % PARTS,
-        planned_at=timestamp((now if damage else planned) + interval),
-        attempted_at=timestamp(now),
-        intact_at=progress.intact_at if damage else timestamp(now),
-        damage=damage,
-    )
+    after = deepcopy(progress)
+    after.planned_at.CopyFrom(timestamp((now if damage else planned) + interval))
+    after.attempted_at.CopyFrom(timestamp(now))
+    after.damage, after.problem = damage, ""
+    if not damage:
+        after.part = (progress.part + 1) % PARTS
+        after.intact_at.CopyFrom(timestamp(now))
+    return after
 
 
 def after_failure(progress: ReadBack, problem: str, now: float) -> ReadBack:

@@ -18,10 +18,10 @@ from itertools import chain
 from swarm.basics.clock import seconds_of
 from swarm.basics.errors import NotFound
 from swarm.specs.scheduling.schedules import next_firing
-from swarm.specs.storage.backups import MAX_KEPT, SCHEDULE, read_back_of
+from swarm.specs.storage.backups import MAX_KEPT, SCHEDULE, has_images, read_back_of
 from swarm.text.advice import swarmctl
 from swarm.v1.control_pb2 import BackupRepository
-from swarm.v1.types_pb2 import BackupPlan, BackupStatus, Cluster, Config, Secret, ServiceRevision, Volume
+from swarm.v1.types_pb2 import BackupPlan, BackupSet, BackupStatus, Cluster, Config, Secret, ServiceRevision, Volume
 
 from orchestrator.core.images import catalog
 from orchestrator.core.queries.restores import are_backups_read
@@ -32,6 +32,7 @@ from orchestrator.core.volumes.homes import is_lost, report_of, where_lost
 from orchestrator.stacks.states import has_served
 
 RETRY = 300.0  # seconds after a failed backup
+MAX_RETRY = 3600.0  # the delay doubles up to this while images are missing, because each attempt adds a backup
 REST_FACTOR = 5  # after a backup of the state, a release waits this many times as long for the next one
 IMAGES_TIMEOUT = 300.0  # seconds after a restore in which nodes report that they have its images
 Subject = Volume | Cluster
@@ -47,7 +48,7 @@ def subjects(snapshot: Snapshot) -> Iterator[Subject]:
 def due_at(snapshot: Snapshot, subject: Subject) -> float:
     """The wall-clock time of the next backup. 0: at once."""
     due = min(planned_at(snapshot, subject), _unplanned_at(snapshot, subject))
-    if isinstance(subject, Cluster) and subject.restored_epoch and subject.spec.backups.images:
+    if isinstance(subject, Cluster) and subject.restored_epoch and has_images(subject.spec.backups):
         variants = (variant for image in catalog.table(snapshot) if image.used for variant in image.variants)
         if awaited_node(snapshot) is not None or not all(catalog.live_holders(snapshot, each) for each in variants):
             return max(due, subject.restored_epoch + IMAGES_TIMEOUT)  # the epoch is the time of the restore
@@ -65,13 +66,16 @@ def planned_at(snapshot: Snapshot, subject: Subject) -> float:
 def _unplanned_at(snapshot: Snapshot, subject: Subject) -> float:
     """The time of a retry, or of the backup that follows a release."""
     status, last = subject.backup, seconds_of(subject.backup.attempted_at)
-    if status.problem:
+    if status.problem and not status.incomplete:
         has_other_contents = isinstance(subject, Volume) and seconds_of(subject.home.since) > last
         return 0.0 if has_other_contents else last + RETRY
     if isinstance(subject, Volume):
         return math.inf
+    if not (status.incomplete or status.HasField("complete_at")):
+        return 0.0  # an earlier release made the newest backup, by default without images
+    retry = last + min(RETRY * 2.0 ** min(status.incomplete - 1, 10), MAX_RETRY) if status.incomplete else math.inf
     began, served = _begun_at(status), max(_served_at(snapshot), default=0.0)
-    return max(math.ceil(served), last + REST_FACTOR * (last - began)) if served > began else math.inf
+    return min(retry, max(math.ceil(served), last + REST_FACTOR * (last - began))) if served > began else retry
 
 
 def _served_at(snapshot: Snapshot) -> Iterator[float]:
@@ -128,6 +132,12 @@ def repository(snapshot: Snapshot, plan: BackupPlan, volume: str = "") -> Backup
     return BackupRepository(plan=plan, volume=volume, secret=secret.spec.data, cluster_id=cluster_id)
 
 
+def spared(status: BackupStatus, target: str) -> list[BackupSet]:
+    """The backups that stay, whatever the retention says. The module `spared` chooses them."""
+    progress = read_back_of(status, target)
+    return [BackupSet(at=at) for at in (progress.verified_at, progress.candidate_at) if at.seconds]
+
+
 def repository_of(snapshot: Snapshot, subject: Subject) -> BackupRepository:
     """The repository for the subject's next backup.
 
@@ -137,6 +147,7 @@ def repository_of(snapshot: Snapshot, subject: Subject) -> BackupRepository:
     found = repository(snapshot, subject.spec.backups, subject.spec.name if isinstance(subject, Volume) else "")
     found.has_backups = subject.backup.stored_in == found.plan.target
     found.is_damaged = bool(read_back_of(subject.backup, found.plan.target).damage)
+    found.kept_sets.extend(spared(subject.backup, found.plan.target))
     if are_backups_read(snapshot, found.volume):
         found.plan.keep_last = MAX_KEPT
     return found

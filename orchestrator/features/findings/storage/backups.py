@@ -17,7 +17,7 @@ from swarm.v1.types_pb2 import Volume
 from orchestrator.core.queries.restores import awaited_by, is_half_restored, is_running, stopped_for
 from orchestrator.core.queries.standby import is_on_standby
 from orchestrator.core.store import Snapshot, kinds
-from orchestrator.core.volumes.backups.dates import backed_up_at
+from orchestrator.core.volumes.backups.dates import completed_at
 from orchestrator.core.volumes.backups.schedule import due_at, obstacle, subjects
 from orchestrator.core.volumes.backups.sets import groups, last_complete
 from orchestrator.features.findings.finding import CRITICAL, NOTE, Kind, finding
@@ -53,7 +53,13 @@ def backup_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
         last = seconds_of(subject.backup.contents_at)
         when = f"last backed up at {show_time(last, '')}" if last else "never backed up"
         advice = f"remove the cause; then wait for the next attempt, or {other_way}"
-        if left:
+        if subject.backup.incomplete:
+            when += ", but without all its images"
+            advice = (
+                "bring back the node with the image, deploy a new one, or free space on the leader; "
+                f"then wait for the next attempt. Or leave images out: {swarmctl('swarm update --no-backup-images')}"
+            )
+        elif left:
             why, advice = f"{why}; {left.problem}", left.advice
         yield finding(type_, name, kind, f"{what} {when}: {why}", advice)
 
@@ -103,5 +109,5 @@ def backup_ages(snapshot: Snapshot, now: float) -> list[BackupAge]:
         times[owner.name] = min(times.get(owner.name, math.inf), last_complete(volumes, now))
     found = sorted(times.items(), key=lambda pair: pair[1])
     if snapshot.cluster is not None and snapshot.cluster.spec.backups.target:
-        found.append(("", backed_up_at(snapshot.cluster.backup, now)))
+        found.append(("", completed_at(snapshot.cluster.backup, now)))
     return [BackupAge(name=name, at=timestamp(at) if at else None) for name, at in found]

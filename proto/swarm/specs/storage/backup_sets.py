@@ -15,6 +15,7 @@ from swarm.v1.control_pb2 import Backup
 from swarm.v1.types_pb2 import BackupPlan, BackupSet
 
 MAX_KEPT_SETS = 100  # of one volume; each one also keeps its release
+PARTIAL = "partial"  # a tag. For the swarm's state it means that images are missing
 _PERIODS = {"last": "%Y%j%H%M%S", "daily": "%Y%j", "weekly": "%G%V", "monthly": "%Y%m"}
 
 Listed = Mapping[str, Sequence[Backup]]  # by volume, the oldest first
@@ -37,7 +38,7 @@ def as_tags(label: BackupSet) -> list[str]:
     tags = [tag_of(label), *(f"with={name}" for name in label.volumes)]
     if label.release:
         tags += [f"release={label.release}", f"release-id={label.release_id}"]
-    return tags + ["drift"] * label.has_drift + ["partial"] * label.is_partial
+    return tags + ["drift"] * label.has_drift + [PARTIAL] * label.is_partial
 
 
 def set_of(backup: Backup) -> BackupSet:
@@ -50,7 +51,7 @@ def set_of(backup: Backup) -> BackupSet:
         release=int(release) if release.isascii() and release.isdigit() and len(release) < 19 else 0,
         release_id=values.get("release-id", ""),
         has_drift="drift" in values,
-        is_partial="partial" in values or "set" not in values,
+        is_partial=PARTIAL in values or "set" not in values,
     )
 
 

@@ -31,7 +31,9 @@ class Credentials(NamedTuple):
 
     variables: Mapping[str, str]
     private_key: str  # for sftp
-    # One of these opens the repository. Releases up to feature level 5 took quotes and comments for a part of the password.
+    password: str  # for a new repository. Bytes that are not UTF-8 are escaped as in `os.environ`
+    # One of these opens the repository. Releases up to feature level 5 took quotes and comments for a part of the password,
+    # and those up to level 10 replaced bytes that are not UTF-8.
     passwords: tuple[str, ...]
 
 
@@ -64,10 +66,15 @@ def kept(plan: BackupPlan) -> Mapping[str, int]:
     return {key: number for key in KEEP if (number := getattr(plan, f"keep_{key}"))} or KEEP
 
 
+def has_images(plan: BackupPlan) -> bool:
+    """Whether backups of the swarm's state include its own images."""
+    return plan.images or not plan.without_images
+
+
 def credentials(plan: BackupPlan, secret: bytes) -> Credentials:
     """Reads lines KEY=VALUE and a private key. Raises InvalidArgument, whose message shows nothing of the content."""
     text, name = decoded(secret, errors="replace"), f'secret "{plan.secret}"'
-    values = _values(_PRIVATE_KEY.sub(lambda key: "\n" * key[0].count("\n"), text), name)
+    values = _values(_without_private_key(text), name)
     scheme = plan.target.partition(":")[0]
     for key in ("RESTIC_PASSWORD", *{"s3": _S3_KEYS, "sftp": ("SSH_HOST_KEY",)}.get(scheme, ())):
         if key not in values or not values[key].written:
@@ -75,9 +82,25 @@ def credentials(plan: BackupPlan, secret: bytes) -> Credentials:
     private_key = _PRIVATE_KEY.search(text)
     if scheme == "sftp" and private_key is None:
         raise InvalidArgument(f"{name} needs a private SSH key for backups to {plan.target}; append the key's file")
-    variables, password = {key: value.text for key, value in values.items()}, values["RESTIC_PASSWORD"]
-    passwords = tuple(dict.fromkeys(filter(None, (password.text, password.written))))
-    return Credentials(variables, f"{private_key[0]}\n" if private_key else "", passwords)
+    variables = {key: value.text for key, value in values.items()}
+    password, replaced = _exact_password(secret), values["RESTIC_PASSWORD"]
+    passwords = tuple(dict.fromkeys(filter(None, (password, replaced.text, replaced.written))))
+    return Credentials(variables, f"{private_key[0]}\n" if private_key else "", password, passwords)
+
+
+def _without_private_key(text: str) -> str:
+    """The other lines keep their numbers."""
+    return _PRIVATE_KEY.sub(lambda key: "\n" * key[0].count("\n"), text)
+
+
+def _exact_password(secret: bytes) -> str:
+    """Empty if the secret is broken UTF-16, which has no exact reading."""
+    try:
+        text = decoded(secret, errors="surrogateescape")
+        found = {key: value.text for _, key, value in secret_entries(_without_private_key(text))}
+    except UnicodeDecodeError:
+        return ""
+    return found["RESTIC_PASSWORD"]
 
 
 def _values(text: str, name: str) -> dict[str, Value]:

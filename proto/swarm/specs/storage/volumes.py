@@ -89,7 +89,7 @@ def check_volume_spec(spec: types.VolumeSpec, prefix: str = "") -> None:
             raise refuse("backups", "a volume with options stores its data elsewhere; back it up there")
         if is_cache(spec):
             raise _refusal_for_cache("backups", "--backup-to none")
-        if spec.backups.images:
+        if spec.backups.images or spec.backups.without_images:
             raise refuse("backups.images", "only the backups of the swarm's state can include images")
         check_plan(spec.backups)
 

@@ -75,7 +75,7 @@ async def test_the_advice_leads_to_a_backup_that_restores_and_older_ones_stay(tm
         await back_up(earlier)
         cluster = await back_up(later)
         flip_a_bit(pack := packs_by_size(old / "swarm")[-1])
-        cluster.backup.read_backs.add(target=str(old), part=part_of(pack, PARTS), attempted_at=LONG_AGO)
+        progress_of(cluster).MergeFrom(types.ReadBack(part=part_of(pack, PARTS), attempted_at=LONG_AGO))
         await world.commit(Update(cluster))
         running.append(asyncio.create_task(BackupReader(*shared, clock, period=0.01).run()))
         await until(world, lambda cluster: progress_of(cluster).damage)

@@ -38,7 +38,7 @@ def restic(
     plan = BackupPlan(target=str(target), keep_last=1)
     return Restic(
         BackupRepository(
-            plan=plan, volume=volume, secret=secret.encode(), cluster_id=cluster_id, has_backups=has_backups
+            plan=plan, volume=volume, secret=os.fsencode(secret), cluster_id=cluster_id, has_backups=has_backups
         )
     )
 

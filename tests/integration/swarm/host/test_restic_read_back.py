@@ -31,16 +31,23 @@ async def repository(target: Path, content: Path) -> Path:
     return target / "volumes/data"
 
 
+@pytest.fixture(params=["volume", "state"])
+def cache(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path | None:
+    return tmp_path_factory.mktemp("cache") if request.param == "volume" else None
+
+
 def part_without_packs(repository: Path) -> int:
     return min(set(range(PARTS)) - {part_of(each, PARTS) for each in packs_by_size(repository)})
 
 
-async def test_a_wrong_bit_is_found_in_its_part_and_without_a_lock(target: Path, repository: Path) -> None:
+async def test_a_wrong_bit_is_found_in_its_part_and_without_a_lock(
+    target: Path, repository: Path, cache: Path | None
+) -> None:
     pack, locked_at = packs_by_size(repository)[-1], (repository / "locks").stat().st_mtime_ns
-    assert await restic(target).read_back(part_of(pack, PARTS), PARTS) == ReadBack.DAMAGE_NONE
+    assert await restic(target).read_back(part_of(pack, PARTS), PARTS, cache) == ReadBack.DAMAGE_NONE
     flip_a_bit(pack)
-    assert await restic(target).read_back(part_without_packs(repository), PARTS) == ReadBack.DAMAGE_NONE
-    assert await restic(target).read_back(part_of(pack, PARTS), PARTS) == ReadBack.DAMAGE_CORRUPT
+    assert await restic(target).read_back(part_without_packs(repository), PARTS, cache) == ReadBack.DAMAGE_NONE
+    assert await restic(target).read_back(part_of(pack, PARTS), PARTS, cache) == ReadBack.DAMAGE_CORRUPT
     assert (repository / "locks").stat().st_mtime_ns == locked_at
 
 
@@ -56,7 +63,7 @@ async def test_a_wrong_bit_is_found_in_its_part_and_without_a_lock(target: Path,
     ],
 )
 async def test_damage_of_the_structure_is_found_in_any_part(
-    target: Path, repository: Path, fault: str, damage: int
+    target: Path, repository: Path, fault: str, damage: int, cache: Path | None
 ) -> None:
     part, (directories, data) = part_without_packs(repository), packs_by_size(repository)
     (index,), (snapshot,) = repository.glob("index/*"), repository.glob("snapshots/*")
@@ -68,18 +75,24 @@ async def test_damage_of_the_structure_is_found_in_any_part(
         "no pack": data.unlink,
         "no index": index.unlink,
     }[fault]()
-    assert await restic(target).read_back(part, PARTS) == damage
+    assert await restic(target).read_back(part, PARTS, cache) == damage
 
 
 async def test_a_prune_during_the_check_is_no_damage(
-    target: Path, repository: Path, content: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    target: Path,
+    repository: Path,
+    content: Path,
+    tmp_path: Path,
+    *,
+    cache: Path | None,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The first check sees the index from before the prune, and the packs from after it."""
     (content / "file").write_bytes(os.urandom(200_000))
     await restic(target).back_up(content, 2 * DAY)
     part, old_pack = part_without_packs(repository), packs_by_size(repository)[-2]
     shutil.copytree(repository / "index", tmp_path / "earlier")
-    await restic(target).remove_old()
+    await restic(target).remove_old(cache)
     (repository / "index").rename(tmp_path / "later")
     (tmp_path / "earlier").rename(repository / "index")
     complaints = []
@@ -93,7 +106,7 @@ async def test_a_prune_during_the_check_is_no_damage(
         return done
 
     monkeypatch.setattr(restic_module, "run", run_and_finish_the_prune)
-    assert await restic(target).read_back(part, PARTS) == ReadBack.DAMAGE_NONE
+    assert await restic(target).read_back(part, PARTS, cache) == ReadBack.DAMAGE_NONE
     assert f"pack {old_pack.name}: does not exist" in complaints[0]
 
 

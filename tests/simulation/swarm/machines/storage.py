@@ -35,7 +35,8 @@ class Restic:
     async def prepare(self):
         await self._storage.reach(self._volume)
 
-    remove_old = prepare
+    async def remove_old(self, cache=None):
+        await self.prepare()
 
     async def back_up(self, path, at, tags=(), beside=()):
         await self.prepare()

@@ -33,6 +33,7 @@ STAYS = {
     "it identifies data, a run or a decision": """
         Contents.contents_at Successor.since DataUpgrade.snapshot_at Rewind.to Rewind.at VolumeHome.contents_at
         VolumeHome.leaving_since BackupStatus.contents_at BackupSet.at Volume.contents_at ReleaseSnapshots.at
+        BackupStatus.complete_at ReadBack.verified_at ReadBack.candidate_at
         JobRun.planned_at PlannedPeriod.since PlannedPeriod.until""",
     "a node's clock wrote it": """
         NodeDescription.certificate_expires_at ClosedTask.since UsedVolume.used_at HeldVolume.contents_at HeldVolume.settled

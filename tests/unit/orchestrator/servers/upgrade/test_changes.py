@@ -70,3 +70,10 @@ def test_unset_settings_come_on_unless_teams_would_suffer(has_teams: bool, limit
     safe, patches, teams = coming_changes(Inventory(ClusterSpec(defaults_level=10), has_teams))
     assert safe.startswith("Safe updates come on") and patches.startswith("Patch layers come on")
     assert teams.startswith(f"The limits of teams {limits}")
+
+
+@pytest.mark.parametrize(
+    ("said", "is_named"), [({}, True), ({"images": True}, False), ({"without_images": True}, False)]
+)
+def test_backups_gain_images_unless_their_plan_says(said: dict[str, bool], is_named: bool) -> None:
+    assert bool(about("--no-backup-images", Inventory(spec(10, backups={"target": "/b", **said})))) == is_named

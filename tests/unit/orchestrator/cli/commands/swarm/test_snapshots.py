@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from swarm.basics.errors import InvalidArgument, Unavailable
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, Unavailable
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 
@@ -16,6 +17,8 @@ from tests.support.image_archives import SmallImage, classic_archive
 from tests.unit.orchestrator.cli.conftest import Result, Script
 
 Run = Callable[..., Result]
+NAMES = control.SnapshotChunk(own_images=["api:1", "web:1"])
+LEFT_OUT = control.SnapshotChunk(own_images=NAMES.own_images, left_out=["image api:1 was not saved"])
 
 
 def test_a_member_gives_up_its_state_only_on_request(script: Script, swarmctl: Run) -> None:
@@ -66,16 +69,55 @@ def test_what_a_snapshot_holds_is_counted_in_words(
     assert lines[-1] == "Objects:   1 service, 3 tasks, 1 node, 2 networks"
 
 
-def test_a_missing_image_fails_the_command_but_the_rest_is_saved(
-    script: Script, swarmctl: Run, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
-    last = control.SnapshotChunk(own_images=["api:1", "web:1"], left_out=["image api:1 was not saved"])
-    script.answers["SaveSnapshot"] = [control.SnapshotChunk(data=b"state"), control.SnapshotChunk(images=b"web"), last]
+@pytest.fixture
+def save(script: Script, swarmctl: Run, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Callable[..., Any]:
+    """Saves a swarm whose manager ends the images with `last`. Returns the result, and the files by name."""
     monkeypatch.setattr(snapshots, "read", lambda file: {"services": 1, "nodes": 1, "index": 7})
-    done = swarmctl("swarm", "snapshot", "save", "--images", str(tmp_path / "saved"))
-    assert done.code and "image api:1 was not saved" in done.err
-    files = {path.name: path.read_bytes() for path in tmp_path.glob("*saved*")}
+
+    def run(*flags: str, last: object = NAMES) -> tuple[Result, dict[str, bytes]]:
+        state, images = control.SnapshotChunk(data=b"state"), control.SnapshotChunk(images=b"web")
+        script.answers["SaveSnapshot"] = lambda request: [state, images, last] if request.images else [state, NAMES]
+        done = swarmctl("swarm", "snapshot", "save", *flags, str(tmp_path / "saved"))
+        return done, {path.name: path.read_bytes() for path in tmp_path.glob("*saved*")}
+
+    return run
+
+
+@pytest.mark.parametrize("flags", [(), ("--images",)])
+def test_a_snapshot_has_the_images(save: Callable[..., Any], flags: tuple[str, ...]) -> None:
+    done, files = save(*flags)
+    assert (done.code, done.err, files) == (0, "", {"saved": b"state", "saved.images": b"web"})
+
+
+def test_images_can_be_left_out(save: Callable[..., Any]) -> None:
+    done, files = save("--no-images")
+    assert (done.code, files) == (0, {"saved": b"state"}) and "only nodes have the images api:1" in done.err
+
+
+def test_a_missing_image_fails_the_command_but_the_rest_is_saved(save: Callable[..., Any]) -> None:
+    done, files = save(last=LEFT_OUT)
+    assert done.code == 10 and "not complete:\nimage api:1 was not saved" in done.err
     assert files == {"saved": b"state", "saved.images": b"web"}
+
+
+def test_a_broken_layer_does_not_cost_the_state(save: Callable[..., Any]) -> None:
+    done, files = save(last=FailedPrecondition("the layer 12ab cannot be saved"))
+    assert (done.code, files) == (10, {"saved": b"state"}) and "the layer 12ab" in done.err
+
+
+def test_a_lack_of_room_does_not_cost_the_state(save: Callable[..., Any], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(total=1000, free=42))
+    done, files = save()
+    assert (done.code, files) == (10, {"saved": b"state"}) and "has too little room" in done.err
+
+
+@pytest.mark.parametrize(("last", "code", "kept"), [(NAMES, 0, b"web"), (LEFT_OUT, 10, b"earlier")])
+def test_the_images_of_a_removed_snapshot_give_way_only_to_complete_ones(
+    save: Callable[..., Any], tmp_path: Path, last: object, code: int, kept: bytes
+) -> None:
+    (tmp_path / "saved.images").write_bytes(b"earlier")
+    done, files = save(last=last)
+    assert (done.code, files) == (code, {"saved": b"state", "saved.images": kept})
 
 
 def test_damaged_images_stop_a_restore_before_it_begins(script: Script, swarmctl: Run, tmp_path: Path) -> None:

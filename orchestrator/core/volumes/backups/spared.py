@@ -1,0 +1,45 @@
+"""Chooses the backups that the retention spares, so that one intact backup outlasts damage that is not known yet. Pure.
+
+A backup is *verified* once all parts of its repository were read after it, and found intact. It stays until a newer one is
+verified. The next in line is the *candidate*: the newest backup from before the current pass over all parts. It stays too.
+
+A backup becomes the candidate only when it is recorded, because no other backup can be removing it then.
+"""
+
+from __future__ import annotations
+
+from copy import deepcopy
+
+from google.protobuf.timestamp_pb2 import Timestamp
+from swarm.specs.storage.backups import read_back_of
+from swarm.v1.types_pb2 import BackupStatus, ReadBack
+
+from orchestrator.core.volumes.backups.read_back import PARTS, is_due, record
+
+
+def record_backup(status: BackupStatus, interval: float, now: float) -> None:
+    """Notes that the newest backup of `status` was just made. `interval` is 0 if nothing is read back; then none is spared."""
+    progress = deepcopy(read_back_of(status, status.stored_in))
+    has_begun = progress.intact_parts or is_due(progress, interval, now)  # a part that is due may be under way
+    if not interval:
+        _restart(progress)
+        progress.ClearField("verified_at")
+    elif not (progress.HasField("candidate_at") and has_begun):
+        progress.candidate_at.CopyFrom(Timestamp(seconds=status.contents_at.seconds))
+    record(status, progress)
+
+
+def count_part(progress: ReadBack, before: ReadBack) -> None:
+    """Notes the result of a part, which `progress` has already. `before` is the progress when its reading began."""
+    if progress.damage:
+        _restart(progress)
+    elif progress.HasField("candidate_at") and progress.candidate_at == before.candidate_at:
+        progress.intact_parts += 1
+        if progress.intact_parts >= PARTS:
+            progress.verified_at.CopyFrom(progress.candidate_at)
+            _restart(progress)
+
+
+def _restart(progress: ReadBack) -> None:
+    progress.ClearField("candidate_at")
+    progress.intact_parts = 0
