@@ -49,9 +49,15 @@ class LeasingWorld(World):
         self.stopping: set[str] = set()
         self.killed: set[str] = set()  # the tasks whose lease expired
         super().__init__(seed, nodes=nodes)
-        self.hosts_ever = dict(self.agents)  # a host continues after its node was removed
-        self.guards = {node_id: Guard(self._rate()) for node_id in self.agents}
-        for node_id in self.agents:
+        self.hosts_ever: dict[str, Agent] = {}  # a host continues after its node was removed
+        self.guards: dict[str, Guard] = {}
+        self.guard(*self.agents)
+
+    def guard(self, *node_ids: str) -> None:
+        """Starts the guards and the heartbeats of new nodes."""
+        self.hosts_ever |= {node_id: self.agents[node_id] for node_id in node_ids}
+        self.guards |= {node_id: Guard(self._rate()) for node_id in node_ids}
+        for node_id in node_ids:
             self.after(self.rng.random(), lambda node_id=node_id: self.beat(node_id))
 
     def _rate(self) -> float:
@@ -89,7 +95,11 @@ class LeasingWorld(World):
     # ---------------------------------------------------------------------------------------------------- containers
 
     def needs(self, task: Task) -> list[str]:
-        """The ids of the leases that the task's container needs."""
+        """The ids of the leases that the task's container needs. A node that is reachable hears if one was withdrawn."""
+        if self.hosts_ever[task.node_id].reachable and task.id in self.snapshot.tasks:
+            task = self.snapshot.tasks[task.id]
+            if task.id in self.started:
+                self.started[task.id] = task
         return [task.id] if task.lease else []
 
     def is_awake(self, node_id: str) -> bool:

@@ -33,14 +33,6 @@ class StorageWorld(LeasingWorld):
         node.role = node.spec.desired_role = role
         self._api([Update(node)])
 
-    def needs(self, task: types.Task) -> list[str]:
-        """A node that is reachable hears that a lease was withdrawn."""
-        if self.hosts_ever[task.node_id].reachable and task.id in self.snapshot.tasks:
-            task = self.snapshot.tasks[task.id]
-            if task.id in self.started:
-                self.started[task.id] = task
-        return super().needs(task)
-
     def starts(self, task: types.Task) -> None:
         others = [id_ for agent in self.hosts_ever.values() for id_ in agent.running]
         assert self.allows_several or not others, f"{task.id} starts while {others} write"

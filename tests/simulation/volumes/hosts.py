@@ -29,6 +29,7 @@ class Disk:
     notes: dict[str, About] = field(default_factory=dict)
     copies: dict[str, tuple[About, Files]] = field(default_factory=dict)
     used_at: dict[str, float] = field(default_factory=dict)
+    directories: dict[str, Files] = field(default_factory=dict)  # by path
 
 
 class Notes(History):
@@ -56,7 +57,7 @@ class Host:
         self.restart()
 
     def restart(self) -> None:
-        self.history = Notes(self.disk, self.rng)
+        self.history, self.is_shutting_down = Notes(self.disk, self.rng), False
         self.compared_with: dict[str, str] = {}  # by volume: the target of its move, once that has an equal copy
         for name in self.disk.volumes:
             self.history.ensure(name)
@@ -132,6 +133,7 @@ class Host:
         for reports in ("volumes", "used_volumes", "missing_volumes", "contents"):
             description.ClearField(reports)
         disk, by_name = self.disk, {volume.spec.name: volume for volume in declared}
+        description.hostname, description.shutting_down = self.name, self.is_shutting_down
         description.feature_level = SUPPORTED
         description.missing_volumes.extend(sorted(self.expected - disk.volumes.keys()))
         held = {}

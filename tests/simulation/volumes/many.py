@@ -91,23 +91,27 @@ class ManyVolumes(VolumeWorld):
         super().report_volumes(node_id)
 
     def _provide(self, agent, task) -> None:
-        host, spec = self.hosts[agent.node_id], self.snapshot.revisions[task.revision_id].spec.task
-        names = sorted(volume_names(spec, task.service_name, task.slot))
+        spec = self.snapshot.revisions[task.revision_id].spec.task
+        self._mount(agent, task, sorted(volume_names(spec, task.service_name, task.slot)))
+        for name in self.mounted(task.id):
+            lacking = self.written[task.service_name, task.slot, name] - self.files(agent.node_id, name)
+            assert not lacking, f"{task.service_name}.{task.slot} starts on {agent.node_id} without its {name}"
+        self.start_count += 1
+
+    def _mount(self, agent, task, names: list[str]) -> None:
+        """Raises FailedPrecondition."""
+        host = self.hosts[agent.node_id]
         for volume in self.assigned(agent.node_id):
-            if volume.spec.name in names:
+            if volume.spec.name in names and volume.home.node_id:
                 if volume.home.node_id != agent.node_id or volume.home.HasField("leaving_since"):
                     raise FailedPrecondition("the volume belongs to another node")
                 host.activate(volume, self.epoch, self.now)
         self.mounts[task.id] = task.service_name, task.slot, names
         for name in names:
             host.provide(name, self.now)
-            lacking = self.written[task.service_name, task.slot, name] - self.files(agent.node_id, name)
-            assert not lacking, f"{task.service_name}.{task.slot} starts on {agent.node_id} without its {name}"
-        self.starts += 1
 
-    def tick(self, number: int) -> None:
-        super().tick(number)
-        for task_id, node_id in self.containers().items():
-            service, slot, names = self.mounts.get(task_id, ("", 0, []))
-            for name in names:
-                self.written[service, slot, name] |= self.files(node_id, name)
+    def write(self, task_id: str, node_id: str) -> None:
+        super().write(task_id, node_id)
+        service, slot, names = self.mounts.get(task_id, ("", 0, []))
+        for name in names:
+            self.written[service, slot, name] |= self.files(node_id, name)

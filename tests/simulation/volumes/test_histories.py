@@ -20,7 +20,7 @@ from tests.simulation.volumes.world import VolumeWorld
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [*range(32), 80, 406, 1050])
 def test_no_history_loses_a_write_silently(seed: int) -> None:
-    assert live(seed).starts
+    assert live(seed).start_count
 
 
 def running_on(node_id: str, **volumes: set[str]) -> tuple[VolumeWorld, Operator]:

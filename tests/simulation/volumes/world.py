@@ -77,7 +77,7 @@ class VolumeWorld(World):
         self.stopping: set[str] = set()
         self.latest: dict[str, tuple[About, Files]] = {}  # the backups
         self.writes, self.numbers = count(1), count(nodes + 1)
-        self.starts = 0
+        self.start_count = 0
         super().__init__(seed, nodes=nodes)
         for node_id in self.agents:
             self.hosts[node_id] = Host(node_id, self.rng)
@@ -223,7 +223,9 @@ class VolumeWorld(World):
 
     def cut(self, node_id: str) -> None:
         super().cut(node_id)
-        agent = self.agents[node_id]
+        self._let_leases_expire(self.agents[node_id])
+
+    def _let_leases_expire(self, agent) -> None:
         if any(volume.spec.copies.HasField("failover") for volume in self.declared()):
             back_at = agent.back_at
             self.after(LEASE, lambda: agent.back_at == back_at and not agent.reachable and self.kill(agent))
@@ -247,20 +249,20 @@ class VolumeWorld(World):
         host, agent = self.hosts[node_id], self.agents.get(node_id)
         if agent is None or not agent.reachable or node_id not in self.snapshot.nodes:
             return
-        for volume in self.assigned(node_id):
+        assigned, used = self.assigned(node_id), set(self.mounted(*agent.running))
+        for volume in assigned:
             name, primary = volume.spec.name, volume.home
             if host.compared_with.get(name) != primary.next_node_id:
                 host.compared_with.pop(name, None)
             is_in_place = primary.filled or primary.generation == 1 or host.is_primary(volume) or primary.keeps_own
             if primary.node_id not in ("", node_id):
                 host.hear_of_primary(volume, self.epoch)
-            elif primary.node_id and not primary.HasField("leaving_since") and (is_in_place or not agent.running):
+            elif primary.node_id and not primary.HasField("leaving_since") and (is_in_place or name not in used):
                 with suppress(FailedPrecondition):
                     if name in (host.disk.volumes if is_in_place else host.disk.copies):
                         host.activate(volume, self.epoch, self.now)
         description = copy_of(self.snapshot.nodes[node_id]).description
-        description.hostname = host.name
-        host.describe(description, node_id, self.assigned(node_id), set(self.mounted(*agent.running)))
+        host.describe(description, node_id, assigned, used)
         intents = NodeIntents()
         intents.put(node_id, Ready("boot", description))
         for name in self.names:
@@ -296,7 +298,7 @@ class VolumeWorld(World):
         for name in names:
             lacking = self.needed(name) - self.files(agent.node_id, name)
             assert not lacking, f"a task starts on {agent.node_id}, where {name} lacks {len(lacking)} known writes"
-        self.starts += 1
+        self.start_count += 1
 
     def _end(self, agent, task_id, state, error) -> None:
         if state == TASK_STATE_SHUTDOWN and task_id in agent.running and task_id not in self.stopping:
@@ -308,13 +310,16 @@ class VolumeWorld(World):
         if agent.node_id in self.hosts:
             self.report_volumes(agent.node_id)
 
+    def write(self, task_id: str, node_id: str) -> None:
+        for name in self.mounted(task_id):
+            write = next(self.writes)
+            self.hosts[node_id].disk.volumes[name] |= {write}
+            self.given_up[name] |= {write} if task_id in self.doomed else set()
+
     def tick(self, number: int) -> None:
         self.after(TICK, lambda: self.tick(number + 1))
         for task_id, node_id in sorted(self.containers().items()):
-            for name in self.mounted(task_id):
-                write = next(self.writes)
-                self.hosts[node_id].disk.volumes[name] |= {write}
-                self.given_up[name] |= {write} if task_id in self.doomed else set()
+            self.write(task_id, node_id)
         for volume in self.declared():
             if has_unknown_backups(self.snapshot, volume):
                 self._note_latest(copy_of(volume))

@@ -1,0 +1,32 @@
+"""Plays seeds of ordinary commands. It tells the whole story of a single one, and otherwise names the failures."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+
+from tests.simulation.volumes.ordinary.commands import play
+from tests.simulation.volumes.ordinary.programs import STACKS
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog=f"python -m {__package__}", description=__doc__)
+    parser.add_argument("seed", type=int, help="the first seed")
+    parser.add_argument("count", type=int, nargs="?", default=1, help="how many seeds (default: 1)")
+    parser.add_argument("--stack", choices=STACKS, default="", metavar="NAME", help="%(choices)s (default: by the seed)")
+    options, failed = parser.parse_args(), 0
+    for seed in range(options.seed, options.seed + options.count):
+        try:
+            story = "\n".join(play(seed, options.stack).story)
+        except AssertionError as violation:
+            failed += 1
+            story = f"{violation.__notes__[-1]}\n{violation}"
+            print(f"seed {seed} failed: {str(violation).partition(chr(10))[0]}", flush=True)
+        if options.count == 1:
+            print(story)
+    print(f"{options.count - failed} passed, {failed} failed")
+    return int(failed > 0)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
