@@ -6,12 +6,14 @@ A node's report never calls a volume empty while a task uses it. So the API asks
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from copy import deepcopy
 from dataclasses import dataclass
+from posixpath import normpath
 
 from swarm.basics.names import STACK_LABEL
 from swarm.specs.storage.replacements import ReplacedMount, replaced_mounts
 from swarm.specs.storage.volumes import is_cache, is_directory, plugin_of
-from swarm.specs.storage.writers import source_of
+from swarm.specs.storage.writers import image_volume, source_of
 from swarm.specs.templates import expanded, values_of
 from swarm.v1.types_pb2 import (
     MOUNT_TYPE_VOLUME,
@@ -26,6 +28,7 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.states import has_run
+from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.contents import candidates
 from orchestrator.core.volumes.directories import directories_of_service
 from orchestrator.core.volumes.slots import has_no_files
@@ -61,11 +64,36 @@ def replacements_between(
     """`current` are the specs of stored services. Caches are left out."""
     return [
         each
-        for mounts in replaced_mounts(current, wanted)
+        for mounts in _replaced_with_anonymous(snapshot, current, wanted)
         for service in snapshot.services.named(mounts.before.name)
         if not is_cache(_storage(snapshot, mounts.old), _storage(snapshot, mounts.new))
         for each in _by_name(snapshot, service, mounts)
     ]
+
+
+def _replaced_with_anonymous(
+    snapshot: Snapshot, current: Sequence[ServiceSpec], wanted: Sequence[ServiceSpec]
+) -> Iterator[ReplacedMount]:
+    """No spec names an anonymous volume with data. Its service loses it to a named volume at its path, or to a new name."""
+    yield from replaced_mounts(current, wanted)
+    for service in (each for spec in current for each in snapshot.services.named(spec.name)):
+        written = {each.volume.target: each.name for each in anonymous.of_service(snapshot, service)}
+        for target, name in sorted(written.items()):
+            before = deepcopy(service.spec)
+            del before.task.container.mounts[:]
+            before.task.container.mounts.add(type=MOUNT_TYPE_VOLUME, source=name, target=target)
+            others = [spec for spec in current if spec.name != before.name]
+            for each in replaced_mounts([before, *others], [_with_mount_at(spec, target) for spec in wanted]):
+                if each.before is before and (each.new.source or each.after.name != before.name):
+                    yield each
+
+
+def _with_mount_at(spec: ServiceSpec, target: str) -> ServiceSpec:
+    if any(normpath(each.target) == target for each in spec.task.container.mounts):
+        return spec
+    changed = deepcopy(spec)
+    changed.task.container.mounts.append(image_volume(target))
+    return changed
 
 
 def _by_name(snapshot: Snapshot, service: Service, mounts: ReplacedMount) -> Iterator[Replacement]:

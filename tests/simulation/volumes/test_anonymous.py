@@ -7,6 +7,7 @@ from swarm.specs.storage.anonymous import set_aside_name
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.store import Remove, Update, copy_of, kinds
+from orchestrator.core.volumes.emptying import emptied, replacements_between
 from orchestrator.core.volumes.usage import services_using
 from tests.simulation.volumes.anonymous_world import PATH, AnonymousWorld
 
@@ -273,3 +274,24 @@ def test_the_volumes_of_a_global_service_stay_in_a_drain() -> None:
         world.run(60)
         assert not world.snapshot.volumes
     assert [world.read(each) for each in world.serving(world.cache) if each.node_id == task.node_id] == [{"a"}]
+
+
+@pytest.mark.parametrize(
+    ("name", "source", "is_emptied"),
+    [("cache", None, False), ("cache", "", False), ("cache", "rows", True), ("renamed", None, True)],
+)
+def test_a_deployment_that_leaves_the_data_needs_consent(name: str, source: str | None, is_emptied: bool) -> None:
+    world = AnonymousWorld()
+    service = world.snapshot.services[world.cache]
+    wanted = copy_of(service).spec
+    wanted.name = name
+    if source is not None:
+        wanted.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source=source, target=PATH)
+
+    def lost() -> list[str]:
+        found = replacements_between(world.snapshot, [service.spec], [wanted])
+        return [each.old for each in emptied(world.snapshot, found)]
+
+    assert not lost()
+    world.write("a")
+    assert lost() == world.stored() * is_emptied
