@@ -129,7 +129,7 @@ def test_a_major_upgrade_keeps_the_rows(tmp_path: Path) -> None:
         page.example()
         assert page.is_done()
         visit(lab, "/orders", "item=boots")
-        lab.swarmctl("service", "restart", "shop_db18", timeout=300)  # this would lose an anonymous volume
+        lab.swarmctl("service", "restart", "shop_db18", timeout=300)
         assert "shop_db" not in lab.services() and "umbrella" in visit(lab, "/orders")
         query = "SELECT current_setting('server_version'), count(*) FROM shop_order"
         assert lab.swarmctl("exec", "shop_db18", "psql", "-Atc", query).strip() == "18.6|2"

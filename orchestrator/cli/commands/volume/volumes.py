@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import secrets
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Annotated
 
@@ -241,7 +242,8 @@ def prune(
 
     def remove_one(name: str) -> None:
         nonlocal reclaimed
-        reclaimed += remove_copy(managers, copies[name]) if name in copies else remove_everywhere(managers, name)
+        with suppress(NotFound):  # the anonymous volumes of a removed service go by themselves
+            reclaimed += remove_copy(managers, copies[name]) if name in copies else remove_everywhere(managers, name)
         output.line(name)
 
     try:

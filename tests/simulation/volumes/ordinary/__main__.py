@@ -13,7 +13,9 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog=f"python -m {__package__}", description=__doc__)
     parser.add_argument("seed", type=int, help="the first seed")
     parser.add_argument("count", type=int, nargs="?", default=1, help="how many seeds (default: 1)")
-    parser.add_argument("--stack", choices=STACKS, default="", metavar="NAME", help="%(choices)s (default: by the seed)")
+    parser.add_argument(
+        "--stack", choices=STACKS, default="", metavar="NAME", help="%(choices)s (default: by the seed)"
+    )
     options, failed = parser.parse_args(), 0
     for seed in range(options.seed, options.seed + options.count):
         try:

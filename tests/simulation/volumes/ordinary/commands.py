@@ -137,10 +137,14 @@ class Operator:
                 world.tell(f"service create --replicas {entry.replicas} {STACK}_{entry.key}")
                 self._write(services.create_service(world.snapshot, entry.spec(), ids=world.new_id).changes)
 
-    def _update(self, service: types.Service, words: str, change: Callable[[types.ServiceSpec], object], **fields) -> None:
+    def _update(
+        self, service: types.Service, words: str, change: Callable[[types.ServiceSpec], object], **fields
+    ) -> None:
         world = self.world
         world.tell(f"service {words} {service.spec.name}")
-        request = control.UpdateServiceRequest(reference=service.id, version=service.meta.version, spec=service.spec, **fields)
+        request = control.UpdateServiceRequest(
+            reference=service.id, version=service.meta.version, spec=service.spec, **fields
+        )
         change(request.spec)
         self._write(requests.change_service(world.snapshot, request, world.now, ids=world.new_id).changes)
 
@@ -227,7 +231,9 @@ class Operator:
             if stored := world.snapshot.services.by_name(spec.name):
                 spec.CopyFrom(merged(spec, stored.spec))
         options, request = ReleaseOptions(pruning=PRUNING_WHEN_SERVED), control.DeployStackRequest(name=STACK)
-        self._write(*deploying.deploy(world.snapshot, stack, options, world.now, request=request, ids=world.new_id).commits)
+        self._write(
+            *deploying.deploy(world.snapshot, stack, options, world.now, request=request, ids=world.new_id).commits
+        )
         self.entries = entries
 
     def _deploy_with(self, chosen: Entry, **changes: str) -> None:
@@ -290,7 +296,9 @@ class Operator:
         if world.snapshot.nodes[node_id].role == types.NODE_ROLE_MANAGER:
             self.demote(node_id)
         world.tell(f"node rm {node_id}")
-        changes = nodes.remove_node(world.snapshot, world.snapshot.nodes[node_id], world.consensus(), world.now, force=False)
+        changes = nodes.remove_node(
+            world.snapshot, world.snapshot.nodes[node_id], world.consensus(), world.now, force=False
+        )
         running = world.agents[node_id].running
         if any(world.boxes[id_].paths(*ON_SERVER) and not world.started[id_].lease for id_ in running):
             world.crash(node_id)

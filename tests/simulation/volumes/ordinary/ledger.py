@@ -83,7 +83,9 @@ class Ledger:
         if self.of(slot) or self.among(files):
             return
         unused, in_use = sum(not each.slots for each in kept), {one for each in kept for one in each.slots}
-        assert not unused or unused < replicas - len(in_use), f"new slot {slot.number} starts without the earlier {self}"
+        assert not unused or unused < replicas - len(in_use), (
+            f"new slot {slot.number} starts without the earlier {self}"
+        )
         is_shared = self.program.is_application and self.storage is Storage.VOLUME and len(kept) == 1
         assert may_be_apart or not is_shared, f"slot {slot.number} does not see what other replicas wrote to {self}"
 

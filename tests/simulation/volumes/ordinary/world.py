@@ -23,7 +23,15 @@ from tests.simulation.control_plane.world import HOST_RESTARTED, World
 from tests.simulation.volumes.hosts import Files, Host
 from tests.simulation.volumes.many import ManyVolumes
 from tests.simulation.volumes.ordinary.ledger import MAY_LOSE_AFTER, Ledger, Slot
-from tests.simulation.volumes.ordinary.programs import NAMED, ON_SERVER, PROGRAMS, WITH_COPIES, Program, Storage, program_of
+from tests.simulation.volumes.ordinary.programs import (
+    NAMED,
+    ON_SERVER,
+    PROGRAMS,
+    WITH_COPIES,
+    Program,
+    Storage,
+    program_of,
+)
 
 FIRST_MANAGER = "n1"  # it runs no tasks, and never fails
 LOST_AT_RESTARTS = (Storage.IMAGE_FILES, Storage.PROJECT)
@@ -147,9 +155,13 @@ class StorageWorld(ManyVolumes, LeasingWorld):
 
     def _provide(self, agent, task: types.Task) -> None:
         spec = self.snapshot.revisions[task.revision_id].spec
-        sources = {each.target: each.source.replace("{{.Task.Slot}}", str(task.slot)) for each in spec.task.container.mounts}
+        sources = {
+            each.target: each.source.replace("{{.Task.Slot}}", str(task.slot)) for each in spec.task.container.mounts
+        }
         sources |= {each.target: each.name for each in task.inherited if belongs_to(task, each.name)}
-        box = Container(task, program_of(spec), self.hosts[agent.node_id], sources, bool(spec.task.placement.constraints))
+        box = Container(
+            task, program_of(spec), self.hosts[agent.node_id], sources, bool(spec.task.placement.constraints)
+        )
         self._mount(agent, task, [sources[path] for path in box.paths(*NAMED, Storage.ANONYMOUS) if path in sources])
         self.boxes[task.id] = box
 
@@ -285,7 +297,9 @@ class StorageWorld(ManyVolumes, LeasingWorld):
                 assert list(ledger.held_in(directories)) == ledger.data, f"no node has all writes to {ledger}"
             named += ([name for name, files in volumes if each.writes <= files] for each in ledger.data if each.is_left)
         for write in self.last_written.values():
-            holders = [id_ for id_, host in self.hosts.items() if any(write in each for each in host.disk.volumes.values())]
+            holders = [
+                id_ for id_, host in self.hosts.items() if any(write in each for each in host.disk.volumes.values())
+            ]
             assert holders, "the last written volume with files of the image is gone"
             if set(holders) <= set(self.up()):
                 named.append([name for name, files in volumes if write in files])
