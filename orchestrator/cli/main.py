@@ -167,7 +167,7 @@ GROUPS: dict[str, Group] = {
             "inspect": Entry(".nodes:inspect", "Show details of nodes"),
             "ps": Entry(".nodes:ps", "List the tasks on nodes"),
             "update": Entry(".nodes:update", "Change a node's availability, role or labels"),
-            "drain": Entry(".maintenance.drain:drain", "Move all tasks away from a node, with their volumes"),
+            "drain": Entry(".maintenance.drain:drain", "Move all tasks and volumes away from a node"),
             "reboot": Entry(".maintenance.reboot:reboot", "Reboot hosts over ssh, one at a time"),
             "replace": Entry(".maintenance.replace:replace", "Replace a live or dead node with another host"),
             "promote": Entry(".nodes:promote", "Promote nodes to managers"),

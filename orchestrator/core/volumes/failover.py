@@ -1,10 +1,11 @@
 """Decides which contents take over from a lost primary node, and when.
 
-The newest copy is promoted if the operator requests it (`promoted_node_id`), or after the volume's
-failover time. Removing the node changes neither. With a failover time, the old primary may still run tasks
-with it, and its lease must expire first. So `leaving_since` is committed as soon as the node is down: from then on no
-manager renews the lease. `TAKEOVER_DELAY` seconds later the lease has certainly expired.
+The newest copy is promoted if the operator requests it (`promoted_node_id`), or after the volume's failover time. Removing the
+node changes neither. With a failover time, the old primary may still run tasks with the volume, and its lease must expire
+first. So `leaving_since` is committed as soon as the node is down: from then on no manager renews the lease.
+`TAKEOVER_DELAY` seconds later the lease has certainly expired.
 The tasks stay wanted meanwhile (`outages`). If the node returns first, `leaving_since` is withdrawn, and they continue.
+
 A copy with a known difference gives way to another one that is almost as new.
 An unfit primary may still stop its tasks and send the rest. Then the copy takes over at once, as in a move.
 A primary that is up is lost too if it once reported the contents (`filled`) and no longer does. Then the operator decides.

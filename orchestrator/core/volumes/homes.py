@@ -2,7 +2,7 @@
 
 A volume that has copies or backups, or was moved, has one primary node (`Volume.home`), and its tasks run only there. The
 first primary is the node with the contents. If there are none, the scheduler chooses it with the first task (`set_primary`).
-Later `orchestrator.core.controllers.volumes.primaries` changes it.
+Later a move (`moves`) or the loss of the node (`failover`) changes it.
 """
 
 from __future__ import annotations
