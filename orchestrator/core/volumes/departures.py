@@ -1,7 +1,7 @@
 """Says of each volume with files on a node whether a drain moves it, or why it stays.
 
 It starts from the volumes that the node reports, so it also finds those that nothing uses. The answer is the same whether or
-not the node is drained, or up. Caches, empty volumes that no task needs, and volumes with options or a plugin are left out.
+not the node is drained, or up. Caches, volumes without files, and volumes with options or a plugin are left out.
 """
 
 from __future__ import annotations
@@ -12,12 +12,14 @@ from dataclasses import dataclass
 from swarm.basics.names import is_superseded_volume
 from swarm.rules.reports import is_cut
 from swarm.v1 import control_pb2 as control
-from swarm.v1.types_pb2 import Node, UsedVolume, Volume
+from swarm.v1.types_pb2 import TASK_CAUSE_AWAITS_DATA, Node, UsedVolume, Volume
 
 from orchestrator.core.queries.clones import clone_owning
 from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import is_live
 from orchestrator.core.volumes.directories import directories_on
 from orchestrator.core.volumes.groups import MOVES, Cause, Group, Member, groups_of, is_superseded
+from orchestrator.core.volumes.slot_data import in_place_of, tasks_of_slot
 from orchestrator.core.volumes.slots import has_no_files
 from orchestrator.core.volumes.targets import Targets
 from orchestrator.core.volumes.users import Users
@@ -72,10 +74,19 @@ def drained_groups(snapshot: Snapshot, users: Users, node: Node) -> Iterator[tup
     reported = {used.name: used for used in node.description.used_volumes}
     for group in groups_of(snapshot, users, node, _names(snapshot, users, node)):
         is_empty = all(reported.get(name, UsedVolume()).empty for name in group.names)  # the quicker check
-        if is_empty and group.is_idle and all(has_no_files(snapshot, node, name) for name in group.names):
+        if is_empty and is_dispensable(snapshot, group):
             continue
         causes = [_why_stays(snapshot, each, reported.get(each.name, UsedVolume())) for each in group.members]
         yield group, [cause or control.STAY_CAUSE_LINKED for cause in causes] if any(causes) else causes
+
+
+def is_dispensable(snapshot: Snapshot, group: Group) -> bool:
+    """Whether the group has no files, and its tasks can start elsewhere without it. A primary node would hold them."""
+    volumes = (snapshot.volumes.on_node(name, group.node.id) or Volume() for name in group.names)
+    tasks = (task for user in group.users for task in tasks_of_slot(snapshot, in_place_of(user.service, user.slot)))
+    is_awaited = any(is_live(task) and task.status.cause == TASK_CAUSE_AWAITS_DATA for task in tasks)
+    holds_tasks = is_awaited or (not group.is_idle and any(volume.home.node_id for volume in volumes))
+    return not holds_tasks and all(has_no_files(snapshot, group.node, name) for name in group.names)
 
 
 def move_of(snapshot: Snapshot, name: str, node: Node) -> Volume | None:

@@ -33,7 +33,7 @@ from orchestrator.core.store.states import is_live, is_wanted
 from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.contents import has_unknown_backups
 from orchestrator.core.volumes.copies import demand_on
-from orchestrator.core.volumes.departures import MEANT_TO_STAY, drained_groups, move_of
+from orchestrator.core.volumes.departures import MEANT_TO_STAY, drained_groups, is_dispensable, move_of
 from orchestrator.core.volumes.groups import Group, groups_of
 from orchestrator.core.volumes.homes import report_of, volumes_with_primary, written
 from orchestrator.core.volumes.moves import sent_to
@@ -133,6 +133,7 @@ class Evictions:
         if len(nodes) == len(allowed) <= 1:
             return
         groups = [group for node in nodes for group in groups_of(self.snapshot, self._users, node, places[node.id])]
+        groups = [group for group in groups if not is_dispensable(self.snapshot, group)]
         if any(move_of(self.snapshot, name, group.node) for group in groups for name in group.names):
             return
         fixed = [group for group in groups if not _is_free(group, owner)]
