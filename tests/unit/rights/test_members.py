@@ -103,6 +103,7 @@ def request_for(method: str, kind: str) -> bytes:
     """Names a thing of `shop` wherever the request has room for it."""
     message = message_factory.GetMessageClass(METHODS[method].input_type)
     name = IMAGE if "Image" in method or "BuildHost" in method else "host" if method.endswith("GetNode") else NAME
+    specs = {"volume": types.VolumeSpec, "volume-pattern": types.VolumeSpec, "source": SourceSpec}
     wanted: dict[str, Any] = {
         **dict.fromkeys(("reference", "name", "stack", "volume", "source", "target", "service_id"), name),
         **{key: [name] for key in ("references", "names", "images")},
@@ -112,9 +113,7 @@ def request_for(method: str, kind: str) -> bytes:
         "services": [web(NAME)],
         "opening": {"reference": NAME, "exec": {}},
         "options": {"tags": [IMAGE]},
-        "spec": packed({"volume": types.VolumeSpec, "source": SourceSpec}.get(kind, types.FileSpec)(name=NAME))
-        if kind
-        else {"name": NAME},
+        "spec": packed(specs.get(kind, types.FileSpec)(name=NAME)) if kind else {"name": NAME},
     }
     known = () if method in ALL_CLOSED or method.endswith("/GetForecast") else message.DESCRIPTOR.fields_by_name
     return message(**{key: value for key, value in wanted.items() if key in known}).SerializeToString()
@@ -157,7 +156,7 @@ async def test_a_member_neither_sees_nor_changes_the_things_of_another_team(worl
     for (method, kind), (status, answer) in of_stranger.items():
         seen, about = of_viewer[method, kind][1], (method, kind, status, answer)
         assert FOR_ADMINS.encode() not in seen, about
-        is_open = kind in ("", "secret", "config", "volume", "source") or (
+        is_open = kind in ("", "secret", "config", "volume", "volume-pattern", "source") or (
             kind == "team" and re.search("/Get|/List", method)
         )
         if method in ALL_CLOSED or not is_open:

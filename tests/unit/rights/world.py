@@ -183,6 +183,7 @@ async def _plant(api: Api) -> None:
         types.Login(id="l1", spec=types.LoginSpec(name=NAME, username="ann", password=FOR_NO_ROLE)),
         Plugin(id="p1", spec=PluginSpec(name=f"{NAME}:latest", settings={"KEY.value": FOR_NO_ROLE})),
         types.Volume(id="v1", spec=types.VolumeSpec(name=NAME, options=OPTIONS)),
+        types.VolumePattern(id="vp1", spec=types.VolumeSpec(name=NAME)),
         Team(id="t1", spec=TeamSpec(name=NAME), notifications=cluster.notifications),
         TrustRule(id="tr1", spec={"name": NAME}),
         types.Network(id="n1", spec=types.NetworkSpec(name=NAME, driver="overlay")),
