@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from swarm.v1.types_pb2 import Node, Volume
+from swarm.v1.types_pb2 import Node, Task, Volume
 
-from orchestrator.core.queries.node_filters import Refusals
+from orchestrator.core.queries.node_filters import Demand, Refusals
 from orchestrator.core.queries.tallies import tally
 from orchestrator.core.scheduler.members import ranking_for_move
 from orchestrator.core.store import Snapshot
@@ -33,7 +33,7 @@ def node_for_empty(snapshot: Snapshot, volume: Volume) -> Node | None:
 
     def rank(node: Node) -> tuple[bool, bool, bool, list[int], bool, int, str]:
         found = tally(snapshot, node)
-        is_full = any(each.dynamic_refusal(found, task, Refusals()) for each in demands for task in tasks[:1])
+        is_full = not all(has_room(snapshot, node, each, task) for each in demands for task in tasks[:1])
         crowding = max((ranking(node) for ranking in rankings), default=[])
         return node.id not in beside, node.id in left, is_full, crowding, node.id in holders, found.tasks, node.id
 
@@ -41,6 +41,10 @@ def node_for_empty(snapshot: Snapshot, volume: Volume) -> Node | None:
         node for node in snapshot.nodes if can_receive(node) and can_run(node, demands) and node.id not in with_copy
     )
     return min(able, key=rank, default=None)
+
+
+def has_room(snapshot: Snapshot, node: Node, demand: Demand, task: Task) -> bool:
+    return demand.dynamic_refusal(tally(snapshot, node), task, Refusals()) is None
 
 
 def _other_data(snapshot: Snapshot, volume: Volume, places: Sequence[Place]) -> Iterator[str]:

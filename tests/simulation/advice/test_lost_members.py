@@ -120,6 +120,20 @@ def test_the_old_task_stops_if_its_host_returns_at_once(terminal: CommandLine) -
     assert world.places()[name] == "n1" and not world.agents["n3"].running
 
 
+def test_a_member_that_was_given_up_starts_on_a_host_that_joins_later(terminal: CommandLine) -> None:
+    world, name = terminal.world, terminal.world.volume_on("n3")
+    terminal.enter("swarmctl service update --replicas-max-per-node 1 db")
+    lose(world, "n3").give_up(name)
+    terminal.enter(f"swarmctl volume promote --empty {name}")
+    world.run(60)
+    assert len(world.agents["n1"].running) == len(world.agents["n2"].running) == 1
+
+    new = world.add_node(4)
+    world.hosts[new] = NewHost(new, world.rng)
+    world.run(90)
+    assert world.places()[name] == new
+
+
 def test_an_update_reaches_the_lost_member_before_it_starts_empty(terminal: CommandLine) -> None:
     """The steps of the etcd example."""
     world, name = terminal.world, terminal.world.volume_on("n3")

@@ -3,6 +3,7 @@
 * A drained node that is up loses every volume that may move (`volumes.departures`), whenever a target is there.
 * A task that waits for its data gets it, if its constraints exclude the node or its volumes are on several nodes. But no other
   slot may use that data.
+* A task whose node has no room takes its volumes to one that has, if they have no files, as after `volume promote --empty`.
 
 The volumes of tasks all begin at once, because a task keeps running on a drained node only while its volume moves. The node
 itself limits how many it sends at a time. Idle volumes take turns.
@@ -22,11 +23,13 @@ from swarm.v1.types_pb2 import (
     Service,
     Task,
     TaskSpec,
+    Volume,
 )
 
 from orchestrator.core.controllers.volumes.ranking import best_target
 from orchestrator.core.queries.node_filters import whole_demand
 from orchestrator.core.queries.pods import pod_of_task
+from orchestrator.core.scheduler.empty_volumes import has_room
 from orchestrator.core.store import Change, ObjectChange, Snapshot, kinds
 from orchestrator.core.store.faults import Faults
 from orchestrator.core.store.states import is_live, is_wanted
@@ -37,7 +40,7 @@ from orchestrator.core.volumes.departures import MEANT_TO_STAY, drained_groups, 
 from orchestrator.core.volumes.groups import Group, groups_of
 from orchestrator.core.volumes.homes import report_of, volumes_with_primary, written
 from orchestrator.core.volumes.moves import sent_to
-from orchestrator.core.volumes.slots import Primary, primary_of
+from orchestrator.core.volumes.slots import Primary, has_no_files, primary_of
 from orchestrator.core.volumes.targets import Targets
 from orchestrator.core.volumes.users import Owner, Users
 
@@ -106,6 +109,31 @@ class Evictions:
         for owner in sorted({(task.service_id, task.slot) for task in waiting if task.slot}):
             with faults.guard(STEP):
                 self._follow(owner)
+        for task in sorted(filter(_awaits_data, self.snapshot.tasks.unplaced()), key=lambda each: each.id):
+            with faults.guard(STEP):
+                self._find_room(task)
+
+    def _find_room(self, task: Task) -> None:
+        snapshot, owner = self.snapshot, (task.service_id, task.slot)
+        places = self._places(owner)
+        node = snapshot.nodes.get(min(places, default="")) if len(places) == 1 else None
+        if node is None or node.status.state != NODE_STATE_READY:
+            return
+        demand = demand_on(snapshot, snapshot.services[task.service_id])
+        if has_room(snapshot, node, demand, task):
+            return
+        for group in groups_of(snapshot, self._users, node, places[node.id]):
+            homes = ((snapshot.volumes.on_node(name, node.id) or Volume()).home for name in group.names)
+            is_resting = all(home.node_id and not home.next_node_id for home in homes)
+            if (
+                is_resting
+                and _is_free(group, owner)
+                and all(has_no_files(snapshot, node, name) for name in group.names)
+            ):
+                targets = Targets(snapshot, self._users, group)
+                able = (each for each in targets.able() if not targets.taken_name(each))
+                roomy = (each for each in able if has_room(snapshot, each, demand, task))
+                self._begin(group, min(roomy, key=lambda each: each.id, default=None))
 
     def _drain(self, node: Node) -> None:
         waiting, room = [], self.max_idle_moves
@@ -171,6 +199,10 @@ class Evictions:
         self.snapshot = snapshot.with_changes(changes)
         self.changes += changes
         return True
+
+
+def _awaits_data(task: Task) -> bool:
+    return bool(task.slot) and task.status.cause == TASK_CAUSE_AWAITS_DATA and is_live(task)
 
 
 def _is_free(group: Group, owner: Owner) -> bool:
