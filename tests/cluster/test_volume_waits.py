@@ -87,3 +87,21 @@ def test_a_volume_without_a_declaration_continues_from_an_archive(
 
         eventually(lambda: files("db") == {"m1": f"of-{lost}"})
         eventually(lambda: files("pair") == {"m1": f"of-{lost}", kept.node: f"of-{kept.node}"})
+
+
+def test_a_replica_that_was_given_up_starts_when_a_node_has_room(provide_web_image: Callable[[TestLab], None]) -> None:
+    with temporary_lab(1, 2) as lab:
+        provide_web_image(lab)
+        lab.swarmctl("node", "update", "--availability", "pause", "m1")
+        spread = "--replicas", "2", "--replicas-max-per-node", "1", "--mount", "src=rows-{{.Task.Slot}},dst=/data"
+        lab.swarmctl("service", "create", "--name", "db", "--init", *spread, "web")
+        for task in lab.running("db"):
+            lab.inside(task.id, "touch", "/data/order")
+        lab.kill("w1")
+        advised = eventually(lambda: lab.run("status").stdout.partition("promote --empty ")[2])
+        lab.swarmctl("volume", "promote", "--empty", advised.split()[0])
+        eventually(lambda: lab.state("w1") == "down")
+        lab.swarmctl("node", "rm", "w1")
+
+        lab.swarmctl("node", "update", "--availability", "active", "m1")
+        eventually(lambda: {task.node for task in lab.running("db")} == {"m1", "w2"})

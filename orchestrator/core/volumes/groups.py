@@ -13,7 +13,7 @@ from swarm.rules import volume_versions as versions
 from swarm.rules.volume_versions import Relation
 from swarm.specs.storage.volumes import binds, has_primary
 from swarm.v1 import control_pb2 as control
-from swarm.v1.types_pb2 import Node, Service, Volume
+from swarm.v1.types_pb2 import ContentsVersion, Node, Service, Volume
 
 from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.contents import (
@@ -124,6 +124,8 @@ def _member(snapshot: Snapshot, users: Users, node: Node, name: str) -> Member:
 
 def is_superseded(snapshot: Snapshot, name: str, node: Node) -> bool:
     """Whether other contents have taken the place of the node's volume."""
+    if _was_given_up(snapshot, name, node):
+        return True
     if not may_conflict(snapshot, name, node.id):
         return False
     found, volume = candidates(snapshot, name, also=node.id), snapshot.volumes.by_name(name)
@@ -135,6 +137,17 @@ def is_superseded(snapshot: Snapshot, name: str, node: Node) -> bool:
         or (own.used is not None and own.used.left_behind)
         or any(each.home.node_id != node.id and own.contents.generation < each.home.generation for each in moved)
         or any(each.is_own and _replaces(each, own) for each in found if each is not own)
+    )
+
+
+def _was_given_up(snapshot: Snapshot, name: str, node: Node) -> bool:
+    """No node reports a volume that was promoted as empty before a task has used it. So only the managers know that."""
+    volume = snapshot.volumes.by_name(name)
+    if volume is None or volume.home.node_id in ("", node.id):
+        return False
+    chosen = ContentsVersion(superseded=volume.home.supersedes)
+    return any(
+        each.is_own and versions.supersedes(chosen, each.contents.version.term) for each in reported_by(node, name)
     )
 
 

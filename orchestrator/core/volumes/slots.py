@@ -29,6 +29,7 @@ from swarm.v1.types_pb2 import (
     SlotData,
     Task,
     TaskSpec,
+    Volume,
 )
 
 from orchestrator.core.queries.advice import reference
@@ -173,13 +174,27 @@ def has_no_files(snapshot: Snapshot, node: Node, name: str) -> bool:
     used = next((each for each in node.description.used_volumes if each.name == name), None)
     if used is None or not used.empty:
         return False
+    return not _may_have_written(snapshot, node, name, seconds_of(used.used_at))
+
+
+def is_unused(snapshot: Snapshot, volume: Volume) -> bool:
+    """Whether the volume began empty on its primary node, and nothing has created it there yet."""
+    home, name = volume.home, volume.spec.name
+    node = snapshot.nodes.get(home.node_id)
+    if node is None or home.filled or not home.HasField("contents_at") or home.contents_at.ToNanoseconds():
+        return False
+    was_restored = name in node.given.names  # the node's report may be on its way
+    return not was_restored and not _may_have_written(snapshot, node, name, 0.0)
+
+
+def _may_have_written(snapshot: Snapshot, node: Node, name: str, since: float) -> bool:
     for task in snapshot.tasks.on_node(node.id):
         is_active = task.status.state >= TASK_STATE_ASSIGNED and not is_confirmed_stopped(task)
-        may_have_written = is_active or seconds_of(task.status.running_since) > seconds_of(used.used_at)
+        may_have_written = is_active or seconds_of(task.status.running_since) > since
         revision = snapshot.revisions.get(task.revision_id) if may_have_written else None
         if revision is not None and name in volume_names(revision.spec.task, task.service_name, task.slot):
-            return False
-    return True
+            return True
+    return False
 
 
 def has_single_slot(service: Service, name: str) -> bool:

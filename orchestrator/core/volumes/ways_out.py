@@ -98,7 +98,8 @@ def _waits(snapshot: Snapshot, task: Task, spec: TaskSpec, data: SlotData, probl
     if node is not None and node.status.state == NODE_STATE_READY:
         may_move = not directories and all(has_one_place(snapshot, volume_named(snapshot, name)) for name in names)
         ways = [*_with_data(snapshot, task, service, node, may_move=may_move)]
-        ways.append(f"{caution(snapshot, service.spec) or 'without its data: '}{empty}")
+        warning = caution(snapshot, service.spec)
+        ways.append(f"without its data{'; ' if warning else ': '}{warning}{empty}")
         return awaits_data(problem, Way.CONTINUE, ", or ".join(ways))
     unpin = to_unpin(snapshot, [service], data.node_id, data.hostname)
     restores = (swarmctl("volume restore --restart --node NODE {} < ARCHIVE", name) for name in sorted(names))

@@ -40,7 +40,7 @@ from orchestrator.core.volumes.departures import MEANT_TO_STAY, drained_groups, 
 from orchestrator.core.volumes.groups import Group, groups_of
 from orchestrator.core.volumes.homes import report_of, volumes_with_primary, written
 from orchestrator.core.volumes.moves import sent_to
-from orchestrator.core.volumes.slots import Primary, has_no_files, primary_of
+from orchestrator.core.volumes.slots import Primary, has_no_files, is_unused, primary_of
 from orchestrator.core.volumes.targets import Targets
 from orchestrator.core.volumes.users import Owner, Users
 
@@ -123,13 +123,12 @@ class Evictions:
         if has_room(snapshot, node, demand, task):
             return
         for group in groups_of(snapshot, self._users, node, places[node.id]):
-            homes = ((snapshot.volumes.on_node(name, node.id) or Volume()).home for name in group.names)
-            is_resting = all(home.node_id and not home.next_node_id for home in homes)
-            if (
-                is_resting
-                and _is_free(group, owner)
-                and all(has_no_files(snapshot, node, name) for name in group.names)
-            ):
+            volumes = [snapshot.volumes.on_node(name, node.id) or Volume() for name in group.names]
+            is_resting = all(each.home.node_id and not each.home.next_node_id for each in volumes)
+            is_empty = all(
+                is_unused(snapshot, each) or has_no_files(snapshot, node, each.spec.name) for each in volumes
+            )
+            if is_resting and is_empty and _is_free(group, owner):
                 targets = Targets(snapshot, self._users, group)
                 able = (each for each in targets.able() if not targets.taken_name(each))
                 roomy = (each for each in able if has_room(snapshot, each, demand, task))

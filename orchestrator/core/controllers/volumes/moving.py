@@ -34,6 +34,7 @@ from orchestrator.core.volumes.homes import (
     users_of,
 )
 from orchestrator.core.volumes.moves import give_up_move
+from orchestrator.core.volumes.slots import is_unused
 from orchestrator.core.volumes.writers import volume_names
 
 # Seconds for a stopped volume to reach its new primary. Then the tasks restart on the old one.
@@ -61,8 +62,9 @@ def continue_move(snapshot: Snapshot, volume: Volume, node: Node, now: float, wa
     primary.for_drain = node.spec.availability == AVAILABILITY_DRAIN
     _take_labels(volume, node)
     is_empty = primary.HasField("contents_at") and not primary.contents_at.ToNanoseconds() and not primary.filled
-    if is_empty and any(other.home.node_id != node.id for other in siblings(snapshot, volume)):
-        # No task could start with it, so there is nothing to send.
+    is_apart = is_empty and any(other.home.node_id != node.id for other in siblings(snapshot, volume))
+    if is_apart or is_unused(snapshot, volume):
+        # No task has started with it, so there is nothing to send.
         set_primary(snapshot, volume, target.id, now, Timestamp())
         return None
     if not primary.HasField("leaving_since"):
