@@ -193,6 +193,25 @@ async def test_a_missing_volume_does_not_stop_the_backups_of_its_set(
     assert (gone.error, data.error, data.backup.id) == ("there is no volume gone on this node", "", "b1")
 
 
+@pytest.mark.parametrize("damage", [types.ReadBack.DAMAGE_NONE, types.ReadBack.DAMAGE_CORRUPT])
+async def test_old_backups_are_removed_with_a_cache_unless_damage_was_found_meanwhile(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, damage: int
+) -> None:
+    caches = []
+    repository = AsyncMock(**{"backups.return_value": [], "back_up.return_value": Backup(id="b1")})
+    repository.remove_old.side_effect = lambda cache: caches.append((cache, list(cache.iterdir())))
+    monkeypatch.setattr(backups, "Restic", lambda _: repository)
+    monkeypatch.setattr(capture, "capture_together", AsyncMock())
+    data = volume(1)
+    data.backup.read_backs.add(target="/backups", damage=damage)
+    node = await primary_of(data, tmp_path)
+    request = BackupRepository(volume="data", plan={"target": "/backups"})
+    await backups.VolumeBackups(node.store, node.freezer, node.clock).make(
+        [request], node.freezer.frozen, types.BackupSet()
+    )
+    assert [(cache.exists(), files) for cache, files in caches] == ([] if damage else [(False, [])])
+
+
 @pytest.mark.parametrize(("fails", "behind"), [((False, False), []), ((True, False), []), ((False, True), ["data"])])
 async def test_a_shutdown_makes_one_more_copy_whatever_came_of_the_last(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fails: tuple[bool, bool], behind: list[str]
