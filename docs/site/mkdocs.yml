@@ -82,6 +82,7 @@ nav:
       - reference/networking.md
       - reference/encryption.md
       - reference/volumes.md
+      - reference/copies.md
       - reference/plugins.md
       - reference/backups.md
       - reference/recovery.md
