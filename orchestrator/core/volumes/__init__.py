@@ -1,4 +1,38 @@
 """All that the managers know and decide about volumes: where their data is, and which tasks may use it. Pure.
 
-Begin with `contents`, which lists what the nodes report. `homes` says which node's contents are in use, and `slots` which node
-has the data of a task. `admission` is the last check before a task gets a node. `departures` says what a drain moves."""
+The rule: a task starts without its earlier data only if a user has asked for exactly that. Begin with `contents`, `homes` and
+`slots`. `core.controllers.volumes` carries out the moves, and docs/internals/managers.md describes the records.
+
+    where data is
+        contents, given                 what the nodes report, and whose reports count
+        homes, first_home               volumes with a primary node
+        slots, slot_data                the node with the data of a slot
+        directories, anonymous          data without a named volume; `discarding` removes anonymous volumes
+        users, usage                    the slots and tasks that use a volume
+
+    where a task may start
+        admission                       the last check before a task gets a node
+        companions, replicas            services and replicas that need one node
+        writers, single_writers         no second writer; `shared_storage` if several nodes reach the files
+
+    why a task waits
+        stranded                        the slots that cannot run where their data is
+        waits, anonymous_waits          the status of their tasks
+        ways_out, remedies, members     the advice
+
+    how data leaves a node
+        departures, groups, targets     what a drain moves, what moves together, and where it may go
+        moves, leftovers                the beginning of a move, and what it leaves behind
+        node_data, refusals             what exists only on a node, which may then not leave
+        removed_nodes                   what the managers remember of a removed node
+
+    how data survives a node
+        copies, sets                    the nodes with copies, and the volumes that are copied at one moment
+        failover, promotion             the contents that take over
+        backups/                        when backups are made and read back, and which ones stay
+        patterns, slot_declarations     copies and backups for volumes that appear later
+
+    which changes are refused
+        emptying, mount_changes         another volume at a path, or other options
+        removal                         the removal of a node's contents
+"""
