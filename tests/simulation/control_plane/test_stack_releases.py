@@ -288,7 +288,7 @@ def test_a_job_keeps_the_same_volume_as_its_service_in_a_rollback() -> None:
     world.finish()
     assert {mount.source for each in world.snapshot.services for mount in each.spec.task.container.mounts} == {"media"}
     (warning,) = (text for text in world.releases[-1].warnings if "/data" in text)
-    assert "to return to uploads, deploy files that name it" in warning and world.completions.total() == 2
+    assert "the earlier data is in uploads; to return to it" in warning and world.completions.total() == 2
 
 
 def test_the_errors_of_a_failed_release_do_not_excuse_the_next_one() -> None:

@@ -57,7 +57,7 @@ def test_the_notes_of_the_history_fit_a_terminal(swarm: Swarm, monkeypatch: pyte
 def test_a_rollback_undoes_nothing_after_a_rehearsal_that_could_not_begin(swarm: Swarm) -> None:
     swarm.deploy(COMPOSE)
     swarm.deploy(WITH_DATA)
-    assert "--yes" in swarm.deploy(WITH_DATA.replace("rows:", "other:"), "--rehearse", 7)
+    assert "--yes" in swarm.deploy(WITH_DATA.replace("rows:", "other:"), "--rehearse", 10)
     assert "stays on release 2" in swarm.run("stack rollback s")
     assert requests(swarm)[2:] == ["deploy|failed|", "rollback|unchanged|2"]
     assert "Rehearsal 1" in swarm.deploy(WITH_DATA.replace("rows:", "other:"), "--rehearse --yes --detach")
