@@ -51,6 +51,8 @@ def drain(context: typer.Context, node: Node, *, options: DrainFlags) -> None:
     if options.dry_run:
         print_forecast(session(context).overview(), ForecastRequest(drain=resolve_self(managers, node)))
         return
+    request = control.GetRequest(reference=resolve_self(managers, node))
+    managers.call(lambda stub: stub.ListDepartures, request)  # the previous release refuses this, before any change
     drained = change_node(managers, node, lambda spec: setattr(spec, "availability", types.AVAILABILITY_DRAIN))
     watch = _Watch(managers, drained, node, options.quiet or options.detach)
     watch.await_beginning()
