@@ -102,6 +102,7 @@ def fit_status(status: TaskStatus) -> TaskStatus:
     lists = (
         short.open_ports,
         short.anonymous_volumes,
+        short.anonymous_data,
         short.changed_directories,
         short.network_directories,
         short.project_files,

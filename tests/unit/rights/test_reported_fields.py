@@ -63,7 +63,7 @@ SHOWN = """
 
 # The managers overwrite it, or do not read it from a node.
 IGNORED = """
-    TaskStatus: recorded_at stopped
+    TaskStatus: recorded_at stopped anonymous_data
     Remedy: problem advice cause
     Resources: pids swap_bytes memory_swappiness
     GenericResource: wanted_id

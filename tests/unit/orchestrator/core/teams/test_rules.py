@@ -64,6 +64,7 @@ def test_every_field_was_considered() -> None:
     assert forbidden == {
         "NetworkSpec.ingress", "BackupPlan.images", "GenericResource.ids", "Opening.debug", "ExecCommand.privileged",
         "BuildOptions.limits", "BuildOptions.cpu_shares", "BuildOptions.memory_nodes", "GenericResource.aliases",
+        "BackupPlan.without_images",
     }  # fmt: skip
 
 

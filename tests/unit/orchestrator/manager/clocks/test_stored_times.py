@@ -33,12 +33,12 @@ STAYS = {
     "it identifies data, a run or a decision": """
         Contents.contents_at Successor.since DataUpgrade.snapshot_at Rewind.to Rewind.at VolumeHome.contents_at
         VolumeHome.leaving_since BackupStatus.contents_at BackupSet.at Volume.contents_at ReleaseSnapshots.at
-        BackupStatus.complete_at ReadBack.verified_at ReadBack.candidate_at
+        BackupStatus.complete_at ReadBack.verified_at ReadBack.candidate_at Task.snapshot_at
         JobRun.planned_at PlannedPeriod.since PlannedPeriod.until""",
     "a node's clock wrote it": """
         NodeDescription.certificate_expires_at ClosedTask.since UsedVolume.used_at HeldVolume.contents_at HeldVolume.settled
         CopyComparison.began_at CopyComparison.finished_at CopyComparison.found_at HostProblem.since NetworkRepair.at
-        TaskStatus.at TaskStatus.running_since MemoryKills.last_at ImageReport.since""",
+        TaskStatus.at TaskStatus.running_since MemoryKills.last_at ImageReport.since Namesake.used_at""",
     "nothing waits for it": "IssuedCertificate.revoked_at ScheduleStatus.missed",
     "`read_back.is_due` notices the future": "ReadBack.planned_at ReadBack.attempted_at",
 }
