@@ -152,8 +152,10 @@ class AnonymousVolumes:
         )
 
     async def _keep(self, task: types.Task, target: str, own: _Own) -> None:
-        store, at = self._store, self._backends.clock.wall()
+        store = self._store
         if own.has_image_files:
+            # Not the current time: a host that returns late would replace what later tasks have written elsewhere.
+            at = await asyncio.to_thread(_last_change, store.path(own.name))
             while store.path(name := set_aside_name(task, target, at)).exists():
                 at += 1
         else:
@@ -197,6 +199,10 @@ def _may_last(task_id: str, volumes: Iterable[settings.VolumeMount]) -> Iterator
         is_own = number.isdigit() and volume.name == settings.anonymous_volume(task_id, number)
         if is_own and is_directory(volume.options.spec) and holds_data(mount):
             yield volume
+
+
+def _last_change(root: Path) -> float:
+    return max((file.st_ctime for _, file in _files(root)), default=0.0)
 
 
 def _files(root: Path) -> Iterator[tuple[os.stat_result, os.stat_result]]:

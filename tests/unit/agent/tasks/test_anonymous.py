@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from swarm.concurrency.cancellation import cancel_and_wait
-from swarm.specs.storage.anonymous import lasting_name, owner_of_anonymous
+from swarm.specs.storage.anonymous import lasting_name, owner_of_anonymous, set_aside_name
 from swarm.v1 import types_pb2 as types
 
 from agent.tasks import anonymous
@@ -113,6 +113,16 @@ async def test_a_volume_with_files_of_the_image_is_set_aside_if_it_was_written(n
         os.utime(data / "upload", (1, 1))
     assert not await node.stop()
     assert [owner_of_anonymous(name).has_image_files for name in node.volumes()] == [True] * is_written
+
+
+async def test_a_volume_that_is_set_aside_late_is_named_after_its_last_write(node: Node) -> None:
+    (node.image / "index.html").write_text("v1")
+    upload = await node.start() / "upload"
+    upload.write_text("photo")
+    at = upload.stat().st_ctime
+    node.host.clock.advance(3600)
+    await node.stop()
+    assert node.volumes() == [set_aside_name(make_task(), "/data", at)]
 
 
 async def test_an_image_with_files_of_its_own_leaves_the_inherited_volume_alone(node: Node) -> None:
