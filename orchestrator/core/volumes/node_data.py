@@ -109,8 +109,10 @@ def _is_on_another_node(contents: Candidate, node: Node) -> bool:
 
 
 def _outlasts(snapshot: Snapshot, volume: Volume, node: Node) -> bool:
-    """Whether the volume has a copy on another node that is not down, or a backup that is not on this node's host."""
-    holders = (each.node for each in copies_of(snapshot, volume))
+    """Whether the volume has a copy on another node that is not down, or a backup that is not on this node's host.
+
+    What an unfinished move has sent is no such copy: it lacks the last writes, and the user has asked for none."""
+    holders = (each.node for each in copies_of(snapshot, volume) if volume.spec.copies.count)
     if any(each.id != node.id and each.status.state != NODE_STATE_DOWN for each in holders):
         return True
     is_on_host = volume.backup.node_id == node.id and left_behind(volume, "another node") is not None

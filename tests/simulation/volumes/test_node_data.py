@@ -209,3 +209,15 @@ def test_the_last_report_of_a_node_that_leaves_counts() -> None:
     intents.put("n3", Down("left", types.NODE_CAUSE_LEFT, [types.UsedVolume(name="data", empty=True)]))
     world.commit("dispatcher", intents.changes(world.snapshot, world.now))
     remove(world)
+
+
+def test_an_unfinished_move_does_not_let_its_node_go() -> None:
+    world = VolumeWorld(1, {"data": set()}, first="n3")
+    world.run(30)
+    world.set_availability("n3", types.AVAILABILITY_DRAIN)
+    world.run(6)
+    world.crash("n3")
+    world.run(10)
+    assert any("data" in host.disk.copies for host in world.hosts.values())
+    with pytest.raises(FailedPrecondition, match="has the volume data"):
+        remove(world)
