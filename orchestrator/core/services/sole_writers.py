@@ -21,10 +21,10 @@ from orchestrator.core.queries.pods import pods_of
 from orchestrator.core.services.databases import is_database
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.levels import level_of
-from orchestrator.core.store.states import has_run
+from orchestrator.core.store.states import has_run, is_confirmed_stopped
 from orchestrator.core.volumes.directories import directories_of
 from orchestrator.core.volumes.remedies import volume_named
-from orchestrator.core.volumes.shared_storage import has_choice_of_nodes, shared_volumes
+from orchestrator.core.volumes.shared_storage import allowed_nodes, has_choice_of_nodes, shared_volumes
 from orchestrator.core.volumes.slot_data import in_place_of
 from orchestrator.core.volumes.slots import local_volumes
 from orchestrator.validation.services import starts_first
@@ -48,8 +48,7 @@ def runs_once(snapshot: Snapshot, service: Service) -> bool:
     """Whether an old task always stops before its successor starts."""
     if is_singleton(service.spec):
         return True
-    main = _pod_of(snapshot, service)[0]
-    return is_sole_writer(snapshot, service) and has_choice_of_nodes(snapshot, main.id, main.spec.task)
+    return is_sole_writer(snapshot, service) and (_has_choice(snapshot, service) or _must_leave(snapshot, service))
 
 
 def needs_lease(snapshot: Snapshot, service: Service) -> bool:
@@ -57,7 +56,8 @@ def needs_lease(snapshot: Snapshot, service: Service) -> bool:
     managers = sum(node.spec.desired_role != NODE_ROLE_WORKER for node in snapshot.nodes.managers())
     if is_singleton(service.spec):
         return True
-    return managers >= MIN_MANAGERS and runs_once(snapshot, service) and not _is_bound_by_directory(snapshot, service)
+    may_fail_over = managers >= MIN_MANAGERS and is_sole_writer(snapshot, service) and _has_choice(snapshot, service)
+    return may_fail_over and not _is_bound_by_directory(snapshot, service)
 
 
 def starts_with_lease(snapshot: Snapshot, service: Service) -> bool:
@@ -81,6 +81,20 @@ def _pod_of(snapshot: Snapshot, service: Service) -> Sequence[Service]:
     """The main service first."""
     pod = pods_of(snapshot).get(service.id)
     return (service,) if pod is None else (pod.main, *pod.sidecars)
+
+
+def _has_choice(snapshot: Snapshot, service: Service) -> bool:
+    main = _pod_of(snapshot, service)[0]
+    return has_choice_of_nodes(snapshot, main.id, main.spec.task)
+
+
+def _must_leave(snapshot: Snapshot, service: Service) -> bool:
+    """Whether a task may still run on a node that the constraints exclude."""
+    main = _pod_of(snapshot, service)[0]
+    used = {
+        task.node_id for task in snapshot.tasks.of_service(main.id) if task.node_id and not is_confirmed_stopped(task)
+    }
+    return not used <= {node.id for node in allowed_nodes(snapshot, main.id, main.spec.task)}
 
 
 def _writes_alone(snapshot: Snapshot, service: Service, replicas: int) -> bool:

@@ -229,3 +229,14 @@ def test_random_faults_never_give_two_writers(seed: int) -> None:
     world.scale(service_id, 1)
     world.run(120)
     assert len(world.serving(service_id)) == 1
+
+
+@pytest.mark.parametrize("managers", [1, 3])
+def test_a_writer_that_gets_pinned_to_another_node_stops_first(managers: int) -> None:
+    world, spec = StorageWorld(managers), writer()
+    spec.update.order = types.UPDATE_ORDER_START_FIRST
+    task = world.start(spec)
+    other = min({"n4", "n5", "n6"} - {task.node_id})
+    world.update_service(task.service_id, lambda spec: spec.task.placement.constraints.append(f"node.id=={other}"))
+    world.run(30)
+    assert [(each.node_id, bool(each.lease)) for each in world.serving(task.service_id)] == [(other, False)]
