@@ -70,6 +70,7 @@ from orchestrator.core.store.task_table import SlotKey, slot_key
 from orchestrator.core.volumes.contents import may_conflict
 from orchestrator.core.volumes.discarding import discard_volumes
 from orchestrator.core.volumes.given import before_forgetting
+from orchestrator.core.volumes.left_directories import remember_directories
 
 MAX_ADDED = 200  # replicas of all services in one round; all other writes wait while its entry is applied
 RETRY_DELAY = 1.0  # seconds between two rounds without events, while something is set aside
@@ -261,7 +262,7 @@ class ControlCore:
             snapshot, effects = apply_changes(snapshot, moved, None)
             self.touch(snapshot, effects)
             services |= self._with_related(snapshot, self._services)
-        snapshot, discarded = _applied(snapshot, self._discard_volumes(snapshot))
+        snapshot, discarded = _applied(snapshot, self._discard_volumes(snapshot) | self._leave(snapshot, services))
         parts = {**self._keep_mesh(snapshot, now), **self._control(snapshot, services, nodes, now)}
         provisional, controlled = _applied(snapshot, parts | self._reap_versions(snapshot))
         provisional, moves = _applied(provisional, self._rebalance(provisional, now, nodes_changed=bool(nodes)))
@@ -329,6 +330,12 @@ class ControlCore:
         if self._discards:
             with (guard := self.faults.guard(VOLUMES_STEP)):
                 parts[guard], self._discards = list(discard_volumes(snapshot)), False
+        return parts
+
+    def _leave(self, snapshot: Snapshot, services: Iterable[str]) -> _Parts:
+        parts: _Parts = {}
+        with (guard := self.faults.guard("the record of directories")):
+            parts[guard] = list(remember_directories(snapshot, services))
         return parts
 
     def _reap_versions(self, snapshot: Snapshot) -> _Parts:

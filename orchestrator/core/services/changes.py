@@ -34,6 +34,7 @@ from orchestrator.core.services.rollbacks import remember_routes, restored_spec
 from orchestrator.core.services.routes import release_routes
 from orchestrator.core.services.verdicts import last_served, with_served
 from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of
+from orchestrator.core.volumes.left_directories import inherited_directories
 
 
 def create_service(
@@ -46,6 +47,7 @@ def create_service(
     stored = with_object_ids(snapshot, spec)
     service = types_pb2.Service(id=ids(), spec=stored, revision_id=ids(), waiting=bool(stored.depends_on))
     service.keeps_hostnames, service.created_by_level = True, SUPPORTED
+    service.slot_data.extend(inherited_directories(snapshot, service))
     revision = types_pb2.ServiceRevision(id=service.revision_id, service_id=service.id, number=1, spec=stored)
     taken = release_routes(snapshot, stored) if take_routes else ()
     return admit(snapshot, Proposal(types_pb2.Service(), service, [Create(revision)], taken))

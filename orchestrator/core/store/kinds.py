@@ -87,6 +87,7 @@ CLUSTER = declare(
             "notifications.url",
             "site_keys",
             "age_key",
+            "left_directories",
             "monitoring.token",
             "monitoring.key_pem",
         ),

@@ -35,13 +35,13 @@ def directories_of(snapshot: Snapshot, task: Task) -> Iterator[Directory]:
     """Those that bind the task's slot, including those of its sidecars. Their nodes may have been removed."""
     own = snapshot.services.get(task.service_id)
     for service in (own, *sidecars_of(snapshot, own.id)) if own is not None and task.slot else ():
-        if _mounts(service):
+        if data_mounts(service):
             found = data_of(snapshot, in_place_of(service, task.slot))
             yield from (Directory(service, each) for each in found if binds_slot(service, each))
 
 
 def directories_of_service(snapshot: Snapshot, service: Service) -> list[Directory]:
-    found = data_of_service(snapshot, service) if _mounts(service) else ()
+    found = data_of_service(snapshot, service) if data_mounts(service) else ()
     return [Directory(service, each) for each in found if binds_slot(service, each)]
 
 
@@ -57,10 +57,11 @@ def binds_slot(service: Service, data: SlotData) -> bool:
     if data.kind != SlotData.KIND_DIRECTORY or not data.node_id or not data.slot:
         return False
     path = PurePosixPath(data.name)
-    sources = (PurePosixPath(in_slot(each.source, service.spec.name, data.slot)) for each in _mounts(service))
+    sources = (PurePosixPath(in_slot(each.source, service.spec.name, data.slot)) for each in data_mounts(service))
     return any(each.is_relative_to(path) or path.is_relative_to(each) for each in sources)
 
 
-def _mounts(service: Service) -> list[Mount]:
+def data_mounts(service: Service) -> list[Mount]:
+    """The mounts of directories that may bind the service's slots."""
     mounts = () if is_fresh_service(service.spec) else service.spec.task.container.mounts
     return [each for each in mounts if each.type == MOUNT_TYPE_BIND and holds_data(each)]

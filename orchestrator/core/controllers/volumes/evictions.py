@@ -2,7 +2,7 @@
 
 * A drained node that is up loses every volume that may move (`volumes.departures`), whenever a target is there.
 * A task that waits for its data gets it, if its constraints exclude the node or its volumes are on several nodes. But no other
-  slot may use that data.
+  slot may use that data. A directory of the host never moves, so the volumes of its slot come to it.
 * A task whose node has no room takes its volumes to one that has, if they have no files, as after `volume promote --empty`.
 
 The volumes of tasks all begin at once, because a task keeps running on a drained node only while its volume moves. The node
@@ -37,6 +37,7 @@ from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.contents import has_unknown_backups
 from orchestrator.core.volumes.copies import demand_on
 from orchestrator.core.volumes.departures import MEANT_TO_STAY, drained_groups, is_dispensable, move_of
+from orchestrator.core.volumes.directories import directories_of
 from orchestrator.core.volumes.groups import Group, groups_of
 from orchestrator.core.volumes.homes import report_of, volumes_with_primary, written
 from orchestrator.core.volumes.moves import sent_to
@@ -73,8 +74,9 @@ def is_kept_from_data(snapshot: Snapshot, task: Task) -> bool:
     if pod is None:
         return False
     spec, inherited = pod.spec.task, [each.node_id for each in anonymous.of_task(snapshot, task) if each.binds]
-    if (count := len(volume_mounts(spec)) + len(inherited)) != 1:
-        return count > 1
+    count = len(volume_mounts(spec)) + len(inherited)
+    if count != 1 or any(directories_of(snapshot, task)):
+        return count > 0
     constraints = whole_demand(snapshot, task.service_id, spec).constraints
     if not constraints and not snapshot.nodes.drained():
         return False
@@ -152,6 +154,8 @@ class Evictions:
     def _follow(self, owner: Owner) -> None:
         """Brings the volumes of a waiting slot to one node that its constraints allow."""
         service, places = self.snapshot.services.get(owner[0]), self._places(owner)
+        bound = {each.data.node_id for each in directories_of(self.snapshot, Task(service_id=owner[0], slot=owner[1]))}
+        places = {node_id: places.get(node_id, ()) for node_id in (*places, *bound)}
         nodes = [node for node_id in sorted(places) if (node := self.snapshot.nodes.get(node_id))]
         if service is None or len(nodes) < len(places) or any(node.status.state != NODE_STATE_READY for node in nodes):
             return
@@ -164,8 +168,9 @@ class Evictions:
         if any(move_of(self.snapshot, name, group.node) for group in groups for name in group.names):
             return
         fixed = [group for group in groups if not _is_free(group, owner)]
-        anchor = next((group.node for group in (*fixed, *groups) if group.node.id in allowed), None)
-        if any(group.node is not anchor for group in fixed):
+        staying = [*(node for node in nodes if node.id in bound), *(group.node for group in fixed)]
+        anchor = next((node for node in (*staying, *(group.node for group in groups)) if node.id in allowed), None)
+        if any(node is not anchor for node in staying):
             self.is_blocked = True
             return
         for group in groups:

@@ -35,7 +35,7 @@ from tests.simulation.volumes.ordinary.programs import (
 from tests.simulation.volumes.ordinary.world import FIRST_MANAGER, StorageWorld
 
 STACK = "s"
-STEPS = 16
+STEPS = 24
 PAUSES = (0.2, 1, 4, 10, 20, 40, 75)  # seconds after a step
 
 

@@ -7,6 +7,7 @@ the host can still say so.
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -34,6 +35,7 @@ from tests.simulation.volumes.ordinary.programs import (
 )
 
 FIRST_MANAGER = "n1"  # it runs no tasks, and never fails
+MAX_ENTRIES = 4000  # of the log, in one history
 LOST_AT_RESTARTS = (Storage.IMAGE_FILES, Storage.PROJECT)
 
 
@@ -67,7 +69,8 @@ class StorageWorld(ManyVolumes, LeasingWorld):
         self.server: dict[str, Files] = {}
         self.ledgers = {(each, path): Ledger(each, path) for each in PROGRAMS.values() for path in each.paths}
         self.last_written: dict[Slot, int] = {}  # among the image's files, by tasks that have stopped
-        self.unannounced: set[str] = set()  # volumes that have failed over
+        self.written_at: dict[int, float] = {}
+        self.announced: set[str] = set()  # the volumes of which `status` has said that they continue with a copy
         self.at_boot: dict[Host, list[Container]] = {}  # what a power cut has ended
         self.write_rate = 1.0  # of each container, in each tick
         super().__init__(seed, nodes=5)
@@ -78,6 +81,7 @@ class StorageWorld(ManyVolumes, LeasingWorld):
 
     def decide(self) -> Decision:
         """Without the comparison with a second core, which would double the time."""
+        assert self.index < MAX_ENTRIES, "the managers do not come to rest"
         return self.core.decide(self.snapshot, self.now, self.leader_clock())
 
     def new_leader(self, behind: float = 0.0) -> None:
@@ -92,6 +96,12 @@ class StorageWorld(ManyVolumes, LeasingWorld):
     def status(self) -> str:
         found = all_findings(self.snapshot, Observed(self.consensus()), self.now)
         return "\n".join(f"{each.name} {each.problem} → {each.advice}" for each in found)
+
+    def _primary_changed(self, old: types.Volume, new: types.Volume, *, by_operator: bool) -> None:
+        super()._primary_changed(old, new, by_operator=by_operator)
+        name = new.spec.name
+        if new.home.node_id != old.home.node_id and old.home.node_id not in ("", *self.up()):
+            self.announced.update([name] * (f"{name} continued with its contents of" in self.status()))
 
     # --------------------------------------------------------------------------------------------------------- hosts
 
@@ -170,7 +180,8 @@ class StorageWorld(ManyVolumes, LeasingWorld):
         self.tell(f"    {task.service_name}.{task.slot} starts on {box.host.name} ({task.id[:6]})")
         self.start_count += 1
         for other in map(self.boxes.get, self.containers()):
-            is_rival = other.program is box.program and box.paths(*ON_SERVER)
+            is_asked_for = box.is_constrained and other.host is box.host  # start-first, on its only node
+            is_rival = other.program is box.program and box.paths(*ON_SERVER) and not is_asked_for
             assert not is_rival, f"two tasks write to the file server, on {box.host.name} and {other.host.name}"
             other.is_replaced |= other.slot == box.slot
         if service is None or service.removing or self.snapshot.tasks[task.id].desired_state > types.TASK_STATE_RUNNING:
@@ -190,8 +201,8 @@ class StorageWorld(ManyVolumes, LeasingWorld):
         for ledger in self._lasting(box):
             if ledger.check(box.slot, self._read(box, ledger.path)):
                 self.tell(f"    {ledger} has lost writes with its host")
-                if ledger.storage is Storage.FAILS_OVER:
-                    self.unannounced.add(box.sources[ledger.path])
+                is_announced = ledger.storage is not Storage.FAILS_OVER or box.sources[ledger.path] in self.announced
+                assert is_announced, f"status has not announced the failover of {ledger}"
 
     def note_slots(self) -> None:
         """Tells the ledgers which slots a user has removed, with their service or by scaling it."""
@@ -231,7 +242,7 @@ class StorageWorld(ManyVolumes, LeasingWorld):
                 self.mounts[task_id][2].append(box.sources[path])
             (directories, name), write = self._place(box, path), next(self.writes)
             before, ledger = self._read(box, path), self.ledgers[box.program, path]
-            directories[name] = before | {write}
+            directories[name], self.written_at[write] = before | {write}, self.now
             is_known = agent.reachable or storage in (*NAMED, *ON_SERVER) or ledger.of(box.slot)
             if is_confirmed and is_known and storage not in LOST_AT_RESTARTS:
                 data, task = ledger.confirm(box.slot, write, before), self.snapshot.tasks.get(task_id)
@@ -277,10 +288,12 @@ class StorageWorld(ManyVolumes, LeasingWorld):
         """The agent sets the volumes aside that began with the image's files."""
         for path in box.paths(Storage.IMAGE_FILES):
             if path in box.own and not box.is_removed:
-                box.host.provide(name := set_aside_name(box.task, path, self.now), self.now)
+                at = self.written_at[max(box.own[path])]
+                while (name := set_aside_name(box.task, path, at)) in box.host.disk.volumes:
+                    at += 1
+                box.host.provide(name, self.now)
                 box.host.disk.volumes[name] = box.own[path]
-                if not box.is_replaced:
-                    self.last_written[box.slot] = max(self.last_written.get(box.slot, 0), *box.own[path])
+                self.last_written[box.slot] = max(self.last_written.get(box.slot, 0), *box.own[path])
 
     # --------------------------------------------------------------------------------------------------------- checks
 
@@ -291,7 +304,7 @@ class StorageWorld(ManyVolumes, LeasingWorld):
         volumes = [(name, files) for disk in disks.values() for name, files in disk.volumes.items()]
         directories = [*self.server.values(), *(each for disk in disks.values() for each in disk.directories.values())]
         directories += (files for _, files in volumes)
-        named: list[list[str]] = [[f"{name} continued"] for name in self.unannounced]  # one of each
+        named: list[list[str]] = []  # one name of each list
         for ledger in self.ledgers.values():
             if ledger.storage not in WITH_COPIES:  # a copy lets its node go
                 assert list(ledger.held_in(directories)) == ledger.data, f"no node has all writes to {ledger}"
@@ -309,5 +322,7 @@ class StorageWorld(ManyVolumes, LeasingWorld):
                 named += ([f"{path}/file"] for path in box.paths(Storage.PROJECT))
         said = self.status() if named else ""
         for names in named:
-            assert any(name in said for name in names), f"status does not name {' or '.join(names)}"
-        self.unannounced.clear()
+            is_counted = "-image." in names[0] and re.search(
+                r"-image\.\S+ on \w+ and \d+ more", said
+            )  # a long list is cut
+            assert is_counted or any(name in said for name in names), f"status does not name {' or '.join(names)}"

@@ -1,0 +1,82 @@
+"""Passes the directories that bound the slots of a removed service on to the service that takes its place.
+
+That is a new service with the same name, or one of the same stack that mounts the directory, as after a renamed key. Nodes
+report their volumes, but not their directories. So the managers keep a list of them (`Cluster.left_directories`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from functools import partial
+
+from swarm.basics.names import STACK_LABEL
+from swarm.specs.scheduling.modes import mode_name
+from swarm.v1.types_pb2 import Cluster, LeftDirectory, Service, SlotData
+
+from orchestrator.core.store import Change, Snapshot, Update, copy_of
+from orchestrator.core.volumes.directories import binds_slot, data_mounts
+from orchestrator.core.volumes.slot_data import data_of_service
+
+MAX_LEFT = 1000  # directories in the list; the oldest go first
+
+
+def remember_directories(snapshot: Snapshot, service_ids: Iterable[str]) -> Iterator[Change]:
+    """Updates the list after a change of these services. Call this before the reaper sees a removed one."""
+    changed = filter(None, map(snapshot.services.get, service_ids))
+    if snapshot.cluster is None or not any(
+        (each.removing or each.slot_data) and _may_be_bound(each) for each in changed
+    ):
+        return
+    if (left := _left(snapshot)) != list(snapshot.cluster.left_directories):
+        cluster = copy_of(snapshot.cluster)
+        del cluster.left_directories[:]
+        cluster.left_directories.extend(left)
+        yield Update(cluster)
+
+
+def inherited_directories(snapshot: Snapshot, service: Service) -> list[SlotData]:
+    """The `slot_data` of a new service. It does not wait for a node that was removed after its predecessor."""
+    left = [each for each in _left(snapshot) if binds_slot(service, each.data)] if _may_be_bound(service) else []
+    names = [each.service_name for each in left if each.stack and each.stack == _stack_of(service)]
+    predecessor = service.spec.name
+    if names and all(each.service_name != predecessor for each in left):
+        predecessor = names[-1]
+    found = (each.data for each in left if each.service_name == predecessor)
+    return [each for each in found if each.hostname or each.node_id in snapshot.nodes]
+
+
+def _left(snapshot: Snapshot) -> list[LeftDirectory]:
+    """The list, with the directories of the services that are being removed, and without those that were passed on."""
+    left = {_key(each): each for each in (snapshot.cluster or Cluster()).left_directories}
+    passed_on: set[tuple[str, int, str, str]] = set()
+    for service in sorted(filter(_may_be_bound, snapshot.services), key=lambda each: each.id):
+        stack = _stack_of(service)
+        if not service.removing:
+            passed_on.update((stack or service.spec.name, *_place(each)) for each in service.slot_data)
+            continue
+        for data in filter(partial(binds_slot, service), data_of_service(snapshot, service)):
+            new = LeftDirectory(service_id=service.id, service_name=service.spec.name, stack=stack, data=data)
+            new.data.ClearField("task_id")
+            new.data.ClearField("past_tasks")
+            # A stored entry reappears when the reaper has taken the task that overruled it.
+            if data.task_id or left.get(_key(new), LeftDirectory()).service_id != service.id:
+                left[_key(new)] = new
+    kept = (each for each in left.values() if (each.stack or each.service_name, *_place(each.data)) not in passed_on)
+    return list(kept)[-MAX_LEFT:]
+
+
+def _key(left: LeftDirectory) -> tuple[str, int, str]:
+    return left.service_name, left.data.slot, left.data.name
+
+
+def _place(data: SlotData) -> tuple[int, str, str]:
+    return data.slot, data.name, data.node_id
+
+
+def _stack_of(service: Service) -> str:
+    return service.spec.labels.get(STACK_LABEL, "")
+
+
+def _may_be_bound(service: Service) -> bool:
+    is_replicated = mode_name(service.spec) == "replicated" and not service.spec.task.HasField("one_off")
+    return is_replicated and bool(data_mounts(service))
