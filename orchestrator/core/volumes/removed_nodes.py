@@ -11,6 +11,7 @@ import random
 from collections.abc import Iterator
 
 from swarm.basics.ids import id_source
+from swarm.basics.names import is_superseded_volume
 from swarm.rules import volume_versions as versions
 from swarm.specs.storage.volumes import DRIVER, has_primary
 from swarm.v1.types_pb2 import Node, RemovedHome, Service, SlotData, Volume, VolumeHome
@@ -22,6 +23,7 @@ from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.core.volumes.slot_data import data_of_service, released, with_data
 from orchestrator.core.volumes.slots import has_no_files, primaries_of
 from orchestrator.core.volumes.stranded import has_one_place
+from orchestrator.core.volumes.usage import mounts_volume
 
 
 def remember_data(snapshot: Snapshot, node: Node, now: float) -> list[Change]:
@@ -59,6 +61,8 @@ def _is_missed(snapshot: Snapshot, volume: Volume, node: Node, own: Candidate, f
     name, users = volume.spec.name, list(users_of(snapshot, volume))
     if has_no_files(snapshot, node, name) or not has_one_place(snapshot, volume):
         return False
+    if is_superseded_volume(name) and not any(mounts_volume(each.spec.task, name) for each in users):
+        return False  # a drain leaves it, and no task will wait for it
     others = [each for each in found if each is not own and not each.is_empty and not each.is_standalone]
     used_on = {id_ for service in users for id_ in primaries_of(snapshot, service, name)}
     if own.is_standalone:  # a user may have restored it there

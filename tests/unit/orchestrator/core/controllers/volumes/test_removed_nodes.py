@@ -53,6 +53,12 @@ def test_later_services_wait_for_an_idle_volume_of_a_removed_node(nodes: list[ty
     assert after_removal(world(*nodes)).node_id == ("n1" if waits else "")
 
 
+def test_nothing_waits_for_what_was_set_aside_on_a_removed_node() -> None:
+    lost = holder(1)
+    lost.description.used_volumes[0].name = "data.before-2027-01-05T045900"
+    assert remember_data(world(lost, node(2), service()), lost, 2000.0) == []
+
+
 def test_a_declared_volume_starts_empty_only_if_it_had_no_files() -> None:
     emptied = after_removal(world(holder(1, empty=True), node(2), service(), volume()))
     assert (emptied.node_id, emptied.generation) == ("", 1), "the next contents must count as newer than the lost ones"
