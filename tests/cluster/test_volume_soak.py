@@ -26,15 +26,15 @@ MINUTES = float(os.environ.get("SWARM_TEST_MINUTES", "2"))
 SEED = int(os.environ.get("SWARM_TEST_SEED", "1"))
 ROUND = 300.0  # seconds, at most
 HOSTS = ("m2", "m3", "w1")  # one at a time fails; m1 answers the commands, and runs no tasks
-OUTAGES = (5, 25, 50, 90)  # seconds
+OUTAGES = (5, 25, 55, 100, 100)  # seconds
 COPIES = {"x-copies": {"count": 1, "every": "10s"}}
 FAILS_OVER = {"x-copies": {"count": 1, "every": "10s", "failover": "30s"}}
 SHARED = {"driver_opts": {"type": "none", "o": "bind", "device": "$HOSTS/file-server"}}
 STEPS = {
-    **dict.fromkeys(("update", "constrain", "fail"), 5),
-    **dict.fromkeys(("scale", "move_service", "move_volume", "activate", "start", "deploy"), 3),
-    **dict.fromkeys(("roll_back", "stop", "remove", "drain", "retire", "rename_service", "rename_volume"), 2),
-    **dict.fromkeys(("remove_node", "roll_back_stack", "mount_project"), 1),
+    **dict.fromkeys(("update", "constrain", "fail"), 4),
+    **dict.fromkeys(("scale", "move_service", "move_volume", "activate", "start", "deploy", "retire"), 3),
+    **dict.fromkeys(("roll_back", "stop", "remove", "drain", "rename_service", "rename_volume"), 2),
+    **dict.fromkeys(("roll_back_stack", "mount_project"), 1),
 }
 
 
@@ -135,8 +135,8 @@ class Operator:
             self.violated(each)
 
     def services(self, program: Program) -> list[str]:
-        listed = self.lab.run("service", "ls", "--format", "{{.Name}}").stdout.split()
-        return sorted(name for name in listed if name.startswith(f"{program.stack}_{program.name}"))
+        found = (name for name, summary in self.lab.services().items() if not summary["service"]["removing"])
+        return sorted(name for name in found if name.startswith(f"{program.stack}_{program.name}"))
 
     def pick(self, among: list[Program] | None = None) -> tuple[Program, str]:
         """A program and its service, which may have been removed."""
@@ -144,8 +144,9 @@ class Operator:
         return program, (self.services(program) or [f"{program.stack}_{program.name}"])[-1]
 
     def without_constraints(self, service: str) -> list[str]:
-        found = re.findall(r"node\.hostname[!=]=\w+", self.lab.run("service", "inspect", service).stdout)
-        return [f"--constraint-rm={each}" for each in sorted(set(found))]
+        summary = self.lab.services().get(service)
+        placement = summary and summary["service"]["spec"]["task"]["placement"]
+        return [f"--constraint-rm={each}" for each in (placement["constraints"] if placement else ())]
 
     # ------------------------------------------------------------------------------------------------------ services
 
@@ -167,7 +168,9 @@ class Operator:
             self.change("service", "scale", f"{service}={count}")
 
     def roll_back(self) -> None:
-        self.change("service", "rollback", self.pick()[1])
+        service = self.pick()[1]
+        self.change("service", "update", f"--env-add=VERSION={len(self.log)}", service)
+        self.change("service", "rollback", *self.rng.choice(([], [], ["--to=1"])), service)
 
     def stop(self) -> None:
         self.change("service", "stop", self.pick()[1])
@@ -187,7 +190,8 @@ class Operator:
         self.change("service", "move", service + slot, self.rng.choice(HOSTS))
 
     def move_volume(self) -> None:
-        names = [name for name in self.lab.run("volume", "ls", "-q").stdout.split() if ".before-" not in name]
+        listed = self.lab.run("volume", "ls", "-q").stdout.split()
+        names = [name for name in listed if ".before-" not in name and not name.startswith("anonymous.")]
         self.change("volume", "move", self.rng.choice(sorted(names) or ["none"]), self.rng.choice(HOSTS))
 
     # -------------------------------------------------------------------------------------------------------- stacks
@@ -258,12 +262,12 @@ class Operator:
         self.is_removed = self.run("node", "rm", self.failed)
 
     def retire(self) -> None:
-        """Removes a server, also if its drain has not ended."""
-        self.bring_back()
-        self.activate()
-        host = self.rng.choice(HOSTS)
-        self.run("node", "drain", "-q", f"--wait-timeout={self.rng.choice((5, 45, 45))}s", host)
-        self.fail(host)
+        """Removes the host that is off, or else another one, also if its drain has not ended."""
+        if not self.failed:
+            self.activate()
+            host = self.rng.choice(HOSTS)
+            self.run("node", "drain", "-q", f"--wait-timeout={self.rng.choice((5, 45, 45))}s", host)
+            self.fail(host)
         self.remove_node()
 
     def bring_back(self) -> None:
