@@ -20,7 +20,7 @@ from swarm.specs.https.guards import Prefix
 from swarm.specs.https.routes import needs_default_port, route_secrets, without_routes
 from swarm.specs.networking.ports import PortKey
 from swarm.specs.storage.slot_volumes import template_of
-from swarm.specs.storage.volumes import volume_mounts
+from swarm.specs.storage.volumes import postpone_declarations, volume_mounts
 from swarm.v1 import types_pb2 as types
 from swarm.v1.routes_pb2 import Route
 
@@ -150,7 +150,9 @@ def plan(stack: Stack, current: CurrentObjects, *, prune: bool = False) -> Plan:
         if (stored := services.get(spec.name)) is None:
             steps.append(Create("service", written, taken))
         else:
-            steps.append(Update("service", stored, written, _with_ids(merged(spec, stored.spec), ids), taken=taken))
+            result = _with_ids(merged(spec, stored.spec), ids)
+            postpone_declarations(result, stored.spec)
+            steps.append(Update("service", stored, written, result, taken=taken))
     pruned = [step for step in unused if step not in handover]
     return Plan(
         [*steps, *_drops(routes, pruned)],

@@ -114,7 +114,8 @@ def _to_promote(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest) -
         volume = volume_named(snapshot, name)
         is_known = candidates(snapshot, name) or (request.empty and places_of(snapshot, name))
         if (request.node or request.empty) and is_known:
-            return volume if volume.id else types_pb2.Volume(spec=types_pb2.VolumeSpec(name=name, driver=DRIVER))
+            new = types_pb2.Volume(spec=types_pb2.VolumeSpec(name=name, driver=DRIVER), model=types_pb2.VolumeSpec())
+            return volume if volume.id else new
         for service in snapshot.services:
             if mounts_volume(service.spec.task, name):
                 remedy = advice_without_primary(snapshot, service, name)

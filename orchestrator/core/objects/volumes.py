@@ -1,15 +1,15 @@
 """Declarations of volumes.
 
 A mount may use a volume that was never declared. `Mount.declared` refers to the declaration that existed when the service was
-created or updated. A later declaration would replace the service's tasks at its next update. So it is refused while a service
-uses the name.
+created, or its tasks last changed. A later declaration would give the next tasks other storage if it or the mount has options.
+So that is refused while a service uses the name.
 """
 
 from __future__ import annotations
 
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, ResourceExhausted
 from swarm.basics.names import is_volume_name
-from swarm.specs.storage.volumes import has_primary, is_directory, is_single_writer, volume_mounts
+from swarm.specs.storage.volumes import DRIVER, has_primary, is_directory, volume_mounts
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.objects.backups import check_secret
@@ -24,19 +24,19 @@ MAX_PATTERNS = 100  # the leader compares each volume with all of them
 
 
 def check_new(snapshot: Snapshot, spec: types.VolumeSpec) -> None:
-    """Checks a new declaration. A volume that a service uses already can only get copies, backups and a single writer.
+    """Checks a new declaration. A volume that a service uses already keeps its driver and options.
 
     Raises SwarmError."""
     if not is_volume_name(spec.name):
         raise InvalidArgument(f"name: {spec.name!r} is too short; no task could mount this volume")
     check_secret(snapshot, spec.backups)
     check_declaration(snapshot, spec)
-    for service in snapshot.services:
-        for mount in volume_mounts(service.spec.task):
-            check_driver(mount, spec)
+    mounts = [each for one in snapshot.services for each in volume_mounts(one.spec.task) if each.source == spec.name]
+    for mount in mounts:
+        check_driver(mount, spec)
     if (spec.copies.count or spec.backups.target) and not spec.options:
         check_one_primary(snapshot, spec.name)
-    elif not is_directory(spec) or not is_single_writer(spec):
+    elif not is_directory(spec, *(mount.volume.spec for mount in mounts)):
         check_unused(
             snapshot, f'volume "{spec.name}" exists already: it', lambda user: mounts_volume(user.task, spec.name)
         )
@@ -52,7 +52,7 @@ def check_new_pattern(snapshot: Snapshot, spec: types.VolumeSpec) -> None:
 
 
 def check_update(snapshot: Snapshot, old: types.VolumeSpec, new: types.VolumeSpec) -> None:
-    if old.options != new.options or old.driver != new.driver:
+    if old.options != new.options or (old.driver or DRIVER) != (new.driver or DRIVER):
         raise InvalidArgument(f'options: those of volume "{old.name}" cannot change; create another volume')
     check_secret(snapshot, new.backups)
     check_declaration(snapshot, new)

@@ -13,6 +13,7 @@ from swarm.specs.comparison import with_settings
 from swarm.specs.scheduling.autoscaling import keep_count
 from swarm.specs.scheduling.declarations import is_singleton
 from swarm.specs.scheduling.modes import mode_name, replicas_of
+from swarm.specs.storage.volumes import postpone_declarations
 from swarm.v1 import types_pb2
 
 from orchestrator.core.queries.pods import main_of, sidecars_of
@@ -78,6 +79,7 @@ def update_service(
             f'mode: service "{spec.name}" is {mode_name(service.spec)} and cannot change that; create another'
         )
     stored = with_object_ids(snapshot, spec)
+    postpone_declarations(stored, service.spec)
     taken = release_routes(snapshot, stored) if take_routes else ()
     current = snapshot.revisions.get(service.revision_id)
     changed = copy_of(service)

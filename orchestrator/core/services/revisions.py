@@ -10,6 +10,7 @@ from swarm.specs.containers.task_parts import containers_of
 from swarm.specs.manifests import clear_later_settings, is_of_manifest
 from swarm.specs.scheduling.constraints import parse_constraint
 from swarm.specs.scheduling.modes import is_job
+from swarm.specs.storage.volumes import without_new_declarations
 from swarm.v1.types_pb2 import Node, Service, ServiceRevision, ServiceSpec, TaskSpec
 
 from orchestrator.core.store import Snapshot
@@ -32,7 +33,7 @@ def replaces(new: ServiceRevision, old: ServiceRevision) -> bool:
             if is_of_manifest(new.spec) != is_of_manifest(old.spec):  # the same files may just be translated better
                 clear_later_settings(task, guards=is_job(new.spec))
     if after != before:
-        after = _without_new_declarations(after, before)
+        after = without_new_declarations(after, before)
     if after == before or before.placement.platforms or not after.placement.platforms:
         return after != before
     # If the only change is that the image's platforms are now known, the old tasks may stay.
@@ -53,18 +54,6 @@ def only_constrains(new: ServiceRevision, old: ServiceRevision) -> bool:
 
 def meets(node: Node | None, spec: TaskSpec) -> bool:
     return node is not None and all(parse_constraint(text).allows(node) for text in spec.placement.constraints)
-
-
-def _without_new_declarations(after: TaskSpec, before: TaskSpec) -> TaskSpec:
-    """Returns `after` without new declarations of volumes that the tasks use already."""
-    mounts = list(zip(after.container.mounts, before.container.mounts, strict=False))
-    if not any(mount.HasField("declared") and not old.HasField("declared") for mount, old in mounts):
-        return after
-    copy = deepcopy(after)
-    for mount, (_, old) in zip(copy.container.mounts, mounts, strict=False):
-        if not old.HasField("declared"):
-            mount.ClearField("declared")
-    return copy
 
 
 def _to_compare(revision: ServiceRevision) -> TaskSpec:

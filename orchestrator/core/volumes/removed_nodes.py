@@ -53,6 +53,7 @@ def _remember_volumes(snapshot: Snapshot, node: Node, now: float) -> Iterator[Ch
             yield Update(volume)
         else:
             volume.id, volume.spec.driver = id_source(random.Random(f"{node.id} {name}"))(), DRIVER
+            volume.model.SetInParent()
             yield Create(volume)
 
 

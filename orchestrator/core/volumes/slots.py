@@ -68,7 +68,7 @@ def local_volumes(snapshot: Snapshot, task: TaskSpec, *, with_fresh: bool = True
 
     `with_fresh`: also caches, for which no task waits."""
     for mount in volume_mounts(task):
-        declared = snapshot.table(kinds.VOLUME).get(mount.declared.id)
+        declared = snapshot.volumes.get(mount.declared.id) or snapshot.volumes.by_name(mount.source)
         specs = [mount.volume.spec, *([declared.spec] if declared is not None else [])]
         if is_directory(*specs) if with_fresh else binds(*specs):
             yield mount.source

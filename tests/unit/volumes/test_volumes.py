@@ -155,8 +155,11 @@ def test_a_volume_is_not_declared_before_the_secret_of_its_backups_exists(swarm:
 
 def test_scaling_a_service_never_replaces_its_tasks_for_a_volume_declared_later(swarm: Swarm) -> None:
     swarm.api.call("CreateService", control.CreateServiceRequest(spec=mounting("web", "data")))
-    refused = swarm.run("volume", "create", "data")
+    refused = swarm.run("volume", "create", "-o", "type=tmpfs", "-o", "device=tmpfs", "data")
     assert refused.code == 4 and 'used by service "web"' in refused.errors
+    assert swarm.run("volume", "create", "data").code == 0
+    assert swarm.run("service", "scale", "--detach", "web=2").code == 0
+    assert len(swarm.api.api.snapshot.revisions) == 1
 
 
 def test_nodes_that_do_not_answer_are_named(swarm: Swarm) -> None:
@@ -381,8 +384,26 @@ def test_a_restore_keeps_the_old_files(swarm: Swarm) -> None:
 
 def test_an_undeclared_volume_gets_copies_by_its_declaration(swarm: Swarm) -> None:
     swarm.make("w1", "data")
-    assert "volume create --copies 1 data" in swarm.run("volume", "update", "--copies", "1", "data").errors
+    assert "volume create --copies 1 date" in swarm.run("volume", "update", "--copies", "1", "date").errors
     assert "at least 28s" in swarm.run("volume", "create", "--copies", "1", "--failover", "1s", "data").errors
+
+
+@pytest.mark.parametrize("command", ["create", "update"])
+@pytest.mark.parametrize("model", [None, types.VolumeSpec(), types.VolumeSpec(name="d*", copies={"count": 2})])
+def test_both_commands_give_copies_to_a_volume_that_no_user_has_declared(
+    swarm: Swarm, command: str, model: types.VolumeSpec | None
+) -> None:
+    swarm.make("w1", "data")
+    if model is not None:  # as after a move, or from a pattern
+        data = types.Volume(id="v", spec=model, model=model)
+        data.spec.name, data.spec.driver = "data", "local"
+        swarm.api.run(swarm.api.api.transactions.commit([Create(data)]))
+    label = "--label" if command == "create" else "--label-add"
+    assert not swarm.run("volume", command, "--copies", "1", label, "a=b", "data").errors
+    spec = swarm.api.api.snapshot.volumes.by_name("data").spec
+    assert (spec.copies.count, spec.labels["a"]) == (1, "b")
+    assert not swarm.run("volume", "create", "--copies", "1", "data").errors
+    assert "exists already" in swarm.run("volume", "create", "--copies", "3", "data").errors
 
 
 def test_the_list_shows_a_lost_primary_a_leftover_and_the_true_age_of_a_copy(swarm: Swarm) -> None:

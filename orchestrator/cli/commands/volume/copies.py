@@ -4,20 +4,21 @@ from __future__ import annotations
 
 import sys
 import time
+from contextlib import suppress
 from dataclasses import dataclass
 from shlex import quote
 from typing import Annotated, Any
 
 import typer
 from swarm.basics.clock import seconds_of
-from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, NotFound
+from swarm.basics.errors import AlreadyExists, DeadlineExceeded, FailedPrecondition, NotFound
 from swarm.basics.names import SINGLE_WRITER_LABEL
 from swarm.basics.packing import unpacked
 from swarm.rules.copy_comparisons import last_compared
 from swarm.specs.scheduling.declarations import quorum_of
 from swarm.specs.scheduling.leases import TAKEOVER_DELAY
 from swarm.specs.scheduling.schedules import show_time
-from swarm.specs.storage.volumes import MAX_COPIES, failover_warning
+from swarm.specs.storage.volumes import MAX_COPIES, failover_warning, is_directory
 from swarm.specs.syntax.quantities import duration
 from swarm.text.escaping import visible
 from swarm.v1 import control_pb2 as control
@@ -27,7 +28,7 @@ from orchestrator.cli import completion
 from orchestrator.cli.flags.backups import BackupFlags
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import Managers, for_each, session
-from orchestrator.cli.objects.generic import ChangeFlags, ObjectCommands, change_labels
+from orchestrator.cli.objects.generic import ChangeFlags, NewFlags, ObjectCommands, change_labels
 from orchestrator.cli.objects.volumes import declarations, summary_of
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.objects import get_node, get_service
@@ -114,7 +115,7 @@ def update(
     *,
     options: VolumeChanges,
 ) -> None:
-    """Change the labels, copies and backups of declared volumes, or of patterns and their volumes."""
+    """Change the labels, copies and backups of volumes, or of patterns and their volumes."""
     managers = session(context).control()
 
     def apply(spec: types.VolumeSpec) -> None:
@@ -127,14 +128,30 @@ def update(
         try:
             declarations(name).get(managers, name)
         except NotFound:
-            raise NotFound(
-                f'volume "{name}" is not declared; `swarmctl volume create --copies 1 {quote(name)}` (or --backup-to) '
-                "declares it and keeps its contents"
-            ) from None
+            apply(spec := _undeclared(managers, name))
+            with suppress(AlreadyExists):  # a move has just declared it
+                _VOLUMES.new(context, name, NewFlags(), spec)
+                output.line(name)
+                return
         declarations(name).change(managers, name, apply)
         output.line(name)
 
     for_each(volumes, update_one)
+
+
+def _undeclared(managers: Managers, name: str) -> types.VolumeSpec:
+    """The spec of a volume that only nodes have. Raises NotFound, FailedPrecondition."""
+    spec = summary_of(managers, name).spec
+    if not spec.name:
+        raise NotFound(
+            f'volume "{name}" was not found; `swarmctl volume create --copies 1 {quote(name)}` (or --backup-to) creates it'
+        )
+    if not is_directory(spec):
+        raise FailedPrecondition(
+            f'volume "{name}" has options or a plugin, so its data is elsewhere; make copies and backups there, '
+            "and set labels in its mount"
+        )
+    return spec
 
 
 def promote(

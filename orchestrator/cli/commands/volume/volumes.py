@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import secrets
 from contextlib import suppress
+from copy import deepcopy
 from dataclasses import dataclass
 from typing import Annotated
 
@@ -11,7 +12,7 @@ import typer
 from swarm.basics.errors import AlreadyExists, NotFound
 from swarm.basics.names import some_of
 from swarm.specs.storage.patterns import is_pattern
-from swarm.specs.storage.volumes import is_single_writer
+from swarm.specs.storage.volumes import is_single_writer, plugin_of
 from swarm.specs.syntax.fields import assignments
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
@@ -97,15 +98,29 @@ def create(
     try:
         declarations(name).new(context, name, options, spec)
     except AlreadyExists:  # as in Docker, it is no error if the volume is the same
-        found = declarations(name).get(session(context).control(), name)
-        if (found.spec.driver, dict(found.spec.options)) != (spec.driver, dict(spec.options)):
+        managers = session(context).control()
+        found = declarations(name).get(managers, name)
+        if (plugin_of(found.spec), dict(found.spec.options)) != (plugin_of(spec), dict(spec.options)):
             raise
-        differs = any(
-            spec.HasField(key) and getattr(spec, key) != getattr(found.spec, key) for key in ("copies", "backups")
-        )
-        if differs or is_single_writer(spec) > is_single_writer(found.spec):
-            raise AlreadyExists(f'volume "{name}" exists already; `swarmctl volume update` changes it') from None
+        if _completed(found.spec, spec, found) != found.spec:
+            declarations(name).change(managers, name, lambda stored: stored.CopyFrom(_completed(stored, spec, found)))
     output.line(name)
+
+
+def _completed(
+    stored: types.VolumeSpec, wanted: types.VolumeSpec, found: types.Volume | types.VolumePattern
+) -> types.VolumeSpec:
+    """Adds the settings that no user has chosen yet. Raises AlreadyExists if a user has chosen other copies or backups."""
+    given = found.model if isinstance(found, types.Volume) else types.VolumeSpec()  # by the managers
+    made = deepcopy(stored)
+    for key in filter(wanted.HasField, ("copies", "backups")):
+        if getattr(stored, key) not in (getattr(wanted, key), getattr(given, key)):
+            raise AlreadyExists(f'volume "{stored.name}" exists already; `swarmctl volume update` changes it')
+        getattr(made, key).CopyFrom(getattr(wanted, key))
+    is_undeclared = isinstance(found, types.Volume) and found.HasField("model")
+    if is_undeclared or made != stored or is_single_writer(wanted) > is_single_writer(stored):
+        made.labels.update(wanted.labels)
+    return made
 
 
 @takes(VolumeListOptions)

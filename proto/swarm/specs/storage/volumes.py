@@ -8,6 +8,7 @@ checks its options itself.
 from __future__ import annotations
 
 import re
+from copy import deepcopy
 
 from swarm.basics.clock import seconds_of
 from swarm.basics.errors import InvalidArgument
@@ -30,6 +31,24 @@ MAX_OPTION = 4000  # characters; the kernel accepts one page
 def volume_mounts(task: types.TaskSpec) -> list[types.Mount]:
     """The task's mounts of named volumes. Their names may contain placeholders."""
     return [mount for mount in task.container.mounts if mount.type == types.MOUNT_TYPE_VOLUME and mount.source]
+
+
+def without_new_declarations(after: types.TaskSpec, before: types.TaskSpec) -> types.TaskSpec:
+    """Returns `after` without new declarations of volumes that the tasks use already."""
+    mounts = list(zip(after.container.mounts, before.container.mounts, strict=False))
+    if not any(mount.HasField("declared") and not old.HasField("declared") for mount, old in mounts):
+        return after
+    copy = deepcopy(after)
+    for mount, (_, old) in zip(copy.container.mounts, mounts, strict=False):
+        if not old.HasField("declared"):
+            mount.ClearField("declared")
+    return copy
+
+
+def postpone_declarations(spec: types.ServiceSpec, stored: types.ServiceSpec) -> None:
+    """New declarations alone, as a move makes them, do not change a service. It gets them with the next change of its tasks."""
+    if spec.task != stored.task and without_new_declarations(spec.task, stored.task) == stored.task:
+        spec.task.CopyFrom(stored.task)
 
 
 def is_driver_name(text: str) -> bool:
