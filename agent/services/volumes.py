@@ -64,7 +64,7 @@ class NodeVolumesService(NodeVolumesServicer):
 
     async def Find(self, request: node.FindNodeVolumeRequest, context: Any) -> node.FindNodeVolumeResponse:
         found = await asyncio.to_thread(self.volumes.knows, _checked(request.name))
-        is_empty = found and await asyncio.to_thread(self.volumes.has_no_files, request.name)
+        is_empty = found and await asyncio.to_thread(self.volumes.has_no_files, request.name, request.subpath)
         return node.FindNodeVolumeResponse(found=found, is_empty=is_empty)
 
     async def Remove(self, request: node.RemoveNodeVolumeRequest, context: Any) -> node.RemoveNodeVolumeResponse:

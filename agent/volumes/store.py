@@ -57,7 +57,7 @@ from agent.volumes.history import History
 from agent.volumes.mounting import CHECK_TIMEOUT, COPY_TIMEOUT, check_same, fill, is_mounted, mount_volume
 from agent.volumes.plugins.drivers import Drivers
 from agent.volumes.plugins.mounts import Kill, PluginVolumes
-from agent.volumes.subpaths import empty_subpath, fill_subpath, release_subpaths
+from agent.volumes.subpaths import empty_subpath, fill_subpath, has_nothing_at, release_subpaths
 from agent.volumes.uses import VolumeUses
 
 RELEASE_TIMEOUT = 10.0  # for tasks that are stopping
@@ -285,10 +285,11 @@ class VolumeStore(VolumeUses):
         """The `used` volumes that are empty at this moment, even if tasks use them. Reads files."""
         return [each.name for each in self.used() if is_empty(self.path(each.name))]
 
-    def has_no_files(self, name: str) -> bool:
-        """Whether the volume is an empty directory of this node. Reads files."""
+    def has_no_files(self, name: str, subpath: str = "") -> bool:
+        """Whether the volume is a directory of this node, and has no files, or none at the subpath. Reads files."""
         with suppress(OSError):
-            return self.is_directory(name) and is_empty(self.path(name))
+            path = self.path(name)
+            return self.is_directory(name) and (is_empty(path) or (bool(subpath) and has_nothing_at(path, subpath)))
         return False
 
     def differing_files(self, name: str) -> list[str]:

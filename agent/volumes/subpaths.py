@@ -73,6 +73,16 @@ def empty_subpath(volume: Path, subpath: str) -> Iterator[Path | None]:
         yield found
 
 
+def has_nothing_at(volume: Path, subpath: str) -> bool:
+    """Whether the subpath is missing, or an empty directory. Raises OSError."""
+    try:
+        os.close(open_beneath(volume, subpath))
+    except FileNotFoundError:
+        return True
+    with empty_subpath(volume, subpath) as place:
+        return place is not None
+
+
 def fill_subpath(image: Path, target: Path, owner: tuple[int, int] | None) -> None:
     """Copies the files, directories and links of `image`. `owner` gets them all, else they keep their owners.
 

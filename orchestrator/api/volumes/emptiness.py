@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Iterable
 
 from swarm.rpc import reads
+from swarm.specs.storage.replacements import volume_of
 from swarm.v1.node_pb2 import FindNodeVolumeRequest, FindNodeVolumeResponse
 
 from orchestrator.api.nodes.reads import AgentReader
@@ -19,13 +20,15 @@ MAX_ASKED = 100  # volumes; further ones count as having files
 
 
 async def empty_volumes(agents: AgentReader, snapshot: Snapshot, replacements: Iterable[Replacement]) -> set[str]:
-    """Those of the old and new volumes for which all their nodes confirm that."""
-    names = sorted({name for each in replacements for name in (each.old, each.new)})[:MAX_ASKED]
+    """Those of the old and new volumes and subpaths for which all their nodes confirm that."""
+    places = {place for each in replacements for place in (each.old, each.new)}
+    names = sorted(places.union(map(volume_of, places)))[:MAX_ASKED]
     used = tasks_using(snapshot) if names else {}
 
-    async def is_empty(name: str) -> bool:
+    async def is_empty(place: str) -> bool:
+        name, _, subpath = place.partition("/")
         ids = {node.id for node in nodes_with(snapshot, name)} | {id_ for id_, volume in used if volume == name}
-        requests = [(snapshot.nodes[id_], FindNodeVolumeRequest(name=name)) for id_ in ids]
+        requests = [(snapshot.nodes[id_], FindNodeVolumeRequest(name=name, subpath=subpath)) for id_ in ids]
         answers, missing = await agents.read(reads.FIND_VOLUME, requests, TIMEOUT) if ids else ([], [])
         confirmed = (isinstance(each, FindNodeVolumeResponse) and each.is_empty for _, each in answers)
         return bool(answers) and not missing and all(confirmed)

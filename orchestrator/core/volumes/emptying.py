@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from posixpath import normpath
 
 from swarm.basics.names import STACK_LABEL
-from swarm.specs.storage.replacements import ReplacedMount, replaced_mounts
+from swarm.specs.storage.replacements import ReplacedMount, place_of, replaced_mounts, volume_of
 from swarm.specs.storage.volumes import is_cache, is_directory, plugin_of
-from swarm.specs.storage.writers import image_volume, source_of
+from swarm.specs.storage.writers import image_volume
 from swarm.specs.templates import expanded, values_of
 from swarm.v1.types_pb2 import (
     MOUNT_TYPE_VOLUME,
@@ -39,15 +39,18 @@ class Replacement:
     """A path that gets another volume. A name with placeholders makes one for each slot or node."""
 
     mounts: ReplacedMount
-    old: str
-    new: str  # empty for an anonymous volume
+    old: str  # see `place_of`
+    new: str  # empty for an anonymous volume, or a directory of the image
     was_used: bool  # a task may have written there, whatever the nodes have reported so far
 
     def __str__(self) -> str:
         return self.sentence("would get")
 
     def sentence(self, verb: str) -> str:
-        new = f"the empty volume {self.new}" if self.new else "an empty anonymous volume"
+        kind = "volume" if self.new == volume_of(self.new) else "directory"
+        new = f"the empty {kind} {self.new}" if self.new else "an empty anonymous volume"
+        if not self.new and self.mounts.new not in self.mounts.after.task.container.mounts:
+            new = "an empty directory"
         return f"{self.mounts.after.name} {verb} {new} at {self.mounts.new.target}, but its data is in {self.old}"
 
 
@@ -97,7 +100,7 @@ def _with_mount_at(spec: ServiceSpec, target: str) -> ServiceSpec:
 
 
 def _by_name(snapshot: Snapshot, service: Service, mounts: ReplacedMount) -> Iterator[Replacement]:
-    old, new = source_of(mounts.before, mounts.old), source_of(mounts.after, mounts.new)
+    old, new = place_of(mounts.before, mounts.old), place_of(mounts.after, mounts.new)
     if ".Task.ID" in old or ".Task.Name" in old:
         return  # each task starts empty anyway
     is_used = {} if "{{" in old + new else {(old, new): False}
@@ -105,7 +108,8 @@ def _by_name(snapshot: Snapshot, service: Service, mounts: ReplacedMount) -> Ite
         if node := snapshot.nodes.get(task.node_id):
             values = values_of(task, mounts.before, node.description)
             names = expanded(old, values), expanded(new, values)
-            has_written = _has_mounted(snapshot, task, mounts.old) and not has_no_files(snapshot, node, names[0])
+            is_empty = has_no_files(snapshot, node, volume_of(names[0]))
+            has_written = _has_mounted(snapshot, task, mounts.old) and not is_empty
             is_used[names] = is_used.get(names, False) or has_written
     for (one, other), was_used in sorted(is_used.items()):
         if one != other:
@@ -128,7 +132,7 @@ def _storage(snapshot: Snapshot, mount: Mount) -> VolumeSpec:
 
 
 def emptied(snapshot: Snapshot, found: Iterable[Replacement], empty: Collection[str] = ()) -> list[Replacement]:
-    """Those that replace files by none. `empty`: the volumes in which the nodes have just found no file."""
+    """Those that replace files by none. `empty`: the volumes and subpaths in which the nodes have just found no file."""
     return [each for each in found if had_files(snapshot, each, empty) and _starts_empty(snapshot, each, empty)]
 
 
@@ -146,9 +150,10 @@ def _starts_empty(snapshot: Snapshot, replacement: Replacement, empty: Collectio
     """Options name storage that exists, such as an NFS export. A plugin makes new storage for a new name."""
     storage = _storage(snapshot, replacement.mounts.new)
     if not is_directory(storage):
-        return bool(plugin_of(storage)) or storage.options.get("type") == "tmpfs"
+        is_new = volume_of(replacement.new) != volume_of(replacement.old)
+        return (is_new and bool(plugin_of(storage))) or storage.options.get("type") == "tmpfs"
     return replacement.new in empty or not _has_contents(snapshot, replacement.new)
 
 
-def _has_contents(snapshot: Snapshot, name: str) -> bool:
-    return any(not each.is_empty for each in candidates(snapshot, name))
+def _has_contents(snapshot: Snapshot, place: str) -> bool:
+    return any(not each.is_empty for each in candidates(snapshot, volume_of(place)))

@@ -406,6 +406,16 @@ def test_both_commands_give_copies_to_a_volume_that_no_user_has_declared(
     assert "exists already" in swarm.run("volume", "create", "--copies", "3", "data").errors
 
 
+def test_a_node_says_whether_a_subpath_has_files(swarm: Swarm) -> None:
+    volume = swarm.make("w1", "data")
+    for name in ("full", "empty"):
+        (volume / name).mkdir()
+    (volume / "full/file").write_text("a")
+    (volume / "outside").symlink_to(volume.parent / "missing")
+    subpaths = ("", "full", "full/file", "empty", "missing", "outside")
+    assert [each for each in subpaths if swarm.nodes["w1"].has_no_files("data", each)] == ["empty", "missing"]
+
+
 def test_the_list_shows_a_lost_primary_a_leftover_and_the_true_age_of_a_copy(swarm: Swarm) -> None:
     swarm.make("m1", "data")
     content = swarm.nodes["w1"].copies.content("data")

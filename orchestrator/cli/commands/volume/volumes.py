@@ -113,7 +113,7 @@ def _completed(
     """Adds the settings that no user has chosen yet. Raises AlreadyExists if a user has chosen other copies or backups."""
     given = found.model if isinstance(found, types.Volume) else types.VolumeSpec()  # by the managers
     made = deepcopy(stored)
-    for key in filter(wanted.HasField, ("copies", "backups")):
+    for key in (key for key in ("copies", "backups") if wanted.HasField(key)):
         if getattr(stored, key) not in (getattr(wanted, key), getattr(given, key)):
             raise AlreadyExists(f'volume "{stored.name}" exists already; `swarmctl volume update` changes it')
         getattr(made, key).CopyFrom(getattr(wanted, key))

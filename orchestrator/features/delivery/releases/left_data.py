@@ -10,6 +10,7 @@ from collections.abc import Collection
 from posixpath import normpath
 
 from swarm.specs.scheduling.modes import is_job
+from swarm.specs.storage.replacements import volume_of
 from swarm.specs.storage.writers import holds_data, source_of, written_data, written_volumes
 from swarm.v1.types_pb2 import ServiceSpec
 
@@ -58,7 +59,7 @@ def unwritten_volumes(snapshot: Snapshot, stack: Stack, empty: Collection[str]) 
     """The volumes without files that `stack` would replace, as the specs name them."""
     found = replacements(snapshot, stack.services)
     written = {each.mounts.old.source for each in found if had_files(snapshot, each, empty)}
-    return {each.mounts.old.source for each in found if each.new} - written
+    return {each.mounts.old.source for each in found if volume_of(each.new) not in ("", volume_of(each.old))} - written
 
 
 def _changed_paths(old: ServiceSpec, new: ServiceSpec) -> set[str]:

@@ -9,6 +9,7 @@ from pathlib import PurePosixPath
 from typing import NamedTuple
 
 from swarm.basics.names import OWNER_LABEL
+from swarm.specs.storage.replacements import HELD_VOLUMES
 
 from orchestrator.stacks.compose.kubernetes.document import Keys, literal
 from orchestrator.stacks.compose.kubernetes.environment import downward, template_of
@@ -193,8 +194,8 @@ def hold_volumes(main: Keys, others: list[Keys], at: Field) -> None:
         same = (each.value for each in main["volumes"] if each.value.get("source") == name)
         if not any(mount["read_only"] or not each["read_only"] for each in same):
             options = {key: value for key, value in mount["volume"].items() if "subpath" not in key}
-            main["volumes"].append(at.put({**mount, "target": f"/.volumes/{name}", "volume": options}))
-            at.warn(f"this container also gets /.volumes/{name}, to keep the pod on the node of that volume")
+            main["volumes"].append(at.put({**mount, "target": f"{HELD_VOLUMES}{name}", "volume": options}))
+            at.warn(f"this container also gets {HELD_VOLUMES}{name}, to keep the pod on the node of that volume")
 
 
 def _target(mount: Field) -> str:

@@ -14,7 +14,7 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.node_pb2 import FindNodeVolumeResponse
 
-from orchestrator.core.store import Update, copy_of
+from orchestrator.core.store import SetTaskStatus, Update, copy_of
 from orchestrator.features.delivery.releases.contents import captured
 from orchestrator.features.delivery.releases.left_data import left_data
 from tests.unit.orchestrator.api.support import ServedApi
@@ -34,7 +34,8 @@ class Agent(SilentAgent):
 
     def unary_unary(self, path: str, **_: Any) -> Any:
         async def find(request: Any, **_: Any) -> FindNodeVolumeResponse:
-            return FindNodeVolumeResponse(found=True, is_empty=request.name in self.empty)
+            asked = {request.name, f"{request.name}/{request.subpath}"}
+            return FindNodeVolumeResponse(found=True, is_empty=not asked.isdisjoint(self.empty))
 
         return find if path == reads.FIND_VOLUME.method else super().unary_unary(path)
 
@@ -83,6 +84,63 @@ def test_a_script_needs_yes(swarm: Swarm, before: str, after: str, flags: str) -
     assert mounted(swarm) == old
     swarm.deploy(after, f"-q --yes {flags}")
     assert mounted(swarm) != old
+
+
+def mounting(*mounts: str) -> str:
+    return compose().replace("'data:/data'", ", ".join(mounts))
+
+
+def part(subpath: str, target: str = "/data") -> str:
+    return f"{{type: volume, source: data, target: {target}, volume: {{subpath: {subpath}}}}}"
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "refusal"),
+    [
+        ([part("a")], [part("new")], "the empty directory s_data/new at /data, but its data is in s_data/a"),
+        (["data:/data"], [part("new")], "the empty directory s_data/new at /data, but its data is in s_data."),
+        (["data:/data"], ["data:/date"], "an empty directory at /data, but its data is in s_data."),
+        (["data:/data/new"], ["data:/data"], "the empty directory s_data/new at /data/new"),
+        ([part("a")], [part("b")], ""),
+        ([part("new")], [part("new", "/date")], ""),
+        ([part("a", "/data/a")], ["data:/data"], ""),
+        ([part("a"), part("b", "/b")], [part("a")], ""),
+        (["data:/data:ro"], ["data:/date:ro"], ""),
+        (["data:/data"], [], ""),
+        (["data:/data"], ["{type: tmpfs, target: /data}", "data:/date"], ""),
+    ],
+)
+def test_another_subpath_or_target_needs_yes_if_a_path_with_files_becomes_empty(
+    swarm: Swarm, agent: Agent, before: list[str], after: list[str], refusal: str
+) -> None:
+    swarm.deploy(mounting(*before))
+    report(swarm, "s_data")
+    agent.empty.add("s_data/new")
+    if refusal:
+        assert refusal in swarm.deploy(mounting(*after), code=10)
+    assert "Updating service s_db" in swarm.deploy(mounting(*after), "-q" + " --yes" * bool(refusal))
+
+
+def test_one_service_needs_yes_for_another_target(swarm: Swarm) -> None:
+    swarm.deploy(compose())
+    move = "service update -q --no-resolve-image --mount-rm /data --mount-add source=s_data,target=/date s_db"
+    assert "an empty directory at /data" in swarm.run(move, 10)
+    swarm.run(f"{move} --yes")
+
+
+@pytest.mark.parametrize("mount", ["data:/data", "/srv/db:/date"])
+@pytest.mark.parametrize("is_written", [False, True])
+def test_a_directory_of_the_host_counts_once_a_task_has_written_there(
+    swarm: Swarm, is_written: bool, mount: str
+) -> None:
+    swarm.deploy(compose("/srv/db:/data"))
+    (task,) = swarm.api.snapshot.tasks
+    status = copy_of(task).status
+    status.changed_directories.extend(["/srv/db"] * is_written)
+    swarm.served.run(swarm.api.transactions.commit([SetTaskStatus(task.id, status)]))
+    if is_written:
+        assert "at /data, but its data is in /srv/db" in swarm.deploy(compose(mount), code=10)
+    assert "Updating service s_db" in swarm.deploy(compose(mount), "-q" + " --yes" * is_written)
 
 
 def test_a_renamed_service_with_the_same_relative_mount_keeps_its_volume(swarm: Swarm) -> None:
