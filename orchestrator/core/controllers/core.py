@@ -19,7 +19,6 @@ from dataclasses import dataclass, field
 from swarm.specs.https.routes import route_secrets
 from swarm.specs.scheduling.declarations import quorum_of
 from swarm.specs.scheduling.modes import current_replicas
-from swarm.specs.storage.anonymous import owner_of_anonymous
 from swarm.v1.teams_pb2 import Team, TeamSpec
 from swarm.v1.types_pb2 import (
     TASK_STATE_ASSIGNED,
@@ -70,6 +69,7 @@ from orchestrator.core.store.task_table import SlotKey, slot_key
 from orchestrator.core.volumes.contents import may_conflict
 from orchestrator.core.volumes.discarding import discard_volumes
 from orchestrator.core.volumes.given import before_forgetting
+from orchestrator.core.volumes.homes import possible_users
 from orchestrator.core.volumes.left_directories import remember_directories
 
 MAX_ADDED = 200  # replicas of all services in one round; all other writes wait while its entry is applied
@@ -553,11 +553,7 @@ def _volume_reports(obj: object) -> set[tuple[str, bytes, bool]]:
 
 def _users(snapshot: Snapshot, volume: str) -> Iterable[str]:
     """The services that may mount the volume of this name."""
-    if owner := owner_of_anonymous(volume):
-        yield owner.service_id
-    for service in snapshot.services:
-        if any(mount.source == volume or "{{" in mount.source for mount in service.spec.task.container.mounts):
-            yield service.id
+    return [service.id for service in possible_users(snapshot, volume)]
 
 
 def _settings(obj: object) -> ClusterSpec | TeamSpec | None:

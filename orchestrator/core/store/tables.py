@@ -17,6 +17,7 @@ from swarm.specs.networking.networks import partner_of
 from swarm.specs.networking.ports import PortKey, port_key
 from swarm.specs.scheduling.declarations import Quorum, quorum_of
 from swarm.specs.storage.anonymous import Owner, owner_of_anonymous
+from swarm.specs.storage.volumes import volume_mounts
 from swarm.v1.types_pb2 import (
     AVAILABILITY_DRAIN,
     NODE_ROLE_MANAGER,
@@ -37,6 +38,7 @@ from orchestrator.core.store.objects import StoreObject
 T = TypeVar("T", bound=StoreObject)
 
 IndexKey = tuple[str, Hashable]  # (name of the index, key in it)
+_ANY_VOLUME = ""  # the key for a name with placeholders
 
 
 def node_name(node: Node) -> str:
@@ -324,6 +326,10 @@ class ServiceTable(Table[Service]):
     def with_domain(self, domain: str) -> tuple[Service, ...]:
         return self._find("domain", domain)
 
+    def may_mount(self, volume: str) -> tuple[Service, ...]:
+        """The services that mount this volume, or any whose name has placeholders. One may be listed twice."""
+        return self._find("volume", volume) + self._find("volume", _ANY_VOLUME)
+
     def is_virtual_ip(self, network_id: str, address: str) -> bool:
         return ("virtual ip", (network_id, address)) in self._index
 
@@ -333,6 +339,9 @@ class ServiceTable(Table[Service]):
         if obj.removing:
             return [*keys, ("removing", obj.spec.name)]
         keys += [("name", obj.spec.name), ("lower name", obj.spec.name.lower())]
+        keys += [
+            ("volume", _ANY_VOLUME if "{{" in each.source else each.source) for each in volume_mounts(obj.spec.task)
+        ]
         if partner_of(obj.spec.task):
             keys.append(("sidecar", True))
         if quorum := quorum_of(obj.spec):

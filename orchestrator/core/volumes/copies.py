@@ -19,7 +19,7 @@ from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, NODE_STATE_READY, Node, Servi
 from orchestrator.core.queries.node_filters import Demand, Refusals, whole_demand
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.tables import zone_of
-from orchestrator.core.volumes.homes import copies_of, others_in_set, users_of, volume_sets
+from orchestrator.core.volumes.homes import copies_of, others_in_set, possible_users, users_of, volume_sets
 
 DOWN_GRACE_PERIOD = 600.0  # seconds that a node with a copy may be down before another node gets one
 
@@ -88,10 +88,10 @@ def rank(snapshot: Snapshot, volume: Volume, without: Collection[str]) -> list[N
 def siblings(snapshot: Snapshot, volume: Volume) -> Sequence[Volume]:
     """The other volumes of the services that use this one. A task needs them all on one node."""
     found: dict[str, Volume] = {}
-    for service in snapshot.services:
+    for service in possible_users(snapshot, volume.spec.name):
         for together in volume_sets(snapshot, service):
             used = {each.id: each for each in together}
-            if used.pop(volume.id, None) is not None and not service.removing:
+            if used.pop(volume.id, None) is not None:
                 found |= used
     return list(found.values())
 

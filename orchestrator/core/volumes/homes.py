@@ -34,6 +34,7 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.core.queries.advice import origin_of
+from orchestrator.core.queries.pods import main_of
 from orchestrator.core.store import Change, Create, Snapshot, Update, kinds
 from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.contents import (
@@ -121,7 +122,18 @@ def stops_service(primary: VolumeHome, service_id: str) -> bool:
 
 
 def users_of(snapshot: Snapshot, volume: Volume) -> Iterator[Service]:
-    return (each for each in snapshot.services if not each.removing and uses(snapshot, each, volume))
+    return (each for each in possible_users(snapshot, volume.spec.name) if uses(snapshot, each, volume))
+
+
+def possible_users(snapshot: Snapshot, name: str) -> list[Service]:
+    """The services whose pods may use a volume of this name. It reads indexes, because a round may ask for each volume."""
+    services, owner = snapshot.services, owner_of_anonymous(name)
+    moving = (
+        services.by_name(each) for volume in snapshot.volumes.namesakes(name) for each in volume.namesake.services
+    )
+    found = list(filter(None, (*services.may_mount(name), *moving, services.get(owner.service_id) if owner else None)))
+    mains = filter(None, (main_of(snapshot, each.id) for each in found))
+    return list({each.id: each for each in (*found, *mains) if not each.removing}.values())
 
 
 def is_lost(snapshot: Snapshot, volume: Volume) -> bool:

@@ -25,7 +25,7 @@ from orchestrator.core.queries.pods import main_of, sidecars_of, whole_pod
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
 from orchestrator.core.volumes import anonymous
-from orchestrator.core.volumes.homes import users_of, volumes_with_primary
+from orchestrator.core.volumes.homes import possible_users, users_of, volumes_with_primary
 from orchestrator.core.volumes.slot_data import in_place_of, slot_numbers, tasks_of_slot
 from orchestrator.core.volumes.slots import local_volumes, primary_of, volumes_of
 from orchestrator.core.volumes.writers import volume_names
@@ -50,7 +50,7 @@ def stranded_volumes(snapshot: Snapshot) -> set[str]:
 
 
 def _places(snapshot: Snapshot, only: str = "") -> Iterator[Place]:
-    for service in snapshot.services:
+    for service in possible_users(snapshot, only) if only else snapshot.services:
         yield from (each for each in _anonymous_places(snapshot, service) if only in ("", each.data.name))
         spec = TaskSpec() if service.removing else _with_sidecars(snapshot, service)
         sources = sorted(local_volumes(snapshot, spec, with_fresh=False))
