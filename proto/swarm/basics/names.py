@@ -149,6 +149,11 @@ def is_volume_name(text: str) -> bool:
     return _VOLUME_NAME.fullmatch(text) is not None
 
 
+def may_be_volume_name(text: str) -> bool:
+    """Like `is_volume_name`, but it allows a single character, as a stored volume may have."""
+    return is_volume_name(f"{text}_")
+
+
 def superseded_volume(volume: str, at: float) -> str:
     """The name for earlier contents of a volume. `at`: seconds since the epoch."""
     return f"{volume}.before-{time.strftime('%Y-%m-%dT%H%M%S', time.gmtime(at))}"

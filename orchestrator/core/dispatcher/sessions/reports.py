@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterator
 
 from swarm.basics.errors import InvalidArgument
-from swarm.basics.names import is_node_address
+from swarm.basics.names import is_node_address, may_be_volume_name
 from swarm.rules.reports import MAX_DESCRIPTION_BYTES, MAX_STATUS_BYTES, fit_description, fit_status
 from swarm.text.escaping import is_word
 from swarm.v1 import dispatcher_pb2 as dispatcher
@@ -31,6 +31,7 @@ def check_hello(hello: dispatcher.SessionHello) -> None:
 def check_description(description: types.NodeDescription) -> None:
     """Fits the description to the limits, in place. Raises InvalidArgument if it is malformed or still too large."""
     description.CopyFrom(fit_description(description))
+    _drop_invalid_volumes(description)
     if description.ByteSize() > MAX_DESCRIPTION_BYTES:
         raise InvalidArgument(
             f"the node's description is {description.ByteSize()} bytes large, {MAX_DESCRIPTION_BYTES} are allowed; give the "
@@ -49,6 +50,15 @@ def check_description(description: types.NodeDescription) -> None:
     for title, text in _words(description):
         if not is_word(text):
             raise InvalidArgument(f"the node's {title} {text[:MAX_WORD]!r} contains control characters; remove them")
+
+
+def _drop_invalid_volumes(description: types.NodeDescription) -> None:
+    """A drain or a pattern sends a reported name to other nodes, which make a path of it."""
+    for reports in (description.used_volumes, description.volumes, description.contents):
+        for position in reversed(range(len(reports))):
+            if not may_be_volume_name(reports[position].name):
+                del reports[position]
+    description.missing_volumes[:] = list(filter(may_be_volume_name, description.missing_volumes))
 
 
 def _words(description: types.NodeDescription) -> Iterator[tuple[str, str]]:

@@ -72,3 +72,12 @@ def test_a_manager_fits_a_description_that_is_too_large() -> None:
 def test_a_task_with_thousands_of_open_ports_has_a_status() -> None:
     fitted = fit_status(types.TaskStatus(state=types.TASK_STATE_RUNNING, open_ports=range(20_000, 30_000)))
     assert fitted.ByteSize() <= MAX_STATUS_BYTES and fitted.open_ports[:1000] == list(range(20_000, 21_000))
+
+
+def test_a_manager_drops_the_reports_of_volumes_whose_names_are_paths() -> None:
+    names = ["../data", "user-a/../../b", "..", "", "lost+found", "data", "d"]
+    entries = [{"name": name} for name in names]
+    sent = types.NodeDescription(used_volumes=entries, volumes=entries, contents=entries, missing_volumes=names)
+    check_description(sent)
+    for reports in (sent.used_volumes, sent.volumes, sent.contents):
+        assert [each.name for each in reports] == sent.missing_volumes == ["data", "d"]
