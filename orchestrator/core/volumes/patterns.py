@@ -16,11 +16,11 @@ from swarm.specs.scheduling.declarations import quorum_of
 from swarm.specs.storage.anonymous import owner_of_anonymous
 from swarm.specs.storage.patterns import matches, precision
 from swarm.specs.storage.volumes import DRIVER, asks_to_spread, binds, check_volume_spec
-from swarm.v1.types_pb2 import NODE_STATE_READY, Volume, VolumeSpec
+from swarm.v1.types_pb2 import NODE_ROLE_MANAGER, NODE_STATE_READY, Volume, VolumeSpec
 
 from orchestrator.core.queries.clones import clone_owning
 from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of, kinds
-from orchestrator.core.volumes.contents import candidates
+from orchestrator.core.volumes.contents import candidates, not_given
 from orchestrator.core.volumes.single_writers import check_declaration
 from orchestrator.core.volumes.users import RELEASED, Users
 
@@ -50,6 +50,8 @@ def apply_patterns(snapshot: Snapshot, new_id: Callable[[], str]) -> list[Change
         stored = snapshot.volumes.by_name(name)
         if not (stored and stored.home.node_id) and not _has_one_home(snapshot, users, name):
             continue
+        if pattern.backups.target and _is_mere_claim(snapshot, name):
+            continue  # its node would get the secret of all backups
         if pattern.copies.HasField("failover") and any(quorum_of(each.service.spec) for each in users.mounts(name)):
             continue  # a member must not return to older data
         volume = _with_settings(stored or Volume(spec=VolumeSpec(name=name, driver=DRIVER)), pattern)
@@ -86,6 +88,12 @@ def _has_one_home(snapshot: Snapshot, users: Users, name: str) -> bool:
         if each.is_global or not binds(each.spec) or (not each.slot and asks_to_spread(each.service.spec)):
             return False
     return {user.node_id for user in users.of(name)} <= {*holders, "", RELEASED}
+
+
+def _is_mere_claim(snapshot: Snapshot, name: str) -> bool:
+    """Whether the files that count are on a worker to which the managers never gave the volume."""
+    workers = {id_ for id_ in not_given(snapshot, name) if snapshot.nodes[id_].role != NODE_ROLE_MANAGER}
+    return any(each.node_id in workers and not each.is_empty for each in candidates(snapshot, name))
 
 
 def _with_settings(volume: Volume, pattern: VolumeSpec) -> Volume:

@@ -143,3 +143,14 @@ def test_the_commands_of_volumes_take_a_pattern(swarm: Swarm) -> None:
     assert swarm.names() == ["user-ann"], "scripts get only volumes"
     assert "Its volumes stay" in swarm.run("volume", "rm", "user-*").errors
     assert file.exists() and b"pattern" not in swarm.run("volume", "ls").output
+
+
+@pytest.mark.parametrize("role", [types.NODE_ROLE_WORKER, types.NODE_ROLE_MANAGER])
+def test_a_mere_claim_of_a_worker_does_not_get_the_secret_of_the_backups(role: int) -> None:
+    backed_up, holder = pattern(), holding(1, "user-ann")
+    backed_up.spec.backups.target, backed_up.spec.backups.secret = "/backups", "restic"
+    holder.role = role
+    holder.description.used_volumes.add(name="user-claimed")
+    assert ("user-claimed" in copies(world(holder, backed_up))) == (role == types.NODE_ROLE_MANAGER)
+    assert "user-ann" in copies(world(holder, backed_up))
+    assert "user-claimed" in copies(world(holder, pattern()))
