@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from swarm.basics.ids import IdSource
+from swarm.rules.reports import is_cut
 from swarm.rules.volume_versions import NAMESAKE
 from swarm.specs.storage.volumes import DRIVER, has_contents
 from swarm.v1.types_pb2 import NODE_STATE_READY, Namesake, SlotData, UsedVolume, Volume, VolumeHome, VolumeSpec
@@ -68,7 +69,8 @@ def end_namesake(snapshot: Snapshot, volume: Volume) -> list[Change]:
         return []
     if node is None or volume.home.keeps_own:  # it has not moved
         return removal
-    is_gone = node.status.state == NODE_STATE_READY and not any(reported_by(node, volume.spec.name))
+    is_reporting = node.status.state == NODE_STATE_READY and not is_cut(node.description)
+    is_gone = is_reporting and not any(reported_by(node, volume.spec.name))
     if not is_gone and (not has_contents(node, volume) or _has_yet_to_hear(snapshot, volume)):
         return []
     entry = SlotData(slot=namesake.slot, kind=SlotData.KIND_VOLUME, name=volume.spec.name, node_id=node.id)

@@ -17,7 +17,8 @@ from orchestrator.cli import main
 from orchestrator.core.controllers.volumes.primaries import decide_primary
 from orchestrator.core.store import Create, Snapshot
 from orchestrator.core.volumes.departures import departures
-from orchestrator.core.volumes.homes import is_lost
+from orchestrator.core.volumes.homes import is_lost, possible_users
+from orchestrator.core.volumes.moves import end_namesake
 from tests.unit.orchestrator.api.support import ServedApi
 from tests.unit.orchestrator.api.volumes.test_moves import drain, node, service, task, volume, world
 
@@ -147,3 +148,36 @@ def test_a_drain_names_what_stays_and_fails_if_that_is_data(
         assert main.run(["--host", served.host, "node", "drain", "w1"]) == code
     said = capsys.readouterr().err
     assert all(f"Stays on w1: {name} (" in said for name in names)
+
+
+def test_a_report_that_was_cut_does_not_make_a_volume_count_as_never_filled() -> None:
+    source, data = holder(), volume()
+    source.description.problems.add(kind=INCOMPLETE)
+    data.home.filled = True
+    decide_primary(world(source, data), data, 2000, 0)
+    assert data.home.filled
+
+
+def test_a_namesake_keeps_its_object_while_the_report_of_its_new_node_is_cut() -> None:
+    target, arrived = holder(number=2), types.Volume(id="namesake-v", spec={"name": "data"})
+    arrived.home.node_id, arrived.home.generation = "n2", 2
+    arrived.namesake.CopyFrom(types.Namesake(source_node_id="n1", services=["db"], slot=1))
+    assert end_namesake(world(node(1), target, service(), arrived), arrived)
+    target.description.problems.add(kind=INCOMPLETE)
+    assert not end_namesake(world(node(1), target, service(), arrived), arrived)
+
+
+def test_the_labels_that_a_node_reports_cannot_make_a_cache_of_a_volume_with_backups() -> None:
+    source, data = holder(), volume()
+    source.description.volumes.add(name="data", generation=1, labels={FRESH_LABEL: "true"})
+    data.spec.ClearField("copies")
+    data.spec.backups.target, data.spec.backups.secret, data.home.next_node_id = "/backups", "restic", "n2"
+    decide_primary(world(source, node(2)), data, 2000, 0)
+    assert not data.spec.labels
+
+
+def test_only_the_services_that_may_mount_a_volume_are_examined_for_it() -> None:
+    removed = service("old", "data")
+    removed.removing = True
+    snapshot = world(service(), service("web", "other"), service("each", "data-{{.Task.Slot}}"), removed)
+    assert [each.id for each in possible_users(snapshot, "data")] == ["db", "each"]

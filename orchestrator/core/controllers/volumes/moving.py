@@ -97,10 +97,10 @@ def _is_allowed(snapshot: Snapshot, volume: Volume, node: Node) -> bool:
 def _take_labels(volume: Volume, node: Node) -> None:
     """Only its node knows the labels of an idle volume. They must not get lost on the way."""
     if not volume.spec.labels and (labels := report_of(node, volume).labels):
+        labelled = VolumeSpec(labels=labels)
+        labelled.MergeFrom(volume.spec)
         with suppress(InvalidArgument):
-            check_volume_spec(
-                VolumeSpec(labels=labels, copies=volume.spec.copies if volume.spec.copies.count else None)
-            )
+            check_volume_spec(labelled)
             volume.spec.labels.update(labels)
 
 

@@ -156,7 +156,7 @@ def decide_primary(snapshot: Snapshot, volume: Volume, now: float, waited: float
     if primary.conflict and primary.promoted_node_id:
         return replace_lost(snapshot, volume, node, clock)
     primary.promoted_node_id, primary.promoted_own, primary.promoted_empty = "", False, False
-    primary.filled = has_contents(node, volume)
+    primary.filled |= has_contents(node, volume)  # a report that was cut may lack them
     if conflict is not None and conflict.may_be_late_report and waited < FINAL_SYNC_TIMEOUT:
         # A copy's report may have overtaken that of the primary node, so a move waits for the next one.
         return now + FINAL_SYNC_TIMEOUT - waited if primary.HasField("leaving_since") else None
