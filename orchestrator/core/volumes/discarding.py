@@ -3,13 +3,14 @@
 These are the volumes of removed services and of those with `swarm.fresh=true`, and all but a slot's last volume that began with
 the image's files. A service counts as removed only if the managers have seen its removal. One that is merely unknown may be
 newer than a restored snapshot, or of another swarm. Each node has its own list of these services, because it may return late.
+If another service mounts a volume by its name, that volume stays for good, like any named one.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 
-from swarm.specs.storage.anonymous import owner_of_anonymous
+from swarm.specs.storage.anonymous import Owner, owner_of_anonymous
 from swarm.specs.storage.volumes import is_fresh_service, volume_mounts
 from swarm.v1.types_pb2 import Node, Volume
 
@@ -39,25 +40,31 @@ def discard_volumes(snapshot: Snapshot) -> Iterator[Change]:
         ):
             yield Remove(kinds.VOLUME, volume.id)
     last = _last_set_aside(snapshot)
+    taken_over = {owner.service_id for owner in map(owner_of_anonymous, mounted) if owner}
     for node in filter(None, map(snapshot.nodes.get, sorted(removed))):
-        changed = copy_of(node)
-        changed.removed_services[:] = _remembered(node, removed[node.id])
-        changed.discarded[:] = sorted(set(_unwanted(snapshot, changed, last)) - mounted)
-        if changed != node:
+        volumes = {name: owner for name, owner in anonymous_volumes(node).items() if name not in mounted}
+        services = _remembered(node, volumes, removed[node.id], taken_over)
+        discarded = sorted(_unwanted(snapshot, node, volumes, services, last))
+        if services != node.removed_services or discarded != node.discarded:
+            changed = copy_of(node)
+            changed.removed_services[:], changed.discarded[:] = services, discarded
             yield Update(changed)
 
 
-def _remembered(node: Node, added: Collection[str]) -> list[str]:
-    ids = list(dict.fromkeys((*node.removed_services, *added)))
-    reported = {owner.service_id for owner in anonymous_volumes(node).values()}
+def _remembered(node: Node, volumes: Mapping[str, Owner], added: Collection[str], taken_over: set[str]) -> list[str]:
+    """`taken_over`: the ids of the services of which another one mounts a volume. They stay only for their other volumes."""
+    reported = {owner.service_id for owner in volumes.values()}
+    ids = [id_ for id_ in dict.fromkeys((*node.removed_services, *added)) if id_ in reported or id_ not in taken_over]
     forgotten = set([id_ for id_ in ids if id_ not in reported and id_ not in added][:-MAX_UNREPORTED])
     return [id_ for id_ in ids if id_ not in forgotten]
 
 
-def _unwanted(snapshot: Snapshot, node: Node, last: dict[str, str]) -> Iterator[str]:
-    for name, owner in anonymous_volumes(node).items():
+def _unwanted(
+    snapshot: Snapshot, node: Node, volumes: Mapping[str, Owner], removed: Collection[str], last: Mapping[str, str]
+) -> Iterator[str]:
+    for name, owner in volumes.items():
         is_older = owner.has_image_files and name < last.get(_series(node, name, owner.slot), "")
-        if is_older or owner.service_id in node.removed_services or _is_fresh(snapshot, owner.service_id):
+        if is_older or owner.service_id in removed or _is_fresh(snapshot, owner.service_id):
             yield name
 
 

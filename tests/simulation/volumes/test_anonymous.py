@@ -7,8 +7,10 @@ from swarm.specs.storage.anonymous import set_aside_name
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.store import Remove, Update, copy_of, kinds
+from orchestrator.core.volumes.anonymous import written_by
 from orchestrator.core.volumes.emptying import emptied, replacements_between
 from orchestrator.core.volumes.usage import services_using
+from tests.simulation.control_plane.world import service_spec
 from tests.simulation.volumes.anonymous_world import PATH, AnonymousWorld
 
 
@@ -295,3 +297,24 @@ def test_a_deployment_that_leaves_the_data_needs_consent(name: str, source: str 
     assert not lost()
     world.write("a")
     assert lost() == world.stored() * is_emptied
+
+
+def test_a_volume_that_another_service_has_taken_over_by_name_outlasts_that_one_too() -> None:
+    world = AnonymousWorld()
+    world.write("a")
+    (name,) = world.stored()
+    spec = service_spec(0)
+    spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source=name, target="/rescued")
+    heir = world.create_service("heir", spec)
+    for service_id in (world.cache, heir):
+        world.remove_service(service_id)
+        world.run(60)
+        assert world.stored() == [name]
+
+
+@pytest.mark.parametrize("stem", ["../cache.1", "cache." + "1" * 5000])
+def test_a_status_cannot_name_an_anonymous_volume_that_no_node_could_have(stem: str) -> None:
+    task = types.Task(service_id="s", slot=1)
+    for each in (stem, "cache.1"):
+        task.status.anonymous_volumes.add(target=PATH, name=f"{each}.anonymous-s-abcdef-t")
+    assert [each.name for each in written_by(task)] == ["cache.1.anonymous-s-abcdef-t"]

@@ -11,13 +11,13 @@ import re
 from posixpath import normpath
 from typing import NamedTuple
 
-from swarm.basics.names import superseded_volume
+from swarm.basics.names import is_volume_name, superseded_volume
 from swarm.specs.scheduling.modes import is_job
 from swarm.specs.storage.volumes import is_fresh_service
 from swarm.v1.types_pb2 import ServiceSpec, Task
 
 _OF_IMAGE = "image"  # in place of a task, if the image ships files at the path
-_NAME = re.compile(r".+\.(\d+)\.anonymous-([0-9a-z]+)-[0-9a-f]{6}-([0-9a-z]+)(\.before-[0-9T-]+)?")
+_NAME = re.compile(r".+\.(\d{1,20})\.anonymous-([0-9a-z]+)-[0-9a-f]{6}-([0-9a-z]+)(\.before-[0-9T-]+)?")
 
 
 class Owner(NamedTuple):
@@ -43,7 +43,7 @@ def set_aside_name(task: Task, target: str, at: float) -> str:
 
 def owner_of_anonymous(name: str) -> Owner | None:
     """None unless the name is one of this module, or of its superseded contents."""
-    found = _NAME.fullmatch(name) if ".anonymous-" in name else None
+    found = _NAME.fullmatch(name) if ".anonymous-" in name and is_volume_name(name) else None
     return Owner(found[2], int(found[1]), found[3] == _OF_IMAGE) if found else None
 
 
