@@ -106,7 +106,7 @@ class WriteWatch:
         self.close()
 
     def close(self) -> None:
-        """Leaves the rest to the next process."""
+        """Stops watching. The next agent process searches for what changes from now on."""
         self._catch_up()
         while self._listeners:
             self._kernel.remove(self._listeners.popitem()[1])

@@ -30,9 +30,8 @@ _AT_FDCWD = -100
 
 EVENTS_PER_READ = 64  # each opens a descriptor
 MAX_READS = 512  # enough for the kernel's whole queue
-MAX_IDLE_CLOSES = (
-    1000  # for each mount; then a program that opens files for writing, but only reads, costs nothing more
-)
+# After so many closes without a write, a mount's closes are no longer reported. Some programs open all files for writing.
+MAX_IDLE_CLOSES = 1000
 
 
 @dataclass(eq=False)
@@ -63,7 +62,7 @@ class MountWatcher:
         self._mark(_ADD, _MODIFY | _CLOSE_WRITE, descriptor)
 
     def remove(self, listener: Listener) -> None:
-        """Its marks go with their mounts, or at their next event."""
+        """Removes the listener. Its marks go with their mounts, or at their next event."""
         self._listeners = {mount: each for mount, each in self._listeners.items() if each is not listener}
         if not self._listeners and self._group >= 0:
             asyncio.get_running_loop().remove_reader(self._group)

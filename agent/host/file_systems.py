@@ -1,4 +1,4 @@
-"""Tells the file systems that only this host has from those that several hosts share, and reads when a file was created."""
+"""Says whether a file system is local or shared between hosts, and reads when a file was created."""
 
 from __future__ import annotations
 

@@ -123,7 +123,7 @@ class AnonymousVolumes:
             self._update_known(task, has_stopped=has_stopped)
 
     async def _find_own(self, task_id: str) -> dict[str, _Own]:
-        """Reads labels, which outlast a power cut. The volumes of earlier releases have none, so the image must tell."""
+        """Reads labels, which outlast a power cut. Volumes of earlier releases have none; the image gives their targets."""
         store, prefix = self._store, settings.anonymous_volume(task_id, "")
         names = {name for name in (*store.used_by(task_id), *store.anonymous_of(task_id)) if name.startswith(prefix)}
         labelled = {name: labels for name in names if TARGET_LABEL in (labels := store.labels(name))}

@@ -28,7 +28,7 @@ MAX_EXAMINED = 10_000  # files in each look
 async def project_files(
     container: Container, backends: Backends, paths: Callable[[], Iterable[str]]
 ) -> AsyncIterator[list[str]]:
-    """Yields again and again one written file for each of the container's `paths` that has any."""
+    """After each look, yields one written file for each of the container's `paths` that has any."""
     while True:
         with suppress(OSError, SwarmError):  # this must not fail the task
             rootfs, since = await backends.images.mount(container.id), container.view.created_at.seconds

@@ -1,6 +1,6 @@
 """Keeps a snapshot of an application's volumes before its new version starts, if that is cheap.
 
-Unlike that of a database (`data`), it never fails the task, and never returns by itself: other tasks may use the volume too.
+Unlike that of a database (`data`), it never fails the task, and is never restored automatically: others may use the volume.
 All tasks of one release get the same time for it, so the first one takes it for all.
 """
 
@@ -27,7 +27,7 @@ Turn = Callable[[], Awaitable[None]]
 
 
 class ApplicationSnapshots:
-    """Those of one task."""
+    """The snapshots of one task's volumes."""
 
     def __init__(self, backends: Backends) -> None:
         self._backends, self._store = backends, backends.volumes
@@ -35,7 +35,7 @@ class ApplicationSnapshots:
         self._problems: dict[str, str] = {}  # by volume: why it has none
 
     async def take(self, task: types.Task, spec: types.TaskSpec, wait_for_turn: Turn) -> None:
-        """Call this before the task starts. The old task serves until `wait_for_turn` is called, if it is."""
+        """Call this before the task starts. If a snapshot is needed, it calls `wait_for_turn`, which stops the old task."""
         if not task.HasField("snapshot_at") or self._snapshots:
             return
         self._snapshots = {name: superseded_volume(name, task.snapshot_at.seconds) for name in self._volumes(spec)}
@@ -61,7 +61,7 @@ class ApplicationSnapshots:
         return status
 
     def _volumes(self, task: types.TaskSpec) -> list[str]:
-        """Those that are directories of this node, and have data."""
+        """The task's volumes that are directories of this node, and have data."""
         spec, store = types.ServiceSpec(task=task), self._store
         return [
             name
@@ -107,6 +107,7 @@ class ApplicationSnapshots:
 
 
 async def _off_the_clock(deadline: asyncio.Timeout, wait: Turn) -> None:
+    """Suspends the deadline during the wait, and then restarts it."""
     deadline.reschedule(None)
     await wait()
     deadline.reschedule(asyncio.get_running_loop().time() + TIMEOUT)

@@ -113,7 +113,7 @@ class TaskWrites:
                 yield _DataMount(str(volumes.path(volume.name) / volume.options.subpath), volume.target, is_volume=True)
 
     async def _places(self, mounts: list[_DataMount]) -> AsyncIterator[tuple[Place, _DataMount]]:
-        """Those that are local, and have not changed yet. Notes the directories on file servers."""
+        """The local mounts that have not changed yet. Notes the directories on file servers."""
         for mount in mounts:
             if mount.target in self._volumes if mount.is_volume else mount.source in self._directories:
                 continue

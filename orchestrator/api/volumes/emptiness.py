@@ -20,7 +20,7 @@ MAX_ASKED = 100  # volumes; further ones count as having files
 
 
 async def empty_volumes(agents: AgentReader, snapshot: Snapshot, replacements: Iterable[Replacement]) -> set[str]:
-    """Those of the old and new volumes and subpaths for which all their nodes confirm that."""
+    """The old and new volumes and subpaths that all their nodes confirm as empty."""
     places = {place for each in replacements for place in (each.old, each.new)}
     names = sorted(places.union(map(volume_of, places)))[:MAX_ASKED]
     used = tasks_using(snapshot) if names else {}

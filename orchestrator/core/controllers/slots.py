@@ -130,7 +130,7 @@ def _take_over(view: ServiceView, slot: Slot, older: list[Task], plan: _Plan, li
     elif older:
         _hand_over(view, newest, older, plan, limiter)
     elif newest.desired_state == TASK_STATE_READY and newest.node_id and any(map(view.awaits_node_of, slot.leaving)):
-        # The status of the next one says why it waits.
+        # Only a task without a node can show why it waits.
         plan.changes += _replace_successor(view, slot, _revision_for(view, newest))
     elif newest.desired_state == TASK_STATE_READY and not slot.leaving and not plan.changes:
         plan.changes.append(SetDesiredState(newest.id, TASK_STATE_RUNNING))

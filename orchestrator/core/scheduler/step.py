@@ -10,7 +10,7 @@ joins the services that volumes link it to, or waits for room there (`companions
 
 A task also returns to the anonymous volumes of its slot, and inherits them. If their node is down, it waits only for a while.
 
-Volumes with copies or backups have one primary node for all tasks (`volumes.placement`). The first task's node becomes it.
+Volumes with copies or backups have one primary node for all tasks (`volumes.homes`). The first task's node becomes it.
 
 The members of a quorum prefer nodes and zones without other members (`members`).
 

@@ -1,4 +1,4 @@
-"""Writes into a new task what its service is to its storage. The scheduler and the nodes act on that. Pure."""
+"""Marks a new task as an application's or a sole writer's. The scheduler and the nodes act on that. Pure."""
 
 from __future__ import annotations
 

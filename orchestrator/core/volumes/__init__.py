@@ -23,7 +23,7 @@ The rule: a task starts without its earlier data only if a user has asked for ex
     how data leaves a node
         departures, groups, targets     what a drain moves, what moves together, and where it may go
         moves, leftovers                the beginning of a move, and what it leaves behind
-        node_data, refusals             what exists only on a node, which may then not leave
+        node_data, refusals             what exists only on one node, and keeps that node from leaving
         removed_nodes                   what the managers remember of a removed node
 
     how data survives a node

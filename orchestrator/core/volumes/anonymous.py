@@ -65,7 +65,7 @@ def _has_used_volumes(task: Task) -> bool:
 
 
 def pass_over(tasks: Sequence[Task]) -> Iterator[Change]:
-    """Marks the tasks of a slot that were stopped while an older one stays. Later nothing else would show that."""
+    """Marks the successors that were stopped before they took over, so that no later task inherits from them."""
     holder = holder_of(tasks) if len(tasks) > 1 else None
     if holder is not None and is_wanted(holder) and holder.status.anonymous_volumes:
         for task in tasks[tasks.index(holder) + 1 :]:
@@ -112,7 +112,7 @@ def _of_one(snapshot: Snapshot, service: Service, key: SlotKey) -> Iterator[Inhe
 
 
 def has_anonymous_data(snapshot: Snapshot, service: Service) -> bool:
-    """Whether nodes report such volumes of the service or its sidecars. A quick test before a look at all slots."""
+    """Whether nodes report anonymous volumes of the service or its sidecars. A quick test before a look at all slots."""
     return any(snapshot.nodes.with_anonymous(each.id) for each in (service, *sidecars_of(snapshot, service.id)))
 
 

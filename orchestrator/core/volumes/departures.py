@@ -1,4 +1,4 @@
-"""Says of each volume with files on a node whether a drain moves it, or why it stays.
+"""Says for each volume with files on a node whether a drain moves it, or why it stays.
 
 It starts from the volumes that the node reports, so it also finds those that nothing uses. The answer is the same whether or
 not the node is drained, or up. Caches, volumes without files, and volumes with options or a plugin are left out.

@@ -68,14 +68,6 @@ def volumes_of(snapshot: Snapshot, quorum: Quorum) -> set[str]:
     return {name for each in members_of(snapshot, quorum) for name in _written(each.service.spec, each.slot)}
 
 
-def is_own_volume(snapshot: Snapshot, spec: ServiceSpec, name: str) -> bool:
-    """Whether the service declares a quorum, and the volume belongs to a single member, on whichever node that runs."""
-    quorum = quorum_of(spec)
-    if quorum is None or not spec.mode.HasField("replicated") or "{{" in name:
-        return False
-    return sum(name in _written(each.service.spec, each.slot) for each in members_of(snapshot, quorum)) == 1
-
-
 def volumes_by_quorum(snapshot: Snapshot) -> dict[Quorum, set[str]]:
     return {quorum: volumes_of(snapshot, quorum) for quorum in all_quorums(snapshot)}
 

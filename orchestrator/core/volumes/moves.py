@@ -1,7 +1,8 @@
 """Begins and gives up the moves of volumes. `controllers.volumes.moving` carries them out.
 
-A volume gets its object and its primary node with its first move. A namesake has an object only while it moves. Afterwards the
-record of its slot (`slot_data`) says where it is.
+A volume gets its object and its primary node with its first move. A *namesake* is one of several unrelated volumes that have
+the same name on different nodes. It has an object only while it moves. Afterwards the record of its slot (`slot_data`) says
+where it is.
 """
 
 from __future__ import annotations

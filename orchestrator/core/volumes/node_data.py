@@ -1,7 +1,7 @@
 """What would be lost with a node: its volumes, whether or not anything uses them, and the directories that bind slots.
 
-The forecast names all of it. A node may not leave while it `is_sole` for any of it. That follows `departures`, so a node whose
-drain has left no data behind may go.
+The forecast names all of it. A node may not leave while it has the only contents of any of it (`only_on`).
+This builds on `departures`, so a node may go if its drain has left no data behind.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class NodeData:
 
     @property
     def is_anonymous(self) -> bool:
-        """Then its slot does not wait for a node that is lost."""
+        """The slot of an anonymous volume does not wait for a removed node."""
         return owner_of_anonymous(self.name) is not None
 
     @property

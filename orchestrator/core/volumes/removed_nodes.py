@@ -1,7 +1,7 @@
 """Remembers what a node has when it is removed from the swarm, because its reports and its tasks go with it.
 
 Without this, tasks would start with the outdated contents of another node, or with none. So a volume whose contents would be
-missed gets the removed node as its lost primary, and `primaries` handles it like any other. The slots that have other data
+missed gets the removed node as its lost primary, and `failover` handles it like any other. The slots that have other data
 there keep that node in their record. Their tasks wait until the host joins again, or a user chooses other contents.
 """
 

@@ -75,7 +75,7 @@ def with_data(snapshot: Snapshot, service: Service, entries: Iterable[SlotData])
 
 
 def released(entry: SlotData, node_id: str = "") -> SlotData:
-    """The entry of a slot that gives up this data. It starts anew on that node, or on any."""
+    """The entry of a slot that gives up this data. It starts empty on that node, or by default on any."""
     return SlotData(slot=entry.slot, kind=entry.kind, name=entry.name, node_id=node_id)
 
 

@@ -1,6 +1,6 @@
-"""Words the status of a task that its data binds to a node which cannot run it, with the commands that help.
+"""The status of a task whose data is on a node that cannot run it, with the commands that help.
 
-They are the same for all kinds of volumes. If the node is up, the data can move or the task can run there after all. Otherwise
+The commands are the same for all kinds of volumes. If the node is up, the data can move or the task can run there after all. Otherwise
 it continues from a copy or a backup (`remedies`). Only `volume promote --empty` starts it without its data.
 """
 

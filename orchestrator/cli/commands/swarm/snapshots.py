@@ -91,7 +91,7 @@ def save(
 def _save_images(managers: Managers, file: Path) -> list[str]:
     """Returns why images are missing, if some are. It has a call of its own, so that no failure costs the state.
 
-    A script may have removed only the earlier snapshot. Its images give way, but only to a complete archive."""
+    A script may have removed an earlier snapshot, but not its images. Only a complete archive replaces them."""
     try:
         with _partial(file) as archive:
             missing = list(_receive(managers, archive, images=True).left_out)

@@ -1,7 +1,7 @@
 """Decides when backups are due: those of volumes, and that of the swarm's own state. Pure.
 
 The first backup is due at once, and so is one with new settings, so mistakes show early. If the swarm misses several planned
-times, it makes one backup for all. `backup_sets` groups the volumes.
+times, it makes one backup for all. `sets` groups the volumes.
 `orchestrator.backups.scheduled` makes the backups.
 
 The state must not be older than the data, or a restored database would meet an earlier password or image. So the state is also
@@ -95,7 +95,7 @@ def is_state_outdated(snapshot: Snapshot, cluster: Cluster) -> bool:
 
 
 def _begun_at(status: BackupStatus) -> float:
-    """When the newest backup began at the latest. Its own date may be ahead, see `backup_dates`."""
+    """When the newest backup began at the latest. Its own date may be ahead, see `dates`."""
     return min(seconds_of(status.contents_at), seconds_of(status.attempted_at))
 
 
