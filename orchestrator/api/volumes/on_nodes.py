@@ -108,7 +108,8 @@ class NodeVolumes:
             if request.node or name in reported_volumes(node):
                 check_dispensable(snapshot, node, name)
         volume = snapshot.table(kinds.VOLUME).by_name(name) or types_pb2.Volume()
-        needed = {volume.home.next_node_id, *(copy.node_id for copy in volume.copies)} if request.node else ()
+        targets = (each.home.next_node_id for each in (volume, *snapshot.volumes.namesakes(name)))
+        needed = {*targets, *(copy.node_id for copy in volume.copies)} if request.node else ()
         removal = node_pb2.RemoveNodeVolumeRequest(
             name=name, keep_copy=any(node.id in needed for node in nodes), force=request.force
         )

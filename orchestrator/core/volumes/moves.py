@@ -13,7 +13,7 @@ from swarm.basics.ids import IdSource
 from swarm.rules.reports import is_cut
 from swarm.rules.volume_versions import NAMESAKE
 from swarm.specs.storage.volumes import DRIVER, has_contents
-from swarm.v1.types_pb2 import NODE_STATE_READY, Namesake, SlotData, UsedVolume, Volume, VolumeHome, VolumeSpec
+from swarm.v1.types_pb2 import NODE_STATE_READY, Namesake, Node, SlotData, UsedVolume, Volume, VolumeHome, VolumeSpec
 
 from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.core.volumes.contents import reported_by
@@ -66,17 +66,23 @@ def end_namesake(snapshot: Snapshot, volume: Volume) -> list[Change]:
     Empty while the object is still needed."""
     node, namesake = snapshot.nodes.get(volume.home.node_id), volume.namesake
     removal: list[Change] = [Remove(kinds.VOLUME, volume.id)]
-    if node is not None and volume.home.next_node_id:
-        return []
-    if node is None or volume.home.keeps_own:  # it has not moved
+    if node is None or _is_removed(node, volume):
         return removal
-    is_reporting = node.status.state == NODE_STATE_READY and not is_cut(node.description)
-    is_gone = is_reporting and not any(reported_by(node, volume.spec.name))
-    if not is_gone and (not has_contents(node, volume) or _has_yet_to_hear(snapshot, volume)):
+    if volume.home.next_node_id:
+        return []
+    if volume.home.keeps_own:  # it has not moved
+        return removal
+    if not has_contents(node, volume) or _has_yet_to_hear(snapshot, volume):
         return []
     entry = SlotData(slot=namesake.slot, kind=SlotData.KIND_VOLUME, name=volume.spec.name, node_id=node.id)
-    services = filter(None, map(snapshot.services.by_name, () if is_gone else namesake.services))
+    services = filter(None, map(snapshot.services.by_name, namesake.services))
     return [*removal, *(Update(with_data(snapshot, service, [entry])) for service in services)]
+
+
+def _is_removed(node: Node, volume: Volume) -> bool:
+    """Whether a complete report of the node has no files of that name."""
+    is_reporting = node.status.state == NODE_STATE_READY and not is_cut(node.description)
+    return is_reporting and not any(reported_by(node, volume.spec.name))
 
 
 def _has_yet_to_hear(snapshot: Snapshot, volume: Volume) -> bool:
