@@ -1,7 +1,7 @@
 """The status of a task whose data is on a node that cannot run it, with the commands that help.
 
-The commands are the same for all kinds of volumes. If the node is up, the data can move or the task can run there after all. Otherwise
-it continues from a copy or a backup (`remedies`). Only `volume promote --empty` starts it without its data.
+The commands are the same for all kinds of volumes. If the node is up, the data can move, or the task can run there.
+Otherwise it continues from a copy or a backup (`remedies`). Only `volume promote --empty` starts it without its data.
 """
 
 from __future__ import annotations

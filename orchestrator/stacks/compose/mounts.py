@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import shlex
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
@@ -12,6 +11,7 @@ from swarm.basics.errors import InvalidArgument
 from swarm.basics.names import OWNER_LABEL, STACK_LABEL
 from swarm.specs.containers.task_parts import containers_of
 from swarm.specs.syntax.fields import propagation
+from swarm.text.advice import swarmctl
 from swarm.v1.types_pb2 import TaskSpec
 
 from orchestrator.stacks.compose.builds import image_of
@@ -115,16 +115,13 @@ class Mounts:
         for path, constraints in node.value.items():
             wanted, users = (
                 plain(constraints),
-                sorted(name for name, task in stored.items() if _mounts_path(task, path)),
+                sorted(name for name, task in stored.items() if _sources_in(task, path)),
             )
             names = stored.keys() & {*users, self._project.service_name(self._key)}
             had = _attributes(text for name in names for text in stored[name].placement.constraints)
             if users and wanted and had.isdisjoint(_attributes(wanted)):
-                self._problems.warn(
-                    constraints,
-                    f"ignored: the stack has used {path} on any node; when its data is on the right one, run "
-                    f"`swarmctl service update --constraint-add {shlex.quote(wanted[0])} {users[0]}`, and deploy again",
-                )
+                advice = _to_pin(users[0], _sources_in(stored[users[0]], path)[0], wanted[0])
+                self._problems.warn(constraints, f"ignored: the stack has used {path} on any node; {advice}")
             else:
                 yield "constraint", wanted
 
@@ -150,8 +147,20 @@ def _propagation(mount: Node) -> str:
     return propagation((mount.get("bind") or {}).get("propagation", ""))
 
 
-def _mounts_path(task: TaskSpec, path: str) -> bool:
-    return any(Path(mount.source).is_relative_to(path) for each in containers_of(task) for mount in each.mounts)
+def _sources_in(task: TaskSpec, path: str) -> list[str]:
+    """The directories in `path` that the task mounts, the writable ones first."""
+    mounts = sorted((mount for each in containers_of(task) for mount in each.mounts), key=lambda each: each.read_only)
+    return [mount.source for mount in mounts if Path(mount.source).is_relative_to(path)]
+
+
+def _to_pin(service: str, directory: str, constraint: str) -> str:
+    """A directory that a task has changed binds its slot to the old node, so a constraint alone would let it wait."""
+    pin = swarmctl("service update --detach --constraint-add {} {}", constraint, service)
+    release = swarmctl("volume promote --empty {}", f"{service}:{directory}")
+    return (
+        f"when its data is on the right one, run `{pin}`. If the task then waits for its old node, run `{release}`, "
+        "which deletes no files. Then deploy again"
+    )
 
 
 def _attributes(constraints: Iterable[str]) -> set[str]:

@@ -14,6 +14,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.core.store.states import is_live
 from orchestrator.core.volumes.directories import directories_on
+from orchestrator.stacks.states import has_served
 from tests.simulation.advice.cases import Advice, change, found, lose, opened, start, with_volume
 from tests.simulation.advice.command_line import CommandLine
 from tests.simulation.control_plane.stacks import StackWorld
@@ -357,6 +358,59 @@ def test_a_stack_does_not_wait_for_a_removed_node(tmp_path: Path, capsys: pytest
         terminal.enter("swarmctl volume promote --empty shop_data")
         world.run(60)
         assert all(places(world, world.snapshot.services.by_name(f"shop_{name}").id) for name in services)
+
+
+def test_a_release_does_not_wait_for_a_job_that_waits_for_a_choice(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """The first release waits for the job's result, and the second one for its end."""
+
+    def deploy(version: int) -> int:
+        job = {"image": "good", "volumes": ["data:/data"], "deploy": {"mode": "replicated-job"}}
+        app = {"image": "good", "depends_on": {"migrate": {"condition": "service_completed_successfully"}}}
+        services = {"app": app, "migrate": job | {"environment": {"VERSION": version}}}
+        volumes = {"data": {"x-copies": {"count": 1}}}
+        (tmp_path / "compose.yaml").write_text(json.dumps({"services": services, "volumes": volumes}))
+        return terminal.exit_code(f"swarmctl stack deploy -c {tmp_path}/compose.yaml shop")
+
+    with opened(StackWorld(1, nodes=3)) as terminal:
+        world = terminal.world
+        for node_id in ("n2", "n3"):
+            report(world, node_id, "shop_data")
+        for version in (1, 2):
+            assert deploy(version) == 7
+            said = capsys.readouterr().err
+            assert "choose its contents" in said and "Nothing was undone" in said
+        terminal.enter("swarmctl volume promote --own --node n2 shop_data")
+        world.run(120)
+        assert has_served(world.releases[-1])
+
+
+@pytest.mark.parametrize("is_there", [False, True])
+def test_the_advice_for_the_node_of_a_path_ends_with_a_task_on_that_node(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], is_there: bool
+) -> None:
+    def deploy(**more: object) -> str:
+        db = {"image": "good", "volumes": [f"{PATH}:/data"], **more}
+        (tmp_path / "compose.yaml").write_text(json.dumps({"services": {"db": db}}))
+        terminal.enter(f"swarmctl stack deploy -c {tmp_path}/compose.yaml shop")
+        return " ".join(capsys.readouterr().err.split())
+
+    with opened(StackWorld(1, nodes=3)) as terminal:
+        world = terminal.world
+        deploy()
+        db = world.snapshot.services.by_name("shop_db").id
+        write(world, db)
+        node_id = next(each for each in world.snapshot.nodes.ids() if (each == places(world, db)[1]) == is_there)
+        pinned = {"x-path-constraints": {"/srv": [f"node.id=={node_id}"]}}
+        said = Advice(terminal, deploy(**pinned))
+        said.enter("--constraint-add")
+        world.run(30)
+        if not is_there:
+            assert found(terminal, WAITS)
+            said.enter("volume promote")
+        assert "ignored" not in deploy(**pinned)
+        assert places(world, db) == {1: node_id}
 
 
 def test_a_slot_is_not_moved_away_from_its_directory(terminal: CommandLine) -> None:
