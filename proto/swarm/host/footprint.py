@@ -13,7 +13,7 @@ import sys
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8
 _KEPT_BYTES = 1 << 20  # free memory that stays at the end of the heap
 _MAPPED_BYTES = 1 << 20  # allocations of at least this size are mapped, and returned to the system when freed
-SMALL_BLOCKS = 330_000  # of Python's allocator; a manager starts with about 250,000
+SMALL_BLOCKS = 370_000  # of Python's allocator; a manager starts with about 290,000
 _PILE = 200  # objects that are new since the last collection
 _GROWTH = 1.25  # of the blocks that the last collection has left
 _FULL_PERIOD = 600.0  # seconds between two full collections, at most

@@ -70,18 +70,18 @@ class Nodes:
 
 def check(reader: Reader, held: Mirror, plain: Mirrors) -> None:
     """Compares what a node holds with what it would get if no service was large."""
-    full = Mirror()
-    full.receive(dispatcher.Assignments.FromString(b"".join(plain.complete(reader.node_id))))
+    full, message = Mirror(), dispatcher.Assignments.FromString(b"".join(plain.complete(reader.node_id)))
+    message.complete = True
+    full.receive(message)
     assert held.services == full.services
     assert all(full.endpoints.get(key) == endpoint for key, endpoint in held.endpoints.items())
     assert held.large.keys() <= {f"{one.network_id}/{one.service_id}" for one in full.endpoints.values()}
-    assert reader.wanted is not None or not held.large
     others = [one for one in held.endpoints.values() if one.node_id != reader.node_id and one.serving]
     backends = Counter(f"{one.network_id}/{one.service_id}" for one in others)
     for key in full.endpoints.keys() - held.endpoints.keys():
         missing = full.endpoints[key]
         group = f"{missing.network_id}/{missing.service_id}"
-        assert not held.large[group].whole and group not in (reader.wanted or ())
+        assert not held.large[group].whole and group not in reader.wanted
         assert missing.node_id != reader.node_id and missing.hostname != "own"
         assert missing.serving <= backends[group] <= BACKENDS
 
@@ -121,7 +121,7 @@ async def test_nodes_hold_true_and_sufficient_samples_in_any_history(seed: int) 
             nodes.mirrors = Mirrors(nodes.mirrors.snapshot, Threshold(0, 3))
             for reader in nodes.held:
                 nodes.connect(reader)
-        elif chosen.wanted is None or rng.random() < 0.3:
+        elif rng.random() < 0.3:
             nodes.connect(chosen)
         else:
             nodes.send(chosen, *nodes.mirrors.samples.want(chosen, set(rng.sample(groups, 2))).values())
