@@ -27,7 +27,7 @@ from orchestrator.core.queries.lookup import find_node, find_service, find_task,
 from orchestrator.core.queries.node_filters import Refusals, explain_one, whole_demand
 from orchestrator.core.queries.tallies import tally
 from orchestrator.core.store import Change, Snapshot, Update, copy_of
-from orchestrator.core.store.states import is_live, is_wanted
+from orchestrator.core.store.states import is_ended, is_live, is_wanted
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.companions import linked_services
@@ -40,6 +40,7 @@ from orchestrator.core.volumes.homes import (
 )
 from orchestrator.core.volumes.moves import give_up_move, sent_to
 from orchestrator.core.volumes.remedies import volume_named
+from orchestrator.core.volumes.slot_data import tasks_of_slot
 from orchestrator.core.volumes.slots import local_volumes, primaries_of
 from orchestrator.core.volumes.users import Users
 
@@ -72,9 +73,14 @@ def move(
     response = control_pb2.MoveServiceResponse(service=service)
     volumes = _moving(snapshot, service, slot)
     if not volumes:
-        moves = [Move(task, node.id) for task in tasks if task.node_id != node.id]
+        newest = {task.slot: task for task in sorted(tasks, key=lambda task: (task.slot, task.meta.created_index))}
+        moves = [Move(task, node.id) for task in newest.values() if task.node_id != node.id]
         response.tasks.extend(each.task for each in moves)
-        return [*begin_moves(snapshot, moves, now, ids)], response
+        successors = begin_moves(snapshot, moves, now, ids)
+        for each in successors:
+            assert isinstance(each.object, types_pb2.Task)
+            _check_no_third(snapshot, each.object)
+        return [*successors], response
     check_ready(node)
     users, places = Users(snapshot), defaultdict(list)
     for name, user in volumes.items():
@@ -82,6 +88,16 @@ def move(
     changes, moving = _move_groups(snapshot, users, places, node, now, ids=ids, rate=request.rate)
     response.volumes.extend(moving)
     return changes, response
+
+
+def _check_no_third(snapshot: Snapshot, successor: types_pb2.Task) -> None:
+    """Raises FailedPrecondition if the successor would start beside two containers of its slot."""
+    nodes = (snapshot.nodes.get(task.node_id) for task in tasks_of_slot(snapshot, successor) if not is_ended(task))
+    others = [node for node in nodes if node is not None and node.status.state == types_pb2.NODE_STATE_READY]
+    if successor.desired_state == types_pb2.TASK_STATE_RUNNING and len(others) > 1:
+        raise FailedPrecondition(
+            f"task {successor.service_name}.{successor.slot} is still being replaced; move it when that has ended"
+        )
 
 
 def move_volume(

@@ -13,7 +13,8 @@ can continue it.
   or READY while another task of the slot is still stopping. `outages` has the exceptions for nodes that may return.
 
 A task with data in an anonymous volume always stops first. If that data appears before its successor has taken over, even
-as late as the task's stop, the successor is replaced by one that inherits it.
+as late as the task's stop, the successor is replaced by one that inherits it. Likewise, the first write to a directory of the
+host ends a successor on another node.
 
 In a full network, a successor can neither be prepared nor started first. The old task stops when the limiter allows it, and the
 successor gets its address.
@@ -68,6 +69,7 @@ from orchestrator.core.store.states import (
     needs_old_address,
 )
 from orchestrator.core.volumes import anonymous
+from orchestrator.core.volumes.directories import directories_of
 
 DRAIN_GRACE_PERIOD = 30.0  # seconds that a task on a drained node may keep serving while its successor is prepared
 
@@ -164,11 +166,13 @@ def _still_useful(view: ServiceView, slot: Slot, plan: _Plan) -> Iterator[Task]:
 
 
 def _would_lose_data(view: ServiceView, slot: Slot, older: list[Task]) -> bool:
-    """Whether the newest task has not taken over yet, and the old one has written to an anonymous volume meanwhile."""
+    """Whether the newest task has not taken over yet, and the old one has meanwhile written data that it would not find."""
     newest = slot.newest
+    is_placed = newest.status.state >= TASK_STATE_ASSIGNED
+    is_apart = is_placed and any(each.data.node_id != newest.node_id for each in directories_of(view.snapshot, newest))
     if newest.desired_state == TASK_STATE_RUNNING:
-        return bool(older) and view.has_anonymous_data_in(slot.key)
-    return newest.status.state >= TASK_STATE_ASSIGNED and anonymous.misses_data(view.snapshot, newest, view.now)
+        return bool(older) and (is_apart or view.has_anonymous_data_in(slot.key))
+    return is_apart or (is_placed and anonymous.misses_data(view.snapshot, newest, view.now))
 
 
 def _is_abandoned(view: ServiceView, slot: Slot) -> bool:

@@ -1,11 +1,12 @@
-"""A directory of the host keeps binding when its service is replaced. The world checks the data at each start."""
+"""A directory of the host binds while tasks and services are replaced. The world checks the data at each start."""
 
 from __future__ import annotations
 
 import pytest
 from swarm.v1 import types_pb2 as types
-from swarm.v1.control_pb2 import PromoteVolumeRequest
+from swarm.v1.control_pb2 import MoveServiceRequest, PromoteVolumeRequest
 
+from orchestrator.api.volumes.moves import move
 from orchestrator.api.volumes.promotion import promote
 from orchestrator.core.services.changes import create_service
 from tests.simulation.volumes.ordinary.commands import Operator
@@ -13,18 +14,49 @@ from tests.simulation.volumes.ordinary.programs import PROGRAMS
 from tests.simulation.volumes.ordinary.world import StorageWorld
 
 
-def drained(program: str = "wiki") -> tuple[StorageWorld, Operator]:
-    """The program has written on n2, and then that node was drained."""
+def running(program: str, write_rate: float = 1.0) -> tuple[StorageWorld, Operator]:
+    """One replica runs on n2."""
     world = StorageWorld(1)
+    world.write_rate = write_rate
     operator = Operator(world, [PROGRAMS[program]])
     operator.entries[0].replicas = 1
     world.set_availability("n1", types.AVAILABILITY_DRAIN)
     operator.deploy()
     world.run(30)
     assert list(world.containers().values()) == ["n2"]
+    return world, operator
+
+
+def drained(program: str = "wiki") -> tuple[StorageWorld, Operator]:
+    """The program has written on n2, and then that node was drained."""
+    world, operator = running(program)
     world.set_availability("n2", types.AVAILABILITY_DRAIN)
     world.run(30)
     return world, operator
+
+
+@pytest.mark.parametrize("step", ["drain", "move that starts first"])
+def test_a_first_write_ends_a_successor_that_was_placed_elsewhere(step: str) -> None:
+    world, operator = running("wiki", write_rate=0.0)
+    (old,) = world.containers()
+    if step == "drain":
+        world.set_availability("n2", types.AVAILABILITY_DRAIN)
+        world.deliver()
+    else:
+        operator.start_first()
+        world.run(60)
+        (old,) = world.containers()
+        request = MoveServiceRequest(reference="s_wiki", node="n5")
+        world._api(move(world.snapshot, request, world.now, ids=world.new_id)[0])
+        world.deliver()
+    assert any(task.node_id not in ("", "n2") for task in world.snapshot.tasks)
+    world.write_rate = 1.0
+    world.write(old, "n2")
+    world.deliver()
+    world.run(60)
+    operator.activate()
+    world.run(60)
+    assert list(world.containers().values()) == ["n2"]
 
 
 @pytest.mark.parametrize("program", ["wiki", "photos"])

@@ -1,0 +1,37 @@
+"""`service move` while a task is being replaced."""
+
+from __future__ import annotations
+
+import pytest
+from swarm.basics.errors import FailedPrecondition
+from swarm.v1.control_pb2 import MoveServiceRequest
+
+from orchestrator.api.volumes.moves import move
+from tests.simulation.volumes.ordinary.test_directories import running
+from tests.simulation.volumes.ordinary.world import StorageWorld
+
+
+def move_to_n5(world: StorageWorld) -> list:
+    return move(world.snapshot, MoveServiceRequest(reference="s_django", node="n5"), world.now, ids=world.new_id)[0]
+
+
+def test_a_move_starts_no_third_container_in_a_slot() -> None:
+    world, operator = running("django")
+    operator.start_first()
+    world.run(2)
+    assert len(world.containers()) == 2
+    with pytest.raises(FailedPrecondition, match=r"s_django\.1 is still being replaced"):
+        move_to_n5(world)
+    world.run(60)
+    world._api(move_to_n5(world))
+    world.run(60)
+    assert list(world.containers().values()) == ["n5"]
+
+
+def test_a_slot_with_a_prepared_successor_moves_once() -> None:
+    world, operator = running("django")
+    operator.update()
+    (successor,) = move_to_n5(world)
+    world._api([successor])
+    world.run(60)
+    assert list(world.containers().values()) == ["n5"]
