@@ -35,7 +35,7 @@ from tests.simulation.volumes.ordinary.programs import (
 )
 
 FIRST_MANAGER = "n1"  # it runs no tasks, and never fails
-MAX_ENTRIES = 4000  # of the log, in one history
+MAX_ENTRIES, MAX_TASKS = 4000, 100  # in one history
 LOST_AT_RESTARTS = (Storage.IMAGE_FILES, Storage.PROJECT)
 
 
@@ -81,7 +81,7 @@ class StorageWorld(ManyVolumes, LeasingWorld):
 
     def decide(self) -> Decision:
         """Without the comparison with a second core, which would double the time."""
-        assert self.index < MAX_ENTRIES, "the managers do not come to rest"
+        assert self.index < MAX_ENTRIES and len(self.snapshot.tasks) < MAX_TASKS, "the managers do not come to rest"
         return self.core.decide(self.snapshot, self.now, self.leader_clock())
 
     def new_leader(self, behind: float = 0.0) -> None:
