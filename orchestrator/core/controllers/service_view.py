@@ -57,7 +57,7 @@ from orchestrator.core.store.task_table import SlotKey, slot_key
 from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.contents import conflict_on
 from orchestrator.core.volumes.homes import has_slot_volumes, stops_service, volumes_with_primary
-from orchestrator.core.volumes.shared_storage import may_still_write
+from orchestrator.core.volumes.shared_storage import holds_up_successor
 from orchestrator.core.volumes.slots import local_volumes
 
 
@@ -269,7 +269,7 @@ class ServiceState:
 
     def awaits_node_of(self, task: Task) -> bool:
         """Whether a successor must wait until the task's node returns, or is removed."""
-        return may_still_write(self.snapshot, task) and self.is_sole_writer
+        return holds_up_successor(self.snapshot, task) and self.is_sole_writer
 
     @cached_property
     def writes_to_shared_storage(self) -> bool:

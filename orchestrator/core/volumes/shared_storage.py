@@ -31,7 +31,7 @@ from orchestrator.core.queries.pods import pod_of_task, sidecar_task, sidecars_o
 from orchestrator.core.queries.singletons import may_hold_lease
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.decisions import Waiting
-from orchestrator.core.store.states import has_run, is_confirmed_stopped
+from orchestrator.core.store.states import has_run, is_confirmed_stopped, is_wanted
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.core.volumes.slot_data import tasks_of_slot
@@ -62,23 +62,45 @@ def has_choice_of_nodes(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> 
 def may_still_write(snapshot: Snapshot, task: Task) -> bool:
     """Whether the task may write to shared storage on a silent node, where no lease stops it.
 
-    False if a successor has run already, because waiting would then protect nothing."""
+    False if a successor has run with that storage already, because waiting would then protect nothing."""
     node = snapshot.nodes.get(task.node_id)
     if task.lease or node is None or not is_silent(node):
         return False
     if task.status.state < TASK_STATE_ASSIGNED or is_confirmed_stopped(task):
         return False
-    later = (each for each in tasks_of_slot(snapshot, task) if each.meta.created_index > task.meta.created_index)
-    return not any(map(has_run, later)) and bool(shared_storage_of(snapshot, task))
+    ran = filter(has_run, _later_tasks(snapshot, task))
+    return not any(_may_meet(snapshot, task, each) for each in ran) and bool(shared_storage_of(snapshot, task))
+
+
+def holds_up_successor(snapshot: Snapshot, task: Task) -> bool:
+    """Whether the task may still write to storage that the next task of its slot needs."""
+    if not may_still_write(snapshot, task):
+        return False
+    wanted = list(filter(is_wanted, _later_tasks(snapshot, task)))
+    return not wanted or _may_meet(snapshot, task, wanted[-1])
+
+
+def _later_tasks(snapshot: Snapshot, task: Task) -> Iterator[Task]:
+    return (each for each in tasks_of_slot(snapshot, task) if each.meta.created_index > task.meta.created_index)
+
+
+def _may_meet(snapshot: Snapshot, old: Task, new: Task) -> bool:
+    pod = pod_of_task(snapshot, new)
+    return pod is None or bool(_common_storage(snapshot, old, new, pod.spec.task))
+
+
+def _common_storage(snapshot: Snapshot, old: Task, new: Task, spec: TaskSpec) -> set[str]:
+    """What `old` writes to, and `new` mounts. `spec` is that of the new task's whole pod."""
+    used = {in_slot(mount.source, new.service_name, new.slot) for mount in spec.container.mounts}
+    return used & shared_storage_of(snapshot, old)
 
 
 def why_not_alone(snapshot: Snapshot, task: Task, spec: TaskSpec) -> Waiting | None:
     """The status of a sole writer that must wait for an old task on a lost node. `spec` is that of its whole pod."""
     if not task.is_sole_writer:
         return None
-    used = {in_slot(mount.source, task.service_name, task.slot) for mount in spec.container.mounts}
     for old in _earlier_writers(snapshot, task):
-        if not (storage := min(used & shared_storage_of(snapshot, old), default="")):
+        if not (storage := min(_common_storage(snapshot, old, task, spec), default="")):
             continue
         if old.lease:
             return Waiting(f"waits until the lease of the old task that writes to {storage} has expired")
