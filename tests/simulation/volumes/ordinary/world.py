@@ -82,7 +82,17 @@ class StorageWorld(ManyVolumes, LeasingWorld):
     def decide(self) -> Decision:
         """Without the comparison with a second core, which would double the time."""
         assert self.index < MAX_ENTRIES and len(self.snapshot.tasks) < MAX_TASKS, "the managers do not come to rest"
+        self._note_withdrawals()
         return self.core.decide(self.snapshot, self.now, self.leader_clock())
+
+    def _note_withdrawals(self) -> None:
+        """If the managers stop a successor and keep the task before it, clients reach only that one again."""
+        boxes = [self.boxes[id_] for id_ in self.containers() if id_ in self.snapshot.tasks]
+        kept = [box for box in boxes if self.snapshot.tasks[box.task.id].desired_state == types.TASK_STATE_RUNNING]
+        for old in (box for box in kept if box.is_replaced):
+            for new in boxes:
+                if new.slot == old.slot and new not in kept and not new.is_replaced:
+                    old.is_replaced, new.is_replaced = False, True
 
     def new_leader(self, behind: float = 0.0) -> None:
         super().new_leader(behind)

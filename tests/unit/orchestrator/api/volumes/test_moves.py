@@ -149,7 +149,7 @@ def test_a_volume_in_use_can_get_copies_but_no_options() -> None:
     snapshot = world(node(1), node(2), service(), task(1, "n1"))
     spec = types.VolumeSpec(name="data")
     with pytest.raises(InUse):
-        declarations.check_new(snapshot, spec)
+        declarations.check_new(snapshot, types.VolumeSpec(name="data", options={"type": "tmpfs", "device": "tmpfs"}))
     spec.copies.count = 1
     declarations.check_new(snapshot, spec)
     with pytest.raises(FailedPrecondition, match="different ones"):
