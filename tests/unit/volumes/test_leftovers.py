@@ -73,3 +73,9 @@ def test_a_moved_volume_that_nothing_uses_is_not_listed_as_in_use(swarm: Swarm) 
     moved(swarm, "data", "w1", "m1")
     listed = swarm.run("volume", "ls").output
     assert b"host1 (current), w1 (used " in listed and b"in use" not in listed
+
+
+def test_a_long_name_is_listed_whole(swarm: Swarm) -> None:
+    name = "shop_redis.1.anonymous-b0u1zbs451t3wmp7yxo68j7q8-bd4741-89hjhp8d.before-2030-01-31T120000"
+    swarm.make("w1", name)
+    assert name.encode() in swarm.run("volume", "ls").output.split()

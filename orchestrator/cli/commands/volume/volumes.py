@@ -138,8 +138,7 @@ def ls(context: typer.Context, filter_: FilterFlag = None, *, options: VolumeLis
 
 
 def _row(volume: control.VolumeSummary, options: VolumeListOptions) -> list[str | Cell]:
-    name = volume.spec.name if options.no_trunc else volume.spec.name[:64]
-    cells: list[str | Cell] = [volume.spec.driver, Cell(name, "bold")]
+    cells: list[str | Cell] = [volume.spec.driver, Cell(volume.spec.name, "bold")]
     if is_pattern(volume.spec.name):
         return [*cells, _coverage(volume), "", *([""] if options.size else [])]
     cells += [_nodes(volume), ", ".join(volume.services)]
