@@ -119,6 +119,8 @@ def test_a_swarm_is_upgraded_and_taken_back_while_a_service_answers(
     run("swarm update --defaults-level 9")
     fill(previous, lab, tmp_path)
     kept, containers = contents(lab), lab.containers()
+    assert "Steps for your data" in lab.swarmctl("swarm", "upgrade", "--dry-run")
+    assert "`swarmctl lab start HOST`" in lab.run("swarm", "upgrade").stderr
     leader = lab.leader()
     others = [name for name in names_of(lab) if name != leader]
 

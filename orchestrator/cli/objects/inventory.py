@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from dataclasses import replace
 
 from swarm.basics.errors import DeadlineExceeded, Unavailable
 from swarm.v1.control_pb2 import Filter, GetClusterRequest
@@ -20,15 +19,14 @@ from orchestrator.servers.upgrade.changes import Inventory, gains_read_back, gai
 def read_inventory(managers: Caller[ControlStub]) -> Inventory:
     """Leaves out the lists that cannot matter, because they are long in a large swarm. Raises SwarmError."""
     spec = managers.call(lambda stub: stub.GetCluster, GetClusterRequest()).cluster.spec
-    found = Inventory(spec, bool(list_teams(managers)), backed_up=_backed_up(managers) if gains_read_back(spec) else {})
-    if not gains_reserve(spec):
-        return found
-    running = [Filter(key="desired-state", value="running")]
-    return replace(
-        found,
+    pages = task_pages(managers, [Filter(key="desired-state", value="running")]) if gains_reserve(spec) else ()
+    return Inventory(
+        spec,
+        bool(list_teams(managers)),
         nodes=[node for page in listed(managers, lambda stub: stub.ListNodes) for node in page.nodes],
         services=[each.service for page in listed(managers, lambda stub: stub.ListServices) for each in page.services],
-        tasks=[task for page in task_pages(managers, running) for task in page.tasks],
+        tasks=[task for page in pages for task in page.tasks],
+        backed_up=_backed_up(managers) if gains_read_back(spec) else {},
     )
 
 

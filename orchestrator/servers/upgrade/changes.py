@@ -1,7 +1,7 @@
 """Says what the upgrade from the previous release will change for one swarm. Pure.
 
 That release leaves new defaults off in an upgraded swarm, and `ClusterSpec.defaults_level` says how many of them a swarm has.
-This version has all of them. `orchestrator.manager.migration` makes the changes that are named here.
+This version has all of them, and `orchestrator.manager.migration` turns them on. The rules for data change in every swarm.
 """
 
 from __future__ import annotations
@@ -10,10 +10,21 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from swarm.basics.names import CLONE_LABEL, some_of
+from swarm.basics.names import CLONE_LABEL, FRESH_LABEL, some_of
 from swarm.rules.feature_levels import CLEANUP_DELAY, CLEANUP_LABEL
 from swarm.rules.memory_reserve import reserve_of
-from swarm.v1.types_pb2 import TASK_STATE_RUNNING, ClusterSpec, Node, Service, Task
+from swarm.specs.scheduling.modes import is_job
+from swarm.specs.storage.volumes import is_fresh_service
+from swarm.specs.storage.writers import written_paths
+from swarm.v1.types_pb2 import (
+    AVAILABILITY_DRAIN,
+    NODE_STATE_READY,
+    TASK_STATE_RUNNING,
+    ClusterSpec,
+    Node,
+    Service,
+    Task,
+)
 
 from orchestrator.wording.objects import name_of
 from orchestrator.wording.words import size
@@ -37,7 +48,7 @@ class Inventory:
 
 
 def gains_reserve(spec: ClusterSpec) -> bool:
-    """Whether the nodes, services and tasks matter."""
+    """Whether the tasks matter."""
     return spec.defaults_level < _MEMORY_RESERVE
 
 
@@ -48,7 +59,7 @@ def gains_read_back(spec: ClusterSpec) -> bool:
 
 def coming_changes(swarm: Inventory) -> list[str]:
     """A few sentences for each change."""
-    parts = _cleanup, _reserve, _read_back, _backup_images, _settings
+    parts = _data, _cleanup, _reserve, _read_back, _backup_images, _settings
     return [*_defaults(swarm.spec), *(change for part in parts for change in part(swarm))]
 
 
@@ -57,6 +68,27 @@ def _defaults(spec: ClusterSpec) -> Iterator[str]:
         first = max(_CLONE_REMOVAL, spec.defaults_level + 1)
         levels = f"level {first}" if first == _ALL_DEFAULTS else f"levels {first} to {_ALL_DEFAULTS}"
         yield f"It gets the defaults of feature {levels}. CHANGELOG.md lists them, and the steps that some of them need."
+
+
+def _data(swarm: Inventory) -> Iterator[str]:
+    services = [each.spec for each in swarm.services if not (is_fresh_service(each.spec) or is_job(each.spec))]
+    if services:
+        yield (
+            "A task continues with the files that the one before it wrote to an image's VOLUME or another anonymous volume. "
+            'Such a service stops first in updates. CHANGELOG.md has all "Steps for your data".'
+        )
+    replicated = (spec for spec in services if spec.mode.HasField("replicated"))
+    if writers := sorted(spec.name for spec in replicated if written_paths(spec)):
+        yield (
+            f"A replica of {some_of(writers)} that has written to its directory on a local disk stays on that host, "
+            f"and waits if the host is lost or drained. The service's label {FRESH_LABEL}=true prevents that."
+        )
+    up = (node for node in swarm.nodes if node.status.state == NODE_STATE_READY)
+    if drained := sorted(name_of(node) for node in up if node.spec.availability == AVAILABILITY_DRAIN):
+        yield (
+            f"Volumes move away from drained nodes, also unused ones. To keep them on {some_of(drained)}, "
+            "first run `swarmctl node update --availability pause NODE`."
+        )
 
 
 def _cleanup(swarm: Inventory) -> Iterator[str]:

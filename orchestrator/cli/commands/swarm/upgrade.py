@@ -101,7 +101,8 @@ def upgrade(context: typer.Context, *, options: UpgradeFlags) -> None:
         _finish(managers, swarm, timeout, dry_run=options.dry_run)
         return
     if target.find().lab:
-        raise FailedPrecondition("a lab runs the swarmctl that started it, and has no ssh; stop it and start it again")
+        _in_lab(managers, swarm, options)
+        return
     if options.rollback:
         plan.check_may_roll_back(swarm)
     else:
@@ -242,10 +243,7 @@ class _Command:
                 output.line(f"{number}. {node.name} ({role}, {server.name}): {running} → {step.version}")
         for note in planned.notes:
             output.line(note)
-        if changes:
-            output.line("What changes for this swarm:")
-        for change in changes:
-            output.line(f"* {change}")
+        _show_changes(changes)
         if self.options.dry_run:
             output.line("Dry run: nothing was changed." if planned.batches else "No host needs a change.")
         return not self.options.dry_run
@@ -274,6 +272,23 @@ class _Command:
                 self.managers, self.reached.servers, switch, progress.say, key, self.timeout, self.options.force
             )
             rollout.run(planned, version)
+
+
+def _show_changes(changes: Sequence[str]) -> None:
+    if changes:
+        output.line("What changes for this swarm:")
+    for change in changes:
+        output.line(f"* {change}")
+
+
+def _in_lab(managers: Managers, swarm: plan.Swarm, options: UpgradeFlags) -> None:
+    """A dry run names the changes. Raises FailedPrecondition for any other."""
+    way = "run `swarmctl lab kill HOST` and `swarmctl lab start HOST` for one host at a time, which restarts its tasks"
+    if options.rollback or not options.dry_run:
+        raise FailedPrecondition(f"a lab has no ssh, and each host runs the swarmctl that started it; {way}")
+    plan.check_levels(swarm)
+    _show_changes(managers.changes() if not swarm.unfinished and swarm.level < SUPPORTED else ())
+    output.line(f"Dry run: nothing was changed. To give a lab this version, {way}.")
 
 
 def _warn_of_readable_snapshots(servers: Sequence[Server]) -> None:

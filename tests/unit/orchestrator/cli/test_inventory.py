@@ -24,14 +24,18 @@ def read(serve: Callable[..., Served], defaults: int, **answers: Any) -> Invento
         return control.ListObjectsResponse(objects=map(packed, VOLUMES if request.kind == "volume" else ()))
 
     cluster = control.GetClusterResponse(cluster={"spec": {"defaults_level": defaults}})
-    script = Script({"GetCluster": cluster, "ListObjects": objects, **answers})
+    lists = {
+        "ListNodes": control.ListNodesResponse(nodes=[{"id": "n1"}]),
+        "ListServices": control.ListServicesResponse(services=[{"service": {"id": "s"}}]),
+    }
+    script = Script({"GetCluster": cluster, "ListObjects": objects, **lists, **answers})
     with closing(caller(serve(script).control_socket)) as managers:
         return read_inventory(managers)
 
 
-def test_a_swarm_with_all_defaults_needs_no_long_list(serve: Callable[..., Served]) -> None:
+def test_a_swarm_with_all_defaults_needs_neither_its_tasks_nor_its_volumes(serve: Callable[..., Served]) -> None:
     found = read(serve, 10)
-    assert found == Inventory(found.spec)
+    assert [each.id for each in (*found.nodes, *found.services, *found.tasks)] == ["n1", "s"] and not found.backed_up
 
 
 def test_a_swarm_with_old_defaults_is_read_whole(serve: Callable[..., Served]) -> None:
@@ -42,8 +46,6 @@ def test_a_swarm_with_old_defaults_is_read_whole(serve: Callable[..., Served]) -
         ListVolumes=control.ListVolumesResponse(
             volumes=[{"spec": VOLUMES[0].spec, "home": {"node_id": "n1"}, "nodes": nodes}]
         ),
-        ListNodes=control.ListNodesResponse(nodes=[{"id": "n1"}]),
-        ListServices=control.ListServicesResponse(services=[{"service": {"id": "s"}}]),
         ListTasks=control.ListTasksResponse(tasks=[{"id": "t"}]),
     )
     assert found.backed_up == {"db": 7}

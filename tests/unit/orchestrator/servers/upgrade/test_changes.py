@@ -26,8 +26,39 @@ def about(word: str, swarm: Inventory) -> str:
     return "\n".join(change for change in coming_changes(swarm) if word in change)
 
 
-def test_nothing_changes_for_a_swarm_that_the_previous_release_created() -> None:
-    assert coming_changes(Inventory(spec(10), has_teams=True, services=[CLONE], backed_up={"db": 1})) == []
+def test_only_the_rules_for_data_change_in_a_swarm_that_the_previous_release_created() -> None:
+    assert coming_changes(Inventory(spec(10))) == []
+    (change,) = coming_changes(Inventory(spec(10), has_teams=True, services=[CLONE], backed_up={"db": 1}))
+    assert "anonymous volume" in change and "Steps for your data" in change
+
+
+def test_the_replicas_that_a_directory_may_bind() -> None:
+    def service(name: str, mode: str = "replicated", labels: dict[str, str] | None = None, **mount: Any) -> Service:
+        mounts = [{"type": "MOUNT_TYPE_BIND", "source": "/srv/x", "target": "/data", **mount}]
+        return Service(
+            spec={"name": name, "labels": labels, "mode": {mode: {}}, "task": {"container": {"mounts": mounts}}}
+        )
+
+    services = [
+        service("wiki"),
+        service("reader", read_only=True),
+        service("logger", target="/var/log/app"),
+        service("agent", "global"),
+        service("cache", labels={"swarm.fresh": "true"}),
+    ]
+    assert about("local disk", Inventory(spec(10), services=services)).startswith("A replica of wiki that has")
+
+
+def test_the_drained_nodes_whose_volumes_will_move() -> None:
+    nodes = [
+        Node(
+            description={"hostname": name},
+            spec={"availability": f"AVAILABILITY_{use}"},
+            status={"state": f"NODE_STATE_{state}"},
+        )
+        for name, use, state in (("w1", "DRAIN", "READY"), ("w2", "DRAIN", "DOWN"), ("w3", "ACTIVE", "READY"))
+    ]
+    assert "To keep them on w1, first" in about("drained", Inventory(spec(10), nodes=nodes))
 
 
 @pytest.mark.parametrize(("defaults", "levels"), [(0, "levels 8 to 10"), (8, "levels 9 to 10"), (9, "level 10")])
