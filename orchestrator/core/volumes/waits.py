@@ -30,9 +30,9 @@ class Way(StrEnum):
 _ADVICE = {
     Way.CHOOSE: "choose its contents: ",
     Way.TOGETHER: "to bring them together: ",
-    Way.CONTINUE_ELSEWHERE: "bring the {} back. Or continue elsewhere: ",
+    Way.CONTINUE_ELSEWHERE: "{}. Or continue elsewhere: ",
     Way.CONTINUE: "continue ",
-    Way.START_EMPTY: "bring the {} back. Or start empty: ",
+    Way.START_EMPTY: "{}. Or start empty: ",
 }
 
 
@@ -45,7 +45,8 @@ def awaits_data(
     cause: Remedy.Cause.ValueType = Remedy.CAUSE_UNSPECIFIED,
 ) -> Waiting:
     """The status of a task that no node can give its data. `lacks_files`: the node is there, but has lost the files."""
-    advice = _ADVICE[way].format("files" if lacks_files else "node")
+    back = f"bring the {'files' if lacks_files else 'node'} back"
+    advice = _ADVICE[way].format("let its host join again" if cause == Remedy.CAUSE_REMOVED_NODE else back)
     remedy = Remedy(problem=problem, advice=f"{advice}{commands}", cause=cause)
     return Waiting(f"no suitable node: {problem}{way}{commands}", TASK_CAUSE_AWAITS_DATA, remedy)
 

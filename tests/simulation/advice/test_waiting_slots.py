@@ -111,6 +111,7 @@ def test_a_slot_waits_until_a_user_gives_its_data_up(
     world.run(300)
     assert places(world, db).items() <= before.items()
 
+    assert advice(terminal).text.startswith("let its host join again") == (fault is remove)
     advice(terminal).enter("promote --empty")
     world.run(120)
     after = places(world, db)

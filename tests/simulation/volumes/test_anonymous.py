@@ -6,10 +6,11 @@ import pytest
 from swarm.specs.storage.anonymous import set_aside_name
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.store import Remove, Update, copy_of, kinds
+from orchestrator.core.store import Create, Remove, Update, copy_of, kinds
 from orchestrator.core.volumes.anonymous import written_by
 from orchestrator.core.volumes.emptying import emptied, replacements_between
 from orchestrator.core.volumes.usage import services_using
+from orchestrator.features.findings.storage.volumes import volume_findings
 from tests.simulation.control_plane.world import service_spec
 from tests.simulation.volumes.anonymous_world import PATH, AnonymousWorld
 
@@ -131,6 +132,38 @@ def test_after_a_long_silence_it_starts_elsewhere_and_the_old_files_neither_retu
     assert world.read() == {"new"} and world.disks[home] == {name: {"old"}}
     assert "/data" in world.findings()["files-left-behind"].problem
     assert services_using(world.snapshot)[name] == {"cache"}, "no prune takes it"
+
+
+def test_after_the_removal_of_its_node_status_says_that_the_slot_runs_without_its_files() -> None:
+    world = AnonymousWorld()
+    world.write("old")
+    (name,), home = world.stored(), world.task().node_id
+    world.crash(home)
+    world.run(20)
+    assert world.remove_node(home)
+    world.run(20)
+    (found,) = volume_findings(world.snapshot, world.now)
+    assert not world.read() and (found.name, found.kind) == ("cache", "files-left-behind")
+    assert (
+        found.problem.endswith("which was removed from the swarm")
+        and f"/data: they are in the volume {name}" in found.problem
+    )
+    assert "promote" not in found.advice, "no task waits, so that would change nothing"
+
+
+def test_a_moved_volume_is_reported_as_lost_only_while_its_slot_waits() -> None:
+    world = AnonymousWorld()
+    world.write("old")
+    (name,), home = world.stored(), world.task().node_id
+    world.commit("api", [Create(types.Volume(id="moved", spec={"name": name}, home={"node_id": home}))])
+    world.crash(home)
+    world.run(30)
+    assert [each.kind for each in volume_findings(world.snapshot, world.now)] == ["home-lost"]
+    world.run(60)
+    assert not list(volume_findings(world.snapshot, world.now))
+    assert (
+        f"service update --mount-add source={name},target=/data cache" in world.findings()["files-left-behind"].advice
+    )
 
 
 def test_a_slot_that_has_no_other_node_finds_its_data_however_late() -> None:

@@ -66,7 +66,7 @@ def drain(context: typer.Context, node: Node, *, options: DrainFlags) -> None:
     if left:
         raise FailedPrecondition(
             f"{node} is drained, but still has data: {some_of(left)}. Do not remove or wipe it. "
-            "A volume follows as soon as it can; until then, its tasks wait"
+            "Its tasks wait, and `swarmctl status` names the ways to continue. A volume follows as soon as it can"
         )
     output.line(node)
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from swarm.basics.names import FRESH_LABEL, is_superseded_volume, some_of
-from swarm.specs.storage.anonymous import keeps_anonymous_volumes, lasting_name
+from swarm.specs.storage.anonymous import keeps_anonymous_volumes, lasting_name, owner_of_anonymous
 from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
-from swarm.v1.types_pb2 import NODE_STATE_DOWN, Node, Service, Task
+from swarm.v1.types_pb2 import NODE_STATE_DOWN, Node, Service, Task, Volume
 
 from orchestrator.core.queries.advice import origin_of, reference
 from orchestrator.core.services.update_defaults import would_start_first
@@ -16,6 +16,8 @@ from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
 from orchestrator.core.store.tables import anonymous_volumes, node_name
 from orchestrator.core.volumes.anonymous import holder_of, written_by, written_path
+from orchestrator.core.volumes.contents import best_first, candidates
+from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.core.volumes.usage import mounts_volume
 from orchestrator.features.findings.finding import NOTE, WARNING, finding
 
@@ -71,15 +73,37 @@ def _left_on(snapshot: Snapshot, service: Service, node: Node) -> Iterator[Findi
     for name, owner in sorted(anonymous_volumes(node).items()):
         if owner.service_id != service.id or name not in with_files or is_superseded_volume(name):
             continue
-        tasks, moved = (
-            snapshot.tasks.in_slot(service.id, owner.slot or node.id),
-            snapshot.volumes.by_name(name),
-        )
-        users = (holder_of(tasks) or Task(), *filter(is_live, tasks))
-        is_used = any(each.name == name and not each.is_unused for task in users for each in written_by(task))
-        is_moved = moved is not None and moved.home.node_id not in ("", node.id)
-        if not (is_used or is_moved or any(mounts_volume(each.spec.task, name) for each in snapshot.services)):
+        tasks, home = snapshot.tasks.in_slot(service.id, owner.slot or node.id), volume_named(snapshot, name).home
+        if home.node_id in ("", node.id) and not _is_needed(snapshot, name, tasks):
             yield _left_behind(snapshot, service, node, name, _path_of(name, tasks))
+
+
+def lost_and_replaced(snapshot: Snapshot, volume: Volume) -> list[Finding] | None:
+    """The findings for an anonymous volume whose node is down or removed, and whose slot has continued without it.
+
+    No task waits for it, so the remedies for a lost volume would not help. None for all other volumes."""
+    name, node = volume.spec.name, snapshot.nodes.get(volume.home.node_id)
+    owner = owner_of_anonymous(name)
+    service = snapshot.services.get(owner.service_id) if owner and not is_superseded_volume(name) else None
+    if owner is None or service is None or service.removing or not keeps_anonymous_volumes(service.spec):
+        return None
+    if not volume.home.node_id or (node is not None and node.status.state != NODE_STATE_DOWN):
+        return None
+    tasks = snapshot.tasks.in_slot(service.id, owner.slot or volume.home.node_id)
+    if _is_needed(snapshot, name, tasks):
+        return None
+    if node is not None:
+        return []  # `anonymous_volume_findings` names it
+    host = volume.home.removed.hostname or snapshot.nodes.name_of(volume.home.node_id)
+    advice = f"let that host join again; {_to_take_older(snapshot, name)}{_to_remove(name)}"
+    return [_runs_without(service, name, _path_of(name, tasks), f"{host}, which was removed from the swarm", advice)]
+
+
+def _is_needed(snapshot: Snapshot, name: str, tasks: tuple[Task, ...]) -> bool:
+    """`tasks` are those of the volume's slot."""
+    users = (holder_of(tasks) or Task(), *filter(is_live, tasks))
+    is_used = any(each.name == name and not each.is_unused for task in users for each in written_by(task))
+    return is_used or any(mounts_volume(each.spec.task, name) for each in snapshot.services)
 
 
 def _path_of(name: str, tasks: tuple[Task, ...]) -> str:
@@ -89,15 +113,33 @@ def _path_of(name: str, tasks: tuple[Task, ...]) -> str:
 
 
 def _left_behind(snapshot: Snapshot, service: Service, node: Node, name: str, path: str) -> Finding:
-    there, is_down = reference(snapshot, node), node.status.state == NODE_STATE_DOWN
-    save = swarmctl("volume backup --node {} {} > files.tar", there, name)
-    remove = swarmctl("volume rm {}", name)
-    return finding(
-        "service",
-        service.spec.name,
-        "files-left-behind",
-        f"runs without the files that an earlier task wrote{f' to {path}' * bool(path)}: "
-        f"they are in the volume {name} on {node_name(node)}{', which is down' * is_down}",
-        f"{'when that node is back, ' * is_down}save them: {save}; if you no longer need them: {remove}",
-        severity=WARNING,
-    )
+    save = swarmctl("volume backup --node {} {} > files.tar", reference(snapshot, node), name)
+    where, advice = node_name(node), f"save them: {save}; "
+    if path and service.spec.mode.replicated.replicas == 1:  # other replicas would get this mount too
+        mount = swarmctl("service update --mount-add {} {}", f"source={name},target={path}", service.spec.name)
+        advice += (
+            f"to use them in place of its current files: {origin_of(snapshot, service.spec.labels).lasting(mount)}; "
+        )
+    if node.status.state == NODE_STATE_DOWN:
+        where, advice = f"{where}, which is down", f"when that node is back, {advice}{_to_take_older(snapshot, name)}"
+    return _runs_without(service, name, path, where, advice + _to_remove(name))
+
+
+def _to_take_older(snapshot: Snapshot, name: str) -> str:
+    """A part of the advice, if a move has left contents on a node that is up."""
+    found = best_first(candidates(snapshot, name)) if volume_named(snapshot, name).home.node_id else []
+    for each in found:
+        if each.node is not None and each.is_reachable and not each.is_empty:
+            promote = swarmctl("volume promote --node {} {}", reference(snapshot, each.node), name)
+            return f"if older files will do, first choose {each}: {promote}; "
+    return ""
+
+
+def _to_remove(name: str) -> str:
+    return f"if you no longer need them: {swarmctl('volume rm {}', name)}"
+
+
+def _runs_without(service: Service, name: str, path: str, where: str, advice: str) -> Finding:
+    problem = f"runs without the files that an earlier task wrote{f' to {path}' * bool(path)}"
+    problem += f": they are in the volume {name} on {where}"
+    return finding("service", service.spec.name, "files-left-behind", problem, advice, severity=WARNING)

@@ -52,6 +52,7 @@ from orchestrator.core.volumes.remedies import (
 )
 from orchestrator.core.volumes.sets import ahead_of, failover_time
 from orchestrator.features.findings.finding import CRITICAL, NOTE, STEP, WARNING, Kind, finding
+from orchestrator.features.findings.storage.anonymous import lost_and_replaced
 from orchestrator.features.findings.storage.comparisons import has_only_differing_files
 from orchestrator.features.findings.storage.data import return_to_snapshots
 from orchestrator.features.findings.storage.ignored import ignored_contents
@@ -78,6 +79,9 @@ def volume_findings(snapshot: Snapshot, now: float, faults: Faults = STRICT) -> 
 
 
 def _of_volume(snapshot: Snapshot, volume: types.Volume, now: float) -> Iterator[Finding]:
+    if (replaced := lost_and_replaced(snapshot, volume)) is not None:
+        yield from replaced
+        return
     if problem := _without_contents(snapshot, volume):
         yield problem
     if now - seconds_of(volume.rewind.at) < MENTIONED_FOR:
