@@ -31,7 +31,7 @@ def test_a_server_goes_only_after_its_idle_volumes_have_moved(provide_web_image)
         lab.swarmctl("node", "drain", "w1", timeout=120)
         assert "in use" not in lab.swarmctl("volume", "ls")
         eventually(lambda: "volume ann and 1 more left older contents on w1" in lab.run("status").stdout)
-        eventually(lambda: "can be removed once" not in lab.run("status").stdout)
+        eventually(lambda: "can be removed only once" not in lab.run("status").stdout)
         assert lab.swarmctl("volume", "prune", "--force", "--filter", "leftover=true").count("on w1") == 2
         lab.swarmctl("swarm", "leave", node="w1")
         eventually(lambda: lab.run("node", "rm", "w1").returncode == 0)

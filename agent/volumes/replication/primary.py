@@ -508,11 +508,13 @@ class PrimaryVolumes:
         name, primary, commands = volume.spec.name, volume.home, volume.spec.copies
         progress.moved = 0
         if primary.HasField("leaving_since"):
+            # The managers may end the move before this round returns, and that drops its comparison.
+            is_compared = self._comparisons.is_compared(volume)
             async with self.store.unused(name) as source:
                 start = await self._label(volume)
                 start.left_at.CopyFrom(primary.leaving_since)
                 made = await copy_round(start, source, targets, nullcontext, self.clock)
-                if self._comparisons.is_compared(volume) and not made.problems:
+                if is_compared and not made.problems:
                     await asyncio.to_thread(self.store.history.note_compared, name, start.version)
                 return made
         progress.size = (await self.store.size(name) or 0) if primary.next_node_id else 0

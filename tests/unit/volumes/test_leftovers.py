@@ -42,7 +42,7 @@ def test_many_moves_make_one_note_and_one_command_removes_what_they_left(swarm: 
     kept = [*moved(swarm, "waits", "w1", "m1", compared=False), swarm.make("w1", "anonymous.x")]
     (note,) = notes(swarm)
     assert (note.name, note.kind, note.severity) == ("user-0", "other-contents", "note")
-    assert note.problem.startswith("and 4 more left older contents on host1, w1 (5MiB); 1 of them can be removed once")
+    assert note.problem.startswith("and 4 more left older contents on host1, w1 (5MiB); 1 of them can be removed only")
     kept += moved(swarm, "diverged", "w1", "m1", branch=2)
     assert [each.name for each in notes(swarm)] == ["diverged", "user-0"]
 

@@ -37,7 +37,7 @@ def _note(snapshot: Snapshot, found: Sequence[Leftover]) -> Finding:
     removable = [each for each in found if each.is_removable]
     if waiting := len(found) - len(removable):
         which = f"{waiting} of them" if removable else "they"
-        problem += f"; {which} can be removed once their node is up and has compared them with the volume"
+        problem += f"; {which} can be removed only once their node is up and has compared them with the volume"
     command = swarmctl("volume prune --filter leftover=true")
     if len(found) == 1:
         command = swarmctl("volume rm --node {} {}", reference(snapshot, found[0].node), names[0])

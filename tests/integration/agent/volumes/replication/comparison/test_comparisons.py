@@ -14,6 +14,7 @@ from swarm.basics.errors import InvalidArgument, PermissionDenied, Unavailable, 
 from swarm.rpc.channels import open_channel
 from swarm.v1.copies_pb2 import ChecksumRequest, UpdateComparisonRequest
 from swarm.v1.copies_pb2_grpc import NodeCopiesStub
+from swarm.v1.types_pb2 import VolumeHome
 
 from agent.volumes.blocks import files
 from agent.volumes.replication import capture, rounds
@@ -214,6 +215,31 @@ async def test_a_move_repairs_the_copy_first_although_a_file_is_busy(pair: Pair)
         assert files_of(pair.n2.store.path("data")) == files_of(pair.source)
         assert [files_of(each) for each in pair.n2.set_aside()] == [{"note": b"oote"}]
         assert [each.compared for each in pair.n1.store.contents()] == [True]
+
+
+async def test_old_contents_count_as_compared_if_the_managers_end_the_move_before_its_last_round_returns(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    home, copy_round = pair.volume.home, rounds.copy_round
+
+    async def overtaken(start, *arguments, **options) -> rounds.Round:
+        made = await copy_round(start, *arguments, **options)
+        if start.HasField("left_at"):
+            home.CopyFrom(VolumeHome(node_id="n2", generation=2))
+            pair.changed()
+            await until(lambda: not pair.n1.primaries._comparisons._copies)
+        return made
+
+    monkeypatch.setattr(rounds, "copy_round", overtaken)
+    async with pair.running():
+        del pair.volume.copies[:]
+        home.next_node_id = "n2"
+        pair.changed()
+        await until(lambda: pair.n1.held().compared_with == "n2", timeout=60)
+        home.leaving_since.GetCurrentTime()
+        pair.changed()
+        await until(lambda: any(each.compared for each in pair.n1.store.contents()))
+        assert home.node_id == "n2"
 
 
 @pytest.mark.parametrize("is_damaged", [False, True])
