@@ -578,3 +578,9 @@ def test_a_worker_gets_no_backup_secret_by_reporting_the_volume(swarm: Swarm, tm
 
     with pytest.raises(InvalidArgument, match="to send it the backups' secret, name it with --node"):
         swarm.api.run(restore())
+
+
+def test_the_list_names_the_removed_node_that_had_a_volume(swarm: Swarm) -> None:
+    home = {"node_id": "gone", "generation": 1, "removed": {"hostname": "w9"}}
+    swarm.api.commit([Create(types.Volume(id="v", spec={"name": "lost"}, home=home))])
+    assert b"w9 (removed)" in swarm.run("volume", "ls").output

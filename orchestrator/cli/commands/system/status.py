@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import shutil
 import textwrap
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from typing import Annotated
 
 import typer
 from swarm.basics.errors import Unavailable
+from swarm.basics.names import some_of
 from swarm.v1 import overview_pb2 as overview
 from swarm.v1.overview_pb2_grpc import OverviewStub
 
@@ -25,6 +27,7 @@ from orchestrator.wording.encryption import coverage
 from orchestrator.wording.words import ago, plural
 
 LEADER_TIMEOUT = 1.0  # seconds to find a leader after a manager said that there is none
+MAX_EXPLAINED = 3  # volumes with findings of one kind
 MAX_BACKUPS = 3  # stacks whose backups the summary names
 Format = Annotated[str, typer.Option("--format", "-f", metavar="text|json|TEMPLATE", help="Output format")]
 Without = Annotated[
@@ -92,11 +95,31 @@ def _backups(ages: Sequence[overview.BackupAge]) -> str:
     return f"Last complete backups: {', '.join(parts)}" if parts else ""
 
 
+def _shortened(findings: Sequence[overview.Finding]) -> Iterator[overview.Finding]:
+    """If many volumes have a finding of one kind, it explains only the first ones. One node may have hundreds."""
+    alike = defaultdict[tuple[str, str], list[overview.Finding]](list)
+    for each in findings:
+        if each.type == "volume":
+            alike[each.severity, each.kind].append(each)
+    for each in findings:
+        group = alike[each.severity, each.kind] if each.type == "volume" else []
+        if len(group) <= MAX_EXPLAINED + 1 or any(each is one for one in group[:MAX_EXPLAINED]):
+            yield each
+        elif each is group[MAX_EXPLAINED]:
+            names = [one.name for one in group[MAX_EXPLAINED:]]
+            what = "note" if each.note else "problem"
+            yield overview.Finding(
+                problem=f"{len(names)} more volumes have the {what} {each.kind}: {some_of(names)}",
+                advice="`swarmctl status --format json` explains each" if each.advice else "",
+                note=each.note,
+            )
+
+
 def status_lines(response: overview.GetStatusResponse, columns: int, rows: int = 0) -> Iterator[str]:
     """The text for one screen. With `rows`, leaves out the last findings if there are too many."""
     first = textwrap.wrap(_summary(response), columns) + textwrap.wrap(_backups(response.backups), columns)
     yield from first
-    blocks = [list(finding_lines(finding, columns)) for finding in response.findings]
+    blocks = [list(finding_lines(finding, columns)) for finding in _shortened(response.findings)]
     # Beside the findings, there are an empty line, the last line and the prompt.
     left = rows - len(first) - 3 if rows else sum(map(len, blocks))
     if blocks:

@@ -161,6 +161,8 @@ def _nodes(volume: control.VolumeSummary) -> Cell:
     ordered = sorted(volume.nodes, key=lambda node: not _is_current(node, volume))
     lost = [(name, "missing") for name in volume.missing_nodes]
     lost += [(name, "down") for name in volume.down_nodes if name not in names]
+    if volume.home.removed.hostname:
+        lost.append((volume.home.removed.hostname, "removed"))
     copies = [(copy.node_name, f"copy, {words.ago(output.since(copy.contents_at))}") for copy in volume.copies]
     spare = [(copy.node_name, "unused copy" if copy.superseded else "old copy") for copy in volume.unused_copies]
     lacks_primary = volume.home.node_id not in ("", *(node.node_id for node in volume.nodes))

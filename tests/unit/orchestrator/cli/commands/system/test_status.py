@@ -66,6 +66,32 @@ def test_a_screen_shows_what_fits_and_how_to_see_the_rest() -> None:
     assert len(list(status_lines(GetStatusResponse(findings=findings, leader="m1"), 80))) == 63
 
 
+def test_the_volumes_of_a_removed_node_do_not_bury_other_problems(managers: ServedApi, run: Run) -> None:
+    lost, names = worker("w1", 2), [f"user-{number:02}" for number in range(40)]
+    lost.description.used_volumes.extend(types.UsedVolume(name=name) for name in names)
+    other = worker("w2", 3)
+    other.status.state = types.NODE_STATE_DOWN
+    managers.commit([Create(lost), Create(other)])
+    assert run("node", "rm", "--force", "w1")[0] == 0
+    code, out = run("status")
+    assert code == 1 and "! node w2 is down" in out and len(out.splitlines()) < 30
+    assert out.count(", which is gone") == 3
+    assert "! 37 more volumes have the problem home-lost: user-03, user-04," in out
+    findings = json.loads(run("status", "--format", "json")[1])["findings"]
+    assert [each["name"] for each in findings if each["kind"] == "home-lost"] == names
+
+
+def test_only_volumes_of_one_kind_and_severity_are_summed_up() -> None:
+    def some(count: int, kind: str, severity: str) -> list[Finding]:
+        like = {"type": "volume", "kind": kind, "severity": severity, "problem": "is unwell"}
+        return [Finding(name=f"v{number}", note=severity == "note", **like) for number in range(count)]
+
+    findings = [*some(4, "moving", "warning"), *some(4, "copies-late", "note"), *some(5, "moving", "note")]
+    lines = list(status_lines(GetStatusResponse(findings=findings, leader="m1"), 80))
+    assert sum("is unwell" in line for line in lines) == 11
+    assert lines[-1] == "- 2 more volumes have the note moving: v3, v4"
+
+
 def test_a_service_explains_its_places(managers: ServedApi, run: Run) -> None:
     spec = web()
     revision = types.ServiceRevision(id="r1", service_id="s1", number=1, spec=spec)
