@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from swarm.basics.errors import FailedPrecondition, NotFound
@@ -14,6 +16,10 @@ from swarm.v1.stacks_pb2 import Stack
 from agent.volumes.replication.reporting import order_for_cutting
 from orchestrator.api.volumes.moves import move_volume
 from orchestrator.cli import main
+from orchestrator.cli.commands.service.move import wait_for_services
+from orchestrator.cli.progress import wait
+from orchestrator.client.session import Session
+from orchestrator.client.target import Target
 from orchestrator.core.controllers.volumes.primaries import decide_primary
 from orchestrator.core.store import Create, Snapshot
 from orchestrator.core.volumes.departures import departures
@@ -148,6 +154,32 @@ def test_a_drain_names_what_stays_and_fails_if_that_is_data(
         assert main.run(["--host", served.host, "node", "drain", "w1"]) == code
     said = capsys.readouterr().err
     assert all(f"Stays on w1: {name} (" in said for name in names)
+
+
+def test_a_dry_run_names_the_idle_volumes_that_would_move_or_stay(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with ServedApi(tmp_path / "control.sock") as served:
+        served.commit([Create(holder("ann", "home")), Create(holder("home", number=2, by_hand=True))])
+        assert main.run(["--host", served.host, "node", "update", "--availability", "pause", "m1"]) == 0
+        before = served.api.snapshot.index
+        assert main.run(["--host", served.host, "node", "drain", "--dry-run", "w1"]) == 0
+        assert served.api.snapshot.index == before
+    said = capsys.readouterr().err
+    assert "Would move from w1: ann\n" in said and "Would stay on w1: home (each node that could take it" in said
+
+
+def test_a_service_that_began_during_a_move_is_not_said_to_have_had_no_downtime(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first = task(1, "n2")
+    first.status.running_since.FromSeconds(60)
+    monkeypatch.setattr(wait, "wait", Mock())
+    with ServedApi(tmp_path / "control.sock") as served:
+        served.commit([Create(holder("data", number=2)), Create(service()), Create(first)])
+        with closing(Session(Target(host=served.host).find())) as client:
+            wait_for_services(client.control(), ["db"], None, quiet=True)
+    assert not capsys.readouterr().out
 
 
 def test_a_report_that_was_cut_does_not_make_a_volume_count_as_never_filled() -> None:

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cache, partial
 from typing import Annotated
 
 import typer
-from swarm.basics.errors import DeadlineExceeded, FailedPrecondition
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, PermissionDenied
 from swarm.basics.names import some_of
 from swarm.rules.stay_causes import why_stays
 from swarm.text.advice import swarmctl
@@ -37,7 +38,9 @@ BEGIN_TIMEOUT = 2.0  # seconds that --detach waits to learn the first targets
 
 @dataclass
 class DrainFlags(WaitFlags):
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Show what would break, and move nothing")] = False
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="Show what would move, stay or break, and change nothing")
+    ] = False
 
 
 @takes(DrainFlags)
@@ -48,10 +51,12 @@ def drain(context: typer.Context, node: Node, *, options: DrainFlags) -> None:
     `swarmctl node update --availability active NODE` ends the drain.
     """
     managers, seconds = session(context).control(), wait_seconds(options)
-    if options.dry_run:
-        print_forecast(session(context).overview(), ForecastRequest(drain=resolve_self(managers, node)))
-        return
     request = control.GetRequest(reference=resolve_self(managers, node))
+    if options.dry_run:
+        print_forecast(session(context).overview(), ForecastRequest(drain=request.reference))
+        with suppress(PermissionDenied, FailedPrecondition):  # viewers, and the previous release, get only the forecast
+            _preview(managers, request, node)
+        return
     managers.call(lambda stub: stub.ListDepartures, request)  # the previous release refuses this, before any change
     drained = change_node(managers, node, lambda spec: setattr(spec, "availability", types.AVAILABILITY_DRAIN))
     watch = _Watch(managers, drained, node, options.quiet or options.detach)
@@ -71,6 +76,15 @@ def drain(context: typer.Context, node: Node, *, options: DrainFlags) -> None:
     output.line(node)
 
 
+def _preview(managers: Managers, request: control.GetRequest, name: str) -> None:
+    """Names the volumes that would move, and those that would stay. The forecast has only what services notice."""
+    departures = managers.call(lambda stub: stub.ListDepartures, request).departures
+    watch = _Watch(managers, get_node(managers, request.reference), name, quiet=True, departures=departures)
+    if leaving := watch.leaving():
+        output.note(f"Would move from {name}: {some_of(leaving)}")
+    watch.note_staying("Would stay")
+
+
 @dataclass
 class _Watch:
     """Follows the volumes of a drained node. `name` is the user's word for it."""
@@ -87,14 +101,14 @@ class _Watch:
     def await_beginning(self) -> None:
         deadline = time.monotonic() + BEGIN_TIMEOUT
         self._look()
-        while self._leaving() and not self.begun and time.monotonic() < deadline:
+        while self.leaving() and not self.begun and time.monotonic() < deadline:
             time.sleep(POLL_INTERVAL / 5)
             self._look()
 
     def await_end(self, deadline: float) -> None:
         """Raises DeadlineExceeded, and FailedPrecondition if a user ends the drain."""
         try:
-            while leaving := self._leaving():
+            while leaving := self.leaving():
                 if self.node.spec.availability != types.AVAILABILITY_DRAIN:
                     raise FailedPrecondition(f"the drain of {self.name} was ended, so {some_of(leaving)} did not move")
                 if time.monotonic() > deadline:
@@ -106,7 +120,7 @@ class _Watch:
             output.note(f"Stopped waiting; the drain continues. To end it: {end}")
             raise
 
-    def note_staying(self) -> list[str]:
+    def note_staying(self, verb: str = "Stays") -> list[str]:
         """Names what stays, except the old contents of this drain's moves. Returns the data that is left behind."""
         staying: dict[str, list[str]] = {}
         left = []
@@ -118,10 +132,10 @@ class _Watch:
             if is_stranded or each.left_behind:
                 left.append(name)
         for why, names in staying.items():
-            output.note(f"Stays on {self.name}: {', '.join(names)} ({why})")
+            output.note(f"{verb} on {self.name}: {', '.join(names)} ({why})")
         return left
 
-    def _leaving(self) -> list[str]:
+    def leaving(self) -> list[str]:
         return [each.name for each in self.departures if not each.cause and not self._is_stranded(each)]
 
     def _is_stranded(self, departure: control.VolumeDeparture) -> bool:

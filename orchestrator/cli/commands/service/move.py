@@ -111,7 +111,8 @@ def wait_for_services(managers: Managers, names: Iterable[str], seconds: float |
             service = get_service(managers, name)
             if mode_name(service.spec) == "replicated" and not service.stopped and not service.removing:
                 wait.wait(managers, service, quiet=quiet, timeout=seconds)
-                output.line(downtime(managers, service, name) or f"{name} was down for 0.0s")
+                if said := downtime(managers, service, name):
+                    output.line(said)
 
 
 def note_holds(context: typer.Context, service: str = "") -> None:
