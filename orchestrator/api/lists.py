@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import heapq
 from bisect import bisect_right
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import cache
 from typing import Any
 
 from swarm.specs.https.routes import route_labels
@@ -17,6 +18,7 @@ from orchestrator.api.progress import summarize
 from orchestrator.api.views import members
 from orchestrator.core.consensus import ConsensusStatus
 from orchestrator.core.controllers.progress import TaskCounts
+from orchestrator.core.controllers.service_view import ServiceState
 from orchestrator.core.controllers.stall_reason import reason_of
 from orchestrator.core.queries.lookup import name_of_task
 from orchestrator.core.store import Snapshot
@@ -137,10 +139,27 @@ def list_tasks(snapshot: Snapshot, request: control_pb2.ListTasksRequest, now: f
         request.page_token,
     )
     page = control_pb2.ListTasksResponse(next_page_token=token)
+    is_kept = _kept_tasks(snapshot, now)
     for task in shown:  # the constructor would serialize and parse each one
         page.tasks.add().CopyFrom(task)
-        names_of(snapshot, task, now, page.names.add())
+        names_of(snapshot, task, now, page.names.add()).is_kept = is_kept(task)
     return page
+
+
+def _kept_tasks(snapshot: Snapshot, now: float) -> Callable[[types_pb2.Task], bool]:
+    """A test for the tasks of earlier revisions that no update replaces, as after a constraint that their node meets."""
+
+    @cache  # a state compares each pair of revisions only once
+    def state_of(service_id: str) -> ServiceState | None:
+        service = snapshot.services.get(service_id)
+        revision = service and snapshot.revisions.get(service.revision_id)
+        return ServiceState(snapshot, service, revision, now) if service and revision else None
+
+    def is_kept(task: types_pb2.Task) -> bool:
+        state = state_of(task.service_id) if is_wanted(task) and not task.canary else None
+        return state is not None and task.revision_id != state.revision.id and not state.has_old_spec(task)
+
+    return is_kept
 
 
 def _candidates(

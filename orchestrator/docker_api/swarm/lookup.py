@@ -124,13 +124,15 @@ async def is_removing(managers: Managers, name: str) -> bool:
 async def tasks_with_specs(managers: Managers, filters: Filters) -> AsyncIterator[tuple[types.Task, types.ServiceSpec]]:
     """With the spec that each task was made with. The labels of tasks are those of their service."""
     filters = dict(filters)
-    newest = filters.pop("_up-to-date", ["false"]) == ["true"]  # of each service only the tasks of its newest revision
+    only_current = filters.pop("_up-to-date", ["false"]) == ["true"]  # Docker's client waits until enough of these run
     found = await services(managers, {"label": filters.pop("label", [])})
     known = {summary.service.id: summary.service for summary in found}
     specs = _Specs(managers, known)
     async for page in pages(managers.control.ListTasks, filters, request=control.ListTasksRequest()):
-        for task in page.tasks:
-            if task.service_id in known and (not newest or task.revision_id == known[task.service_id].revision_id):
+        for task, names in zip(page.tasks, page.names, strict=True):
+            if (service := known.get(task.service_id)) is None:
+                continue
+            if not only_current or names.is_kept or task.revision_id == service.revision_id:
                 yield task, await specs.of(task)
 
 
