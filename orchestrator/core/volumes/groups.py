@@ -10,10 +10,11 @@ from dataclasses import dataclass
 from typing import TypeAlias
 
 from swarm.rules import volume_versions as versions
+from swarm.rules.reports import is_cut
 from swarm.rules.volume_versions import Relation
 from swarm.specs.storage.volumes import binds, has_primary
 from swarm.v1 import control_pb2 as control
-from swarm.v1.types_pb2 import ContentsVersion, Node, Service, Volume
+from swarm.v1.types_pb2 import NODE_STATE_READY, ContentsVersion, Node, Service, Volume
 
 from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.contents import (
@@ -80,6 +81,8 @@ def groups_of(snapshot: Snapshot, users: Users, node: Node, names: Iterable[str]
             member = _member(snapshot, users, node, name)
             if name != first and not any(user.owner in owners and user.node_id == node.id for user in member.users):
                 continue  # the slot has this one elsewhere, or not yet
+            if member.is_namesake and lacks(node, name) and not any(user.is_kept for user in member.users):
+                continue  # a user has removed it; for a slot that needs it, the report may just be late
             seen.add(name)
             members.append(member)
             for owner in sorted({user.owner for user in member.users} - owners):
@@ -87,6 +90,12 @@ def groups_of(snapshot: Snapshot, users: Users, node: Node, names: Iterable[str]
                 linked += users.names_of(*owner)
         if members:
             yield Group(node, sorted(members, key=lambda each: each.name))
+
+
+def lacks(node: Node, name: str) -> bool:
+    """Whether a complete report of the node has no files of that name."""
+    is_reporting = node.status.state == NODE_STATE_READY and not is_cut(node.description)
+    return is_reporting and not any(reported_by(node, name))
 
 
 def _binds(snapshot: Snapshot, users: Users, name: str) -> bool:

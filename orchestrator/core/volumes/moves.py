@@ -10,14 +10,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from swarm.basics.ids import IdSource
-from swarm.rules.reports import is_cut
 from swarm.rules.volume_versions import NAMESAKE
 from swarm.specs.storage.volumes import DRIVER, has_contents
-from swarm.v1.types_pb2 import NODE_STATE_READY, Namesake, Node, SlotData, UsedVolume, Volume, VolumeHome, VolumeSpec
+from swarm.v1.types_pb2 import NODE_STATE_READY, Namesake, SlotData, UsedVolume, Volume, VolumeHome, VolumeSpec
 
 from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.core.volumes.contents import reported_by
-from orchestrator.core.volumes.groups import Group, Member
+from orchestrator.core.volumes.groups import Group, Member, groups_of, lacks
 from orchestrator.core.volumes.homes import set_primary
 from orchestrator.core.volumes.slot_data import with_data
 from orchestrator.core.volumes.users import Users
@@ -66,23 +65,20 @@ def end_namesake(snapshot: Snapshot, volume: Volume) -> list[Change]:
     Empty while the object is still needed."""
     node, namesake = snapshot.nodes.get(volume.home.node_id), volume.namesake
     removal: list[Change] = [Remove(kinds.VOLUME, volume.id)]
-    if node is None or _is_removed(node, volume):
+    if node is None:
         return removal
-    if volume.home.next_node_id:
-        return []
-    if volume.home.keeps_own:  # it has not moved
+    if volume.home.next_node_id:  # a move ends by the rule that begins it, or it would begin again
+        is_needed = not lacks(node, volume.spec.name) or any(
+            groups_of(snapshot, Users(snapshot), node, [volume.spec.name])
+        )
+        return [] if is_needed else removal
+    if volume.home.keeps_own or lacks(node, volume.spec.name):  # it has not moved, or a user has removed it
         return removal
     if not has_contents(node, volume) or _has_yet_to_hear(snapshot, volume):
         return []
     entry = SlotData(slot=namesake.slot, kind=SlotData.KIND_VOLUME, name=volume.spec.name, node_id=node.id)
     services = filter(None, map(snapshot.services.by_name, namesake.services))
     return [*removal, *(Update(with_data(snapshot, service, [entry])) for service in services)]
-
-
-def _is_removed(node: Node, volume: Volume) -> bool:
-    """Whether a complete report of the node has no files of that name."""
-    is_reporting = node.status.state == NODE_STATE_READY and not is_cut(node.description)
-    return is_reporting and not any(reported_by(node, volume.spec.name))
 
 
 def _has_yet_to_hear(snapshot: Snapshot, volume: Volume) -> bool:

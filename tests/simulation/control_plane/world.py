@@ -85,6 +85,7 @@ from tests.simulation.control_plane.rules import Rules
 from tests.support.clock import ManualClock
 
 DOWN_AFTER = 3.0  # seconds without a heartbeat
+MAX_BUSY_ROUNDS = 1000  # rounds in a row that write something
 HOST_RESTARTED = "the host restarted"
 _STEPS = (
     TASK_STATE_ACCEPTED,
@@ -135,6 +136,7 @@ class World:
         self.completions: Counter[tuple[str, int, int | str]] = Counter()  # by service, run, and slot or node
         self.core = ControlCore(self.new_id, node_cache=NodeCache(self.small))
         self.core.touch_all(self.snapshot)
+        self.busy_rounds = 0
         self.wake_scheduled = float("inf")
         spec = with_defaults(ClusterSpec(name="default", task_history_limit=3))
         self.commit("api", [Create(Cluster(id="c", spec=spec, feature_level=SUPPORTED))])
@@ -210,6 +212,8 @@ class World:
 
     def round(self) -> None:
         decision = self.decide()
+        self.busy_rounds = self.busy_rounds + 1 if decision.changes else 0
+        assert self.busy_rounds < MAX_BUSY_ROUNDS, f"the core does not stop writing: {decision.changes}"
         if decision.changes:
             result = self.commit("core", decision.changes)
             assert not result.error_kind, f"the core decided what cannot be written: {result.error}"

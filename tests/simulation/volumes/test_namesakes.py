@@ -107,3 +107,19 @@ def test_volume_rm_ends_the_move_of_an_idle_volume(
     assert not world.declared() and "n2" not in holders and ("n3" in holders) != is_everywhere
     assert len(holders) == (0 if is_everywhere else 1 + (stage == "switched"))
     assert world.drain("n2") == {}
+
+
+@STAGES
+def test_volume_rm_takes_one_of_two_volumes_from_a_former_replica(stage: str, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    world = Disks(nodes=4)
+    with opened(world) as terminal:
+        db = world.start("db", "data", "index", replicas=2, per_node=1)
+        before = world.places(db)
+        world.scale(db, 1)
+        world.run(60)
+        (source,) = set(before.values()) - set(world.places(db).values())
+        target = drain_until(world, source, stage)
+        terminal.enter(f"swarmctl volume rm --node {source} index")
+        world.run(120)
+    assert not world.declared() and "data" in world.hosts[target].disk.volumes
