@@ -332,6 +332,18 @@ def test_a_deployment_that_leaves_the_data_needs_consent(name: str, source: str 
     assert lost() == world.stored() * is_emptied
 
 
+@pytest.mark.parametrize(("target", "is_emptied"), [(PATH, True), ("/rescued", False)])
+def test_dropping_the_mount_that_brought_the_files_back_needs_consent(target: str, is_emptied: bool) -> None:
+    world = AnonymousWorld()
+    world.write("a")
+    (name,) = world.stored()
+    of_files = world.snapshot.services[world.cache].spec
+    by_hand = copy_of(world.snapshot.services[world.cache]).spec
+    by_hand.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source=name, target=target)
+    found = replacements_between(world.snapshot, [by_hand], [of_files])
+    assert [each.old for each in emptied(world.snapshot, found)] == [name] * is_emptied
+
+
 def test_a_volume_that_another_service_has_taken_over_by_name_outlasts_that_one_too() -> None:
     world = AnonymousWorld()
     world.write("a")

@@ -52,6 +52,15 @@ def belongs_to(task: Task, name: str) -> bool:
     return owner_of_anonymous(name) == Owner(task.service_id, task.slot, has_image_files=False)
 
 
+def was_anonymous_at(name: str, target: str) -> bool:
+    """Whether the volume began as an anonymous one at this path of a container."""
+    owner = owner_of_anonymous(name)
+    return owner is not None and f".anonymous-{owner.service_id}-{_digest(target)}-" in name
+
+
 def _stem(task: Task, target: str) -> str:
-    path = hashlib.sha256(normpath(target).encode()).hexdigest()[:6]
-    return f"{task.service_name[:40]}.{task.slot}.anonymous-{task.service_id}-{path}"
+    return f"{task.service_name[:40]}.{task.slot}.anonymous-{task.service_id}-{_digest(target)}"
+
+
+def _digest(target: str) -> str:
+    return hashlib.sha256(normpath(target).encode()).hexdigest()[:6]

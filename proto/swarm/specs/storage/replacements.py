@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from swarm.basics.errors import FailedPrecondition
 from swarm.basics.names import and_more
+from swarm.specs.storage.anonymous import was_anonymous_at
 from swarm.specs.storage.volumes import volume_mounts
 from swarm.specs.storage.writers import holds_data, image_volume, is_same_program, repository_of, source_of
 from swarm.v1.types_pb2 import MOUNT_TYPE_VOLUME, Mount, ServiceSpec
@@ -56,13 +57,15 @@ def volume_of(place: str) -> str:
 
 
 def _between(before: ServiceSpec, after: ServiceSpec) -> Iterator[ReplacedMount]:
-    """A user who removes a mount, or mounts a tmpfs or a directory of the host in its place, has asked for that."""
+    """A user who removes a mount, or mounts a tmpfs or a directory of the host in its place, has asked for that.
+
+    But no Compose file has the mount that brought back an anonymous volume, so its removal is no such request."""
     targets = {normpath(each.target): each for each in after.task.container.mounts}
     for old in before.task.container.mounts:
         if not (old.source and holds_data(old)):
             continue
         new = targets.get(normpath(old.target))
-        if new is None and _gets_other_target(old, before, after):
+        if new is None and (_gets_other_target(old, before, after) or was_anonymous_at(old.source, old.target)):
             new = _seen_at(normpath(old.target), targets)
         if new is not None and new.type == MOUNT_TYPE_VOLUME and place_of(before, old) != place_of(after, new):
             yield ReplacedMount(before, old, after, new)
