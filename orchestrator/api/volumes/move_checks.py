@@ -18,6 +18,7 @@ from orchestrator.core.queries.tallies import tally
 from orchestrator.core.store import Snapshot, copy_of
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.contents import conflict_on, nodes_with, reported_by
+from orchestrator.core.volumes.directories import directories_on
 from orchestrator.core.volumes.groups import Group, Member, is_superseded
 from orchestrator.core.volumes.homes import is_lost, to_allow, where_lost
 from orchestrator.core.volumes.remedies import remedy_commands, volume_named
@@ -91,6 +92,12 @@ def _check_free(snapshot: Snapshot, node: Node, member: Member) -> None:
     if member.cause and (conflict := conflict_on(snapshot, name, node)):
         remedy = remedy_commands(snapshot, volume_named(snapshot, name))
         raise FailedPrecondition(f'volume "{name}" {conflict}{Way.CHOOSE}{remedy}')
+    services = {user.service.id for user in member.users} if member.cause == control.STAY_CAUSE_LINKED else set()
+    if bound := sorted({str(each) for each in directories_on(snapshot, node.id) if each.service.id in services}):
+        raise FailedPrecondition(
+            f'volume "{name}" cannot leave {node_name(node)}: its tasks have written to {some_of(bound)}, and directories '
+            f"of the host never move; remove that mount, or drain the node and follow `{swarmctl('status')}`"
+        )
     if member.cause:
         raise FailedPrecondition(f'volume "{name}" cannot leave {node_name(node)}: {why_stays(member.cause)}')
 

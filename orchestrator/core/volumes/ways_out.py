@@ -89,17 +89,20 @@ def _waits(snapshot: Snapshot, task: Task, spec: TaskSpec, data: SlotData, probl
     names = [name for name in plain if not volume_named(snapshot, name).home.node_id]
     if data.kind == SlotData.KIND_VOLUME and data.name not in names:
         names.append(in_slot(data.name, task.service_name, task.slot))
-    references = [_named(snapshot, task, name) for name in sorted(names)]
+    of_directories = []
     for each in directories:
         places = [Place(*other) for other in directories_of_service(snapshot, each.service) if str(other) == str(each)]
         slot = f".{task.slot}" if _is_ambiguous(snapshot, places, data.node_id) else ""
-        references.append(f"{each.service.spec.name}{slot}:{each.data.name}")
-    empty = " && ".join(swarmctl("volume promote --empty {}", each) for each in references)
+        of_directories.append(f"{each.service.spec.name}{slot}:{each.data.name}")
+    empty = _to_release([*(_named(snapshot, task, name) for name in sorted(names)), *of_directories])
     if node is not None and node.status.state == NODE_STATE_READY:
         may_move = not directories and all(has_one_place(snapshot, volume_named(snapshot, name)) for name in names)
         ways = [*_with_data(snapshot, task, service, node, may_move=may_move)]
         warning = caution(snapshot, service.spec)
-        ways.append(f"without its data{'; ' if warning else ': '}{warning}{empty}")
+        # Only its directories keep its volumes from moving, so these need not be given up.
+        without = "with its volumes, but without its directories" if directories and names else "without its data"
+        release = _to_release(of_directories) or empty
+        ways.append(f"{without}{'; ' if warning else ': '}{warning}{release}")
         return awaits_data(problem, Way.CONTINUE, ", or ".join(ways))
     unpin = to_unpin(snapshot, [service], data.node_id, data.hostname)
     restores = (swarmctl("volume restore --restart --node NODE {} < ARCHIVE", name) for name in sorted(names))
@@ -114,6 +117,10 @@ def _waits(snapshot: Snapshot, task: Task, spec: TaskSpec, data: SlotData, probl
     cause = Remedy.CAUSE_REMOVED_NODE if node is None else Remedy.CAUSE_UNSPECIFIED
     lasting = origin_of(snapshot, service.spec.labels).lasting(commands) if unpin else commands
     return awaits_data(problem, Way.CONTINUE_ELSEWHERE, lasting, cause=cause)
+
+
+def _to_release(references: Sequence[str]) -> str:
+    return " && ".join(swarmctl("volume promote --empty {}", each) for each in references)
 
 
 def _with_data(snapshot: Snapshot, task: Task, service: Service, node: Node, *, may_move: bool) -> Iterator[str]:

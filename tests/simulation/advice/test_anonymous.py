@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
-from tests.simulation.advice.cases import advised, change, follows, opened
+import pytest
+from swarm.v1 import types_pb2 as types
+
+from tests.simulation.advice.cases import Advice, advised, change, follows, found, opened
+from tests.simulation.advice.test_waiting_slots import PATH, WAITS, write
 from tests.simulation.volumes.anonymous_world import AnonymousWorld
 from tests.simulation.volumes.test_anonymous import start_first
 
@@ -30,3 +34,36 @@ def test_a_slot_that_waits_for_a_full_node_can_be_released() -> None:
         terminal.enter(f"swarmctl volume promote --empty {name}")
         world.run(60)
     assert world.task().node_id != home and not world.read() and world.disks[home] == {name: {"a"}}
+
+
+def with_directory(spec: types.ServiceSpec) -> None:
+    spec.task.container.mounts.add(type=types.MOUNT_TYPE_BIND, source=PATH, target="/archive")
+
+
+@pytest.mark.parametrize("is_drained", [True, False])
+def test_a_slot_that_gives_up_its_directory_keeps_its_volume(is_drained: bool) -> None:
+    world = AnonymousWorld(change=with_directory)
+    world.write("a")
+    write(world, world.cache)
+    home = world.task().node_id
+    if is_drained:
+        world.set_availability(home, types.AVAILABILITY_DRAIN)
+    else:
+        world.update_service(world.cache, lambda spec: spec.task.placement.constraints.append(f"node.id!={home}"))
+    world.run(120)
+    with opened(world) as terminal:
+        (waits,) = found(terminal, WAITS)
+        Advice(terminal, waits.advice).enter("promote --empty")
+        world.run(10)
+    (volume,) = world.snapshot.volumes  # these hosts copy no files, so the move only begins
+    assert volume.home.node_id == home and volume.home.next_node_id
+
+
+def test_a_refused_move_names_the_directory_that_holds_the_volume_back(capsys: pytest.CaptureFixture[str]) -> None:
+    world = AnonymousWorld(change=with_directory)
+    world.write("a")
+    write(world, world.cache)
+    (name,), other = world.stored(), min(set(world.agents) - {world.task().node_id})
+    with opened(world) as terminal:
+        assert terminal.exit_code(f"swarmctl volume move {name} {other}") == 10
+    assert f"cache:{PATH}" in capsys.readouterr().err
