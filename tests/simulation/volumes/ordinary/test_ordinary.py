@@ -17,6 +17,10 @@ def test_a_history_of_each_main_kind_of_storage_loses_nothing() -> None:
     assert all(play(1, stack).start_count for stack in ("anonymous", "directory", "uploads", "nfs-volume", "failover"))
 
 
+def test_status_names_the_files_of_a_successor_that_wrote_at_the_same_moment_as_the_old_task() -> None:
+    assert any("/data of redis has lost writes" in line for line in play(200010).story)
+
+
 def test_a_seed_replays() -> None:
     assert play(3).story == play(3).story
 

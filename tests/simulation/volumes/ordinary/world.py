@@ -93,6 +93,13 @@ class StorageWorld(ManyVolumes, LeasingWorld):
             for new in boxes:
                 if new.slot == old.slot and new not in kept and not new.is_replaced:
                     old.is_replaced, new.is_replaced = False, True
+                    self._note_tie(old, new)
+
+    def _note_tie(self, old: Container, new: Container) -> None:
+        """If both tasks of a start-first update write their first data at once, `status` must name that of the successor."""
+        for path in new.paths(Storage.ANONYMOUS) if old.written else ():
+            if data := self.ledgers[new.program, path].among(self._read(new, path)):
+                data.may_be_lost = True
 
     def new_leader(self, behind: float = 0.0) -> None:
         super().new_leader(behind)
