@@ -106,8 +106,14 @@ def _showing_data(snapshot: Snapshot, service: Service, task: Task) -> set[str]:
         return set()
     others = (each for each in data_of(snapshot, task) if binds_slot(service, each))
     found = (*volumes_of(snapshot, task, service.spec.task), *others)
-    holders = {each.holder.id for each in anonymous.of_task(snapshot, task) if each.holder.node_id in snapshot.nodes}
+    holders = {each.holder.id for each in anonymous.of_task(snapshot, task) if _is_needed(snapshot, each)}
     return holders | {each.task_id for each in found if not each.hostname}
+
+
+def _is_needed(snapshot: Snapshot, inherited: anonymous.Inherited) -> bool:
+    """Whether the holder must stay. It outlasts its node if the volume has moved away, because only it names that volume."""
+    has_moved = inherited.node_id in snapshot.nodes and is_confirmed_stopped(inherited.holder)
+    return has_moved or inherited.holder.node_id in snapshot.nodes
 
 
 def _is_noise(service: Service, task: Task) -> bool:

@@ -1,9 +1,10 @@
-"""`service move` while a task is being replaced."""
+"""Moves that meet other commands."""
 
 from __future__ import annotations
 
 import pytest
 from swarm.basics.errors import FailedPrecondition
+from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import MoveServiceRequest
 
 from orchestrator.api.volumes.moves import move
@@ -35,3 +36,24 @@ def test_a_slot_with_a_prepared_successor_moves_once() -> None:
     world._api([successor])
     world.run(60)
     assert list(world.containers().values()) == ["n5"]
+
+
+def test_a_slot_that_was_scaled_away_finds_its_moved_anonymous_volume_after_its_node_is_removed() -> None:
+    world, operator = running("redis")
+    operator._scale(operator._service(), 2)
+    world.run(30)
+    (second,) = (task for task in world.snapshot.tasks if task.slot == 2)
+    (written,) = world.snapshot.tasks[second.id].status.anonymous_volumes
+    operator._scale(operator._service(), 1)
+    world.set_availability(second.node_id, types.AVAILABILITY_DRAIN)
+    world.run(120)
+    world.cut(second.node_id)
+    world.run(30)
+    operator.remove_node(second.node_id)
+    world.run(30)
+    assert written.name not in world.status()
+
+    operator._scale(operator._service(), 2)
+    world.run(30)
+    (successor,) = (task for task in world.serving(second.service_id) if task.slot == 2)
+    assert [each.name for each in successor.inherited] == [written.name]
