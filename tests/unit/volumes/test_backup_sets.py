@@ -6,9 +6,13 @@ import random
 
 import pytest
 from swarm.basics.clock import timestamp
+from swarm.basics.names import STACK_LABEL
 from swarm.specs.storage.backup_sets import as_tags, choose, is_one_moment, kept_sets, mixed_moments, set_of, sets_in
 from swarm.v1.control_pb2 import Backup
-from swarm.v1.types_pb2 import BackupPlan, BackupSet
+from swarm.v1.types_pb2 import NODE_STATE_READY, BackupPlan, BackupSet, Node, Volume
+
+from orchestrator.core.store import Create, Snapshot
+from orchestrator.core.volumes.backups.sets import due_sets
 
 DAY = 86400
 
@@ -64,3 +68,16 @@ def test_the_warning_for_backups_of_different_moments_names_each_time() -> None:
     chosen = choose({"rows": [backup(20)], "files": [backup(10)]})
     assert not is_one_moment(chosen)
     assert mixed_moments(chosen).endswith("files of 1970-01-01T00:00:10Z, rows of 1970-01-01T00:00:20Z")
+
+
+@pytest.mark.parametrize("has_files", [False, True])
+def test_a_set_is_partial_without_a_volume_that_has_files_but_no_primary_node_yet(has_files: bool) -> None:
+    node = Node(id="n1", status={"state": NODE_STATE_READY})
+    node.description.used_volumes.add(name="s_files", empty=not has_files)
+    rows, files = (
+        Volume(id=name, spec={"name": name, "labels": {STACK_LABEL: "s"}, "backups": {"target": "/backups"}})
+        for name in ("s_rows", "s_files")
+    )
+    rows.home.node_id = "n1"
+    (due,) = due_sets(Snapshot().with_changes([Create(node), Create(rows), Create(files)]), DAY)
+    assert [each.id for each in due.volumes] == ["s_rows"] and due.is_partial == has_files

@@ -22,6 +22,7 @@ from orchestrator.core.queries.restores import is_half_restored
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.volumes.backups.dates import backed_up_at
 from orchestrator.core.volumes.backups.schedule import due_at, obstacle, planned_at
+from orchestrator.core.volumes.contents import candidates
 from orchestrator.core.volumes.homes import users_of
 from orchestrator.core.volumes.members import volumes_by_quorum
 from orchestrator.stacks.states import has_outcome
@@ -67,7 +68,7 @@ def groups(snapshot: Snapshot) -> Iterator[tuple[Owner, list[Volume]]]:
         if members := sorted(names & schedules.keys()):
             schedules |= dict.fromkeys(members, schedules[members[0]])
     for volume in _backed_up(snapshot):
-        if volume.home.filled or volume.backup.HasField("contents_at") or not obstacle(snapshot, volume):
+        if _has_data(snapshot, volume) or not obstacle(snapshot, volume):
             found[owner_of(snapshot, volume), schedules[volume.spec.name]].append(volume)
     return ((owner, volumes) for (owner, _), volumes in found.items())
 
@@ -98,6 +99,12 @@ def due_sets(snapshot: Snapshot, now: float) -> Iterator[DueSet]:
             yield DueSet(stack, able, is_partial)
         else:
             yield from (DueSet(stack, [each], len(volumes) > 1) for each in able if due_at(snapshot, each) <= now)
+
+
+def _has_data(snapshot: Snapshot, volume: Volume) -> bool:
+    """A volume may have had files long before it got backups, and with them a primary node."""
+    is_known = volume.home.filled or volume.backup.HasField("contents_at")
+    return is_known or any(not each.is_empty for each in candidates(snapshot, volume.spec.name))
 
 
 def _backed_up(snapshot: Snapshot) -> list[Volume]:
