@@ -232,7 +232,7 @@ def downtime(managers: Managers, service: types.Service, subject: str) -> str:
     newest = max(ran, key=lambda task: seconds_of(task.status.running_since), default=types.Task())
     started, slot = seconds_of(newest.status.running_since), [task for task in ran if task.slot == newest.slot]
     ended = [seconds_of(task.status.at) for task in slot if task.status.state >= types.TASK_STATE_COMPLETE]
-    if not ended:
+    if not ended or newest.status.state != types.TASK_STATE_RUNNING:
         return ""
     running = (task for task in ran if task.status.state == types.TASK_STATE_RUNNING)
     if any(seconds_of(task.status.running_since) < max(ended) for task in running):
