@@ -16,6 +16,7 @@ from orchestrator.api.services import requests
 from orchestrator.api.volumes import moves
 from orchestrator.core.services import changes as services
 from orchestrator.core.store import Create, Update, copy_of
+from orchestrator.core.store.states import has_run
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.requests import deploying, rollbacks
 from orchestrator.stacks.model import Stack
@@ -244,8 +245,11 @@ class Operator:
         self._deploy_with(entry, key=f"{entry.program.name}{self.version}")
 
     def rename_volume(self) -> None:
-        """Only where a service runs: without one, nothing tells that the new volume replaces another."""
-        running = {program_of(each.spec) for each in self._services()}
+        """Only where a service runs: without one, nothing tells that the new volume replaces another.
+
+        A volume that has no files yet may be replaced, so the command comes only after a task has started."""
+        started = {task.service_id for task in self.world.snapshot.tasks if has_run(task)}
+        running = {program_of(each.spec) for each in self._services() if each.id in started}
         entry = self.rng.choice(self.entries)
         if entry.program in running and set(entry.program.paths.values()) <= set(NAMED):
             self._deploy_with(entry, volume=f"volume{self.version}")
@@ -302,6 +306,7 @@ class Operator:
         running = world.agents[node_id].running
         if any(world.boxes[id_].paths(*ON_SERVER) and not world.started[id_].lease for id_ in running):
             world.crash(node_id)
+        world.forget_directories(node_id)
         del world.agents[node_id]
         self._write(changes)
 

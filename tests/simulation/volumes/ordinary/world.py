@@ -164,6 +164,14 @@ class StorageWorld(ManyVolumes, LeasingWorld):
         self.join(node_id)
         self.guard(*self.agents.keys() - self.guards.keys())
 
+    def forget_directories(self, node_id: str) -> None:
+        """A user who has removed a service and then its node has given up the directories there."""
+        services = {service.id for service in self.snapshot.services if not service.removing}
+        for ledger in self.ledgers.values():
+            for data in list(ledger.held_in(self.hosts[node_id].disk.directories.values())):
+                if not data.slots and data.service_id not in services:
+                    ledger.data.remove(data)
+
     def report_volumes(self, node_id: str) -> None:
         node, agent = self.snapshot.nodes.get(node_id), self.agents.get(node_id)
         if node is not None and agent is not None and agent.reachable:
