@@ -249,10 +249,12 @@ def test_an_older_swarm_arrives_with_all_its_data(
     assert versions(lab) == {VERSION}
     assert contents(lab) == kept
     check_defaults(lab)
-    check_cleanup_waits(lab)
+    eventually(lambda: ("web", "replicas-differ") in findings(lab))
     assert expendable(lab) == garbage
     assert lab.containers() == containers, [lab.tasks(name) for name in lab.services()]
 
+    lab.swarmctl("service", "update", "--quiet", "--placement-pref-add", "spread=node.id", "web")
+    check_cleanup_waits(lab)
     check_other_options(lab)
     check_volumes(lab)
     check_copies(lab)

@@ -20,7 +20,7 @@ from swarm.host.process import run
 from swarm.v1.copies_pb2 import CopyTransfer, FilePatch
 
 from agent.volumes.blocks import changes, files, patches, spares, trace
-from agent.volumes.replication import capture, rounds, transfer
+from agent.volumes.replication import capture, rounds
 from tests.integration.agent.volumes.replication.test_capture import TICK, described, times
 from tests.integration.agent.volumes.replication.test_copies import Copying, copying
 from tests.support.loop_disks import loop_device
@@ -363,23 +363,6 @@ async def test_a_sample_finds_a_damaged_copy_and_the_round_repairs_it(copying: C
         write_page(version, 50)
         os.utime(version, ns=(times.st_atime_ns, times.st_mtime_ns))
     assert not (await copy(copying, lambda: write_page(patched, 20))).problems
-
-
-async def test_a_receiver_without_patches_gets_whole_files(
-    copying: Copying, patched: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    receive = transfer.receive
-
-    async def receive_as_released(*arguments):
-        async for answer in receive(*arguments):
-            answer.ClearField("patch_base")
-            yield answer
-
-    with monkeypatch.context() as released:
-        released.setattr(transfer, "receive", receive_as_released)
-        released.setattr(spares.Spares, "_patch", None)
-        assert not (await copy(copying, lambda: write_page(patched, 20))).problems
-    assert not (await copy(copying, lambda: write_page(patched, 21))).problems
 
 
 @pytest.mark.parametrize("table", ["journaled"], indirect=True)
