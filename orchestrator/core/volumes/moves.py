@@ -42,7 +42,7 @@ def sent_to(
 
 
 def _new_object(users: Users, group: Group, member: Member, id_: str) -> Volume:
-    labels = next((each.spec.labels for each in users.mounts(member.name)), None)
+    labels = users.labels(member.name)
     volume = Volume(id=id_, spec=VolumeSpec(name=member.name, driver=DRIVER, labels=labels), model=VolumeSpec())
     if member.is_namesake:
         used = next((each for each in group.node.description.used_volumes if each.name == member.name), UsedVolume())

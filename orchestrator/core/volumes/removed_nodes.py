@@ -24,6 +24,7 @@ from orchestrator.core.volumes.slot_data import data_of_service, released, with_
 from orchestrator.core.volumes.slots import has_no_files, primaries_of
 from orchestrator.core.volumes.stranded import has_one_place
 from orchestrator.core.volumes.usage import mounts_volume
+from orchestrator.core.volumes.users import Users
 
 
 def remember_data(snapshot: Snapshot, node: Node, now: float) -> list[Change]:
@@ -38,6 +39,7 @@ def _remember_volumes(snapshot: Snapshot, node: Node, now: float) -> Iterator[Ch
     primary_here = {
         volume.spec.name for volume in snapshot.volumes.with_primary(node.id) if not volume.HasField("namesake")
     }
+    users = Users(snapshot)
     for name in sorted(primary_here | {used.name for used in node.description.used_volumes}):
         volume, found = copy_of(volume_named(snapshot, name)), candidates(snapshot, name)
         own = on_node(found, node.id, own=True)
@@ -53,6 +55,7 @@ def _remember_volumes(snapshot: Snapshot, node: Node, now: float) -> Iterator[Ch
             yield Update(volume)
         else:
             volume.id, volume.spec.driver = id_source(random.Random(f"{node.id} {name}"))(), DRIVER
+            volume.spec.labels.update(users.labels(name))
             volume.model.SetInParent()
             yield Create(volume)
 

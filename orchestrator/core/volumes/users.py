@@ -60,6 +60,10 @@ class Users:
     def mounts(self, name: str) -> Sequence[Mounted]:
         return self._mounts.get(name, ())
 
+    def labels(self, name: str) -> Mapping[str, str]:
+        """Those that a task gives the volume. The reports of nodes have none."""
+        return next((each.spec.labels for each in self.mounts(name)), {})
+
     def names_of(self, service_id: str, slot: int) -> list[str]:
         """The sorted names of the volumes that a slot uses, with those of its sidecars."""
         return sorted({*self._by_owner.get((service_id, 0), ()), *self._by_owner.get((service_id, slot), ())})
