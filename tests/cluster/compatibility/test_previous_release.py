@@ -3,52 +3,21 @@
 from __future__ import annotations
 
 import json
-import shutil
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from tests.cluster.compatibility import manual
+from tests.cluster.compatibility.checks import check, compare_scripts, fail_unless_intended
 from tests.cluster.compatibility.compose_files import Project, distinct, projects_of
-from tests.cluster.compatibility.exceptions import is_intended
 from tests.cluster.compatibility.outcomes import Outcome, breaks
-from tests.cluster.compatibility.swarms import SCRIPTS, Pair, Swarm, pair_of
-from tests.support.examples import base_image
-from tests.support.image_archives import busybox
+from tests.cluster.compatibility.swarms import SCRIPTS, Pair, Swarm
 from tests.support.manual import command_at
-from tests.support.releases import KNOWN_ERRORS, RELEASES, Program
-
-PAGE_TIMEOUT, EXAMPLE_TIMEOUT = 20, 90  # seconds for a command of the release; some wait for what a lab does not have
+from tests.support.releases import KNOWN_ERRORS, Program
 
 pytestmark = pytest.mark.logs_error(*KNOWN_ERRORS)
-
-
-@pytest.fixture(scope="module")
-def release(tmp_path_factory: pytest.TempPathFactory) -> Program:
-    return Program.of(max(RELEASES), tmp_path_factory.mktemp("release"))
-
-
-@pytest.fixture(scope="module")
-def pair(release: Program, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
-    with pair_of(release, tmp_path_factory.mktemp("pair")) as both:
-        yield both
-
-
-def check(found: list[str], outcomes: list[Outcome], at_least: float) -> None:
-    """Fails for any break, and if so few inputs succeeded with the release that the comparison says little."""
-    succeeded = sum(outcome.succeeded for outcome in outcomes)
-    print(f"{succeeded} of {len(outcomes)} inputs succeeded with the release")
-    fail_unless_intended(found)
-    assert succeeded >= at_least * len(outcomes)
-
-
-def fail_unless_intended(found: list[str]) -> None:
-    if unintended := [line for line in found if not is_intended(line)]:
-        advice = "Mend these breaks. If users gain by one, add it to tests/cluster/compatibility/exceptions.py."
-        pytest.fail("\n".join([advice, *unintended]), pytrace=False)
 
 
 def test_commands_keep_their_flags(release: Program) -> None:
@@ -87,30 +56,6 @@ def test_compose_files(pair: Pair, release: Program, tmp_path: Path) -> None:
     check(found, outcomes, at_least=0.1)
 
 
-def test_the_commands_of_the_manual_and_the_examples(pair: Pair, release: Program, tmp_path: Path) -> None:
-    root = release.root
-    (image := tmp_path / "busybox.tar").write_bytes(busybox())
-    imports = [f"swarmctl image import {manual.SERVER} {image} {name}" for name in manual.IMAGES]
-    imports.append(f"swarmctl image import {base_image()} examples")
-    found, outcomes = [], []
-    for number, script in enumerate([manual.Script("images", imports), manual.survey(root), *manual.scripts_of(root)]):
-        for swarm in (pair.released, pair.upgraded):
-            prepare(swarm.home / str(number), script, root)
-        timeout = PAGE_TIMEOUT if script.page.startswith("docs/") else EXAMPLE_TIMEOUT
-        for line in script.lines:
-            before, broken = pair.compare(line, str(number), timeout)
-            print(f"{script.page}: {line} → {before.code}", "" if before.succeeded else repr(before.said[-200:]))
-            found += [f"{script.page}: {each}" for each in broken]
-            outcomes.append(before)
-        pair.run("; ".join(script.clean_up), str(number), EXAMPLE_TIMEOUT)
-    check(found, outcomes, at_least=0.4)
-
-
-def prepare(directory: Path, script: manual.Script, root: Path) -> None:
-    """Creates the working directory of a script. That of an example has its files, and the others."""
-    (directory / "root").mkdir(parents=True)
-    for name, text in script.files.items():
-        (directory / name).write_text(text)
-    (directory / "compose-examples").symlink_to(root / "compose-examples")
-    if script.page.startswith("compose-examples/"):
-        shutil.copytree((root / script.page).parent, directory, dirs_exist_ok=True)
+def test_the_commands_of_the_examples(pair: Pair, release: Program, tmp_path: Path) -> None:
+    examples = [each for each in manual.scripts_of(release.root) if each.page.startswith("compose-examples/")]
+    compare_scripts(pair, release.root, examples, tmp_path)

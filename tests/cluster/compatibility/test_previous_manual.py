@@ -1,0 +1,19 @@
+"""The commands of the release's manual still succeed after the upgrade."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.cluster.compatibility import manual
+from tests.cluster.compatibility.checks import compare_scripts
+from tests.cluster.compatibility.swarms import Pair
+from tests.support.releases import KNOWN_ERRORS, Program
+
+pytestmark = pytest.mark.logs_error(*KNOWN_ERRORS)
+
+
+def test_the_commands_of_the_manual(pair: Pair, release: Program, tmp_path: Path) -> None:
+    pages = [each for each in manual.scripts_of(release.root) if not each.page.startswith("compose-examples/")]
+    compare_scripts(pair, release.root, [manual.survey(release.root), *pages], tmp_path)
