@@ -240,7 +240,8 @@ class Shop:
 
     def drain(self, host: str) -> Writes:
         with self.writing() as writes:
-            self.lab.swarmctl("node", "drain", host, timeout=300)
+            drained = self.lab.run("node", "drain", host, timeout=300)
+            assert drained.returncode == 10 and f"Stays on {host}: {MEMBERS}-" in drained.stderr, drained.stderr
             eventually(
                 lambda: all(task.state != "running" for task in self.lab.tasks(MEMBERS) if task.node == host),
                 timeout=300,
