@@ -6,6 +6,7 @@ Prometheus and Grafana have no passwords. So they publish no port, join only the
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from itertools import zip_longest
 from pathlib import PurePosixPath
 from typing import NamedTuple
 
@@ -19,6 +20,8 @@ from orchestrator.monitoring.settings import Yaml, as_yaml
 NETWORK = MONITORING_STACK
 TOKEN, CERTIFICATE = f"{MONITORING_STACK}-token", f"{MONITORING_STACK}-certificate"  # secrets
 ALERTMANAGERS_LABEL = "swarm.alertmanagers"  # of the service: their URLs, for `monitoring config`
+_RETENTION = "--storage.tsdb.retention"
+RETENTION = (f"{_RETENTION}.time=15d", f"{_RETENTION}.size=2GB")  # Prometheus shares its disk with a manager
 
 
 class Program(NamedTuple):
@@ -50,7 +53,22 @@ PROMETHEUS = Program("prometheus", PROMETHEUS_PORT, "docker.io/prom/prometheus:v
 GRAFANA = Program("grafana", 3000, "docker.io/grafana/grafana:12.4.16")
 
 
-def compose_file(prometheus: Program, grafana: Program | None, alertmanagers: Sequence[str] = ()) -> str:
+def retention_of(arguments: Sequence[str]) -> Sequence[str]:
+    """Those of Prometheus's arguments that say how long it keeps metrics, as `--flag=value`. The defaults if none does."""
+    found = [
+        word if "=" in word else f"{word}={following}"
+        for word, following in zip_longest(arguments, arguments[1:], fillvalue="")
+        if word.startswith(_RETENTION)
+    ]
+    return found or RETENTION
+
+
+def compose_file(
+    prometheus: Program,
+    grafana: Program | None,
+    alertmanagers: Sequence[str] = (),
+    retention: Sequence[str] = RETENTION,
+) -> str:
     """Raises InvalidArgument."""
     model: Yaml = {
         "name": MONITORING_STACK,
@@ -60,7 +78,8 @@ def compose_file(prometheus: Program, grafana: Program | None, alertmanagers: Se
         "secrets": {name: {"external": True} for name in (TOKEN, CERTIFICATE)},
         "configs": {},
     }
-    _add(model, prometheus, "/prometheus", _prometheus(prometheus, alertmanagers), _prometheus_files(alertmanagers))
+    keys = _prometheus(prometheus, alertmanagers, retention)
+    _add(model, prometheus, "/prometheus", keys, _prometheus_files(alertmanagers))
     if grafana is not None:
         _add(model, grafana, "/var/lib/grafana", _grafana(grafana), _grafana_files())
     return f"# `swarmctl monitoring enable` creates the external secrets.\n{as_yaml(model)}".replace("$", "$$")
@@ -81,14 +100,13 @@ def _add(model: Yaml, program: Program, data: str, keys: Yaml, files: Mapping[st
     model["configs"] |= {name: {"content": files[path]} for path, name in names.items()}
 
 
-def _prometheus(program: Program, alertmanagers: Sequence[str]) -> Yaml:
+def _prometheus(program: Program, alertmanagers: Sequence[str], retention: Sequence[str]) -> Yaml:
     labels = {"labels": {ALERTMANAGERS_LABEL: " ".join(alertmanagers)}} if alertmanagers else {}
     return {
         "command": [
             "--config.file=/etc/prometheus/prometheus.yml",
             "--storage.tsdb.path=/prometheus",
-            "--storage.tsdb.retention.time=15d",
-            "--storage.tsdb.retention.size=2GB",  # it shares its disk with a manager
+            *retention,
             *([f"--web.external-url={_url(program)}"] if program.route else []),
         ],
         "extra_hosts": [f"manager={HOST_GATEWAY}"],

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 import sys
+from collections.abc import Mapping
 from contextlib import suppress
 from copy import deepcopy
 from dataclasses import dataclass
@@ -41,7 +42,17 @@ from orchestrator.client import lab_ports
 from orchestrator.client.objects import get_node, get_service, list_services, self_id
 from orchestrator.client.stacks.current import of_stack
 from orchestrator.monitoring import settings
-from orchestrator.monitoring.stack import ALERTMANAGERS_LABEL, CERTIFICATE, GRAFANA, PROMETHEUS, TOKEN, compose_file
+from orchestrator.monitoring.stack import (
+    ALERTMANAGERS_LABEL,
+    CERTIFICATE,
+    GRAFANA,
+    PROMETHEUS,
+    TOKEN,
+    compose_file,
+    retention_of,
+)
+
+_Specs = Mapping[str, types.ServiceSpec]  # of the stack's services, by name
 
 
 @dataclass
@@ -69,11 +80,12 @@ class StackFlags:
     def has_grafana(self) -> bool:
         return bool(self.grafana or self.grafana_image or self.grafana_domain)
 
-    def compose_file(self) -> str:
-        """Raises InvalidArgument."""
+    def compose_file(self, deployed: _Specs) -> str:
+        """Keeps the deployed retention, because a shorter one would delete metrics. Raises InvalidArgument."""
         grafana = GRAFANA.chosen(self.grafana_image or GRAFANA.image, self.grafana_domain, "--grafana-domain")
         prometheus = PROMETHEUS.chosen(self.image or PROMETHEUS.image, self.domain, "--domain")
-        return compose_file(prometheus, grafana if self.has_grafana else None, self.alertmanager or ())
+        retention = retention_of(deployed.get(PROMETHEUS.service, types.ServiceSpec()).task.container.args)
+        return compose_file(prometheus, grafana if self.has_grafana else None, self.alertmanager or (), retention)
 
 
 @dataclass
@@ -88,8 +100,8 @@ def enable(context: typer.Context, *, options: EnableFlags) -> None:
     It publishes no port. If you run the command again, repeat the flags that you want to keep.
     """
     wait_seconds(options)  # reports an invalid --wait-timeout before anything changes
-    stack, managers = stack_of_text(options.compose_file()), session(context).control()
-    cluster = _cluster(managers)
+    managers = session(context).control()
+    stack, cluster = stack_of_text(options.compose_file(_deployed(managers))), _cluster(managers)
     if not cluster.spec.console.domain and any(route.login for spec in stack.services for route in spec.routes):
         raise FailedPrecondition(
             "a domain needs the console for its login; run `swarmctl console enable --domain NAME` first"
@@ -139,17 +151,21 @@ def config(context: typer.Context, *, options: StackFlags) -> None:
 
     With flags, prints what `monitoring enable` would deploy with these flags.
     """
-    if options == StackFlags():
-        try:
-            options = _enabled_flags(session(context).control())
-        except SwarmError as error:  # the defaults need no swarm
-            output.note(f"These are the defaults, because the swarm's settings cannot be read: {error}")
-    sys.stdout.write(options.compose_file())
+    deployed: _Specs = {}
+    try:
+        deployed = _deployed(session(context).control())
+    except SwarmError as error:  # the defaults need no swarm
+        output.note(f"This file is based on the defaults, because the swarm's settings cannot be read: {error}")
+    flags = _enabled_flags(deployed) if options == StackFlags() else options
+    sys.stdout.write(flags.compose_file(deployed))
 
 
-def _enabled_flags(managers: Managers) -> StackFlags:
+def _deployed(managers: Managers) -> _Specs:
+    return {each.spec.name: each.spec for each in list_services(managers, [of_stack(MONITORING_STACK)])}
+
+
+def _enabled_flags(specs: _Specs) -> StackFlags:
     """The flags that result in the deployed services."""
-    specs = {each.spec.name: each.spec for each in list_services(managers, [of_stack(MONITORING_STACK)])}
     prometheus, grafana = (specs.get(each.service, types.ServiceSpec()) for each in (PROMETHEUS, GRAFANA))
     return StackFlags(
         image=prometheus.task.container.image,

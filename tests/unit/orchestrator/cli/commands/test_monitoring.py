@@ -78,3 +78,17 @@ def test_config_prints_what_is_enabled(swarm: Swarm) -> None:
         {"scheme": "http", "path_prefix": "/", "static_configs": [{"targets": ["alerts:9093"]}]},
         {"scheme": "https", "path_prefix": "/alerts", "static_configs": [{"targets": ["c.test"]}]},
     ]
+
+
+@pytest.mark.parametrize("separator", ["=", "\n    - "])
+def test_enable_keeps_a_longer_retention(swarm: Swarm, separator: str) -> None:
+    swarm.run("monitoring enable --detach")
+    edited = swarm.run("monitoring config").replace("time=15d", f"time{separator}1y").replace("size=2GB", "size=50GB")
+    swarm.file.write_text(edited)
+    swarm.run(f"stack deploy --detach -c {swarm.file}")
+
+    swarm.run("monitoring enable --detach --image newer:1")
+    (prometheus,) = (each.spec.task.container for each in swarm.api.snapshot.services)
+    assert prometheus.image == "newer:1"
+    assert prometheus.args[2:] == ["--storage.tsdb.retention.time=1y", "--storage.tsdb.retention.size=50GB"]
+    assert "time=1y" in swarm.run("monitoring config")
