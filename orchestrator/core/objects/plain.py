@@ -24,7 +24,7 @@ from swarm.v1.types_pb2 import ServiceSpec
 
 from orchestrator.core.identity.users import specs as user_specs
 from orchestrator.core.identity.users.rights import users_of
-from orchestrator.core.objects import backups, logins, sources
+from orchestrator.core.objects import backups, logins, sources, teams
 from orchestrator.core.objects import volumes as declarations
 from orchestrator.core.objects.in_use import Uses, check_removable, closed_rollbacks
 from orchestrator.core.queries.lookup import find
@@ -100,7 +100,13 @@ PLAIN: dict[Kind[Any], Checks] = {
     kinds.SOURCE: Checks(
         spec=check_source_spec, creation=sources.check_new, completion=sources.complete, update=sources.check_update
     ),
-    kinds.TEAM: Checks(check_team_name, spec=check_team_spec, removal=user_specs.check_no_members),
+    kinds.TEAM: Checks(
+        check_team_name,
+        spec=check_team_spec,
+        creation=teams.check_new,
+        update=teams.check_update,
+        removal=user_specs.check_no_members,
+    ),
     kinds.LOGIN: Checks(logins.check_registry, spec=logins.check_login_spec, creation=logins.check_room),
     kinds.USER: Checks(
         user_specs.check_user_name,

@@ -60,6 +60,19 @@ def swarm(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Iterator[Swarm]
         yield made
 
 
+def test_no_team_gets_the_name_of_an_image_that_others_pull(swarm: Swarm) -> None:
+    images = {"charts": "grafana/grafana:12", "cache": "redis", "prom_own": "prom/a", "vault": "docker.io/acme/vault"}
+    for name, image in images.items():
+        swarm.run("admin", f"service create --detach --name {name} {image}")
+    for line in ("create grafana", "create ops --prefix grafana", "update shop --prefix-add grafana"):
+        assert 'the image "grafana/grafana", which service "charts" runs' in swarm.refused("admin", f"team {line}")
+    for name in ("redis", "prom", "acme"):
+        swarm.run("admin", f"team create {name}")
+
+    swarm.run("admin", "service create --detach --name later acme/vault")
+    swarm.run("admin", "team update acme --prefix-add other")
+
+
 def test_teams_are_created_changed_and_removed(swarm: Swarm) -> None:
     swarm.run("admin", "team update shop --prefix-add cart --quota-memory 1g --allow-add cap-add=NET_ADMIN")
     shown = swarm.run("eve", "team inspect --pretty shop")

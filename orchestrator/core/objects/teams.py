@@ -1,0 +1,42 @@
+"""Checks that a team's prefixes give it no image that other services pull from Docker Hub.
+
+The members could publish an image of that name, which would hide Docker Hub's at the next deployment of those services.
+"""
+
+from __future__ import annotations
+
+from swarm.basics.errors import InUse
+from swarm.specs.containers.task_parts import image_users
+from swarm.specs.images.references import swarm_name
+from swarm.specs.teams.ownership import name_matcher, owns_name, prefixes_of
+from swarm.v1.teams_pb2 import TeamSpec
+
+from orchestrator.core.images.catalog import takes_names
+from orchestrator.core.store import Snapshot
+
+
+def check_new(snapshot: Snapshot, spec: TeamSpec) -> None:
+    """Raises InUse."""
+    _check_prefixes(snapshot, spec, set(prefixes_of(spec)))
+
+
+def check_update(snapshot: Snapshot, stored: TeamSpec, spec: TeamSpec) -> None:
+    """Raises InUse, but not for a prefix that the team has already."""
+    _check_prefixes(snapshot, spec, set(prefixes_of(spec)).difference(prefixes_of(stored)))
+
+
+def _check_prefixes(snapshot: Snapshot, team: TeamSpec, prefixes: set[str]) -> None:
+    if not (prefixes and takes_names(snapshot)):
+        return
+    is_prefixed = name_matcher(sorted(prefixes))
+    for service in snapshot.services:
+        if service.removing or owns_name(team, service.spec.name):
+            continue
+        for container in image_users(service.spec.task):
+            name = swarm_name(container.image).rpartition(":")[0]
+            # A team never owns the image that is named by its prefix alone.
+            if not container.image_in_swarm and name not in prefixes and is_prefixed(name):
+                raise InUse(
+                    f'team {team.name} could replace the image "{name}", which service "{service.spec.name}" '
+                    "runs outside the team; choose another name or prefix, or write docker.io/ before that image"
+                )
