@@ -145,9 +145,11 @@ def _is_for_swarm(client: Session, reference: str, options: PushFlags) -> bool:
         if options.swarm_flag or (is_worker_without_registry and "/" not in name):
             raise _cannot_publish(client)
         return False
-    if "/" in name and not options.swarm_flag and _has_hub_login(client, reference):
-        output.note(f"{reference} goes to Docker Hub, because there is a login; `--from docker` pushes it to the swarm")
-        return False
+    if "/" in name and not options.swarm_flag and _has_hub_login(client):
+        raise InvalidArgument(
+            f"{reference} could go to the swarm, or to Docker Hub, where it may become public; "
+            f"add `--from {'node' if options.node else 'docker'}` for the swarm, or write {PUBLIC_REGISTRY}/{reference}"
+        )
     if parse_image_reference(reference).digest:
         raise InvalidArgument(f"{reference} has a digest; push it as NAME or NAME:TAG")
     return True
@@ -164,8 +166,8 @@ def _cannot_publish(client: Session) -> FailedPrecondition:
     )
 
 
-def _has_hub_login(client: Session, reference: str) -> bool:
-    """Whether the user or the swarm is logged in to Docker Hub, where names such as `ann/web` then belong."""
+def _has_hub_login(client: Session) -> bool:
+    """Whether the user or the swarm is logged in to Docker Hub, so that a name such as `ann/web` is ambiguous."""
     from swarm.basics.errors import SwarmError
     from swarm.v1.types_pb2 import Login
 

@@ -13,6 +13,7 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import image_catalog_pb2 as catalog
 from swarm.v1 import image_uploads_pb2 as uploads
 from swarm.v1 import node_pb2 as node
+from swarm.v1.types_pb2 import Login
 
 from tests.support.image_archives import SmallImage, classic_archive, containerd_archive, digest
 from tests.unit.orchestrator.cli.conftest import Result, Script
@@ -99,6 +100,19 @@ def test_an_image_that_is_nowhere(script: Script, swarmctl: Run) -> None:
     assert done.code == 3 and "this node has no image web:latest, and the command `docker` is not installed" in done.err
 
 
+@pytest.mark.parametrize("is_own_login", [True, False])
+def test_a_login_alone_sends_no_image_to_docker_hub(
+    script: Script, swarmctl: Run, tmp_path: Path, is_own_login: bool
+) -> None:
+    if is_own_login:
+        (tmp_path / "config.json").write_text(json.dumps({"auths": {"docker.io": {"auth": "YTpi"}}}))
+    else:
+        script.answers["ListObjects"].objects.add().Pack(Login(spec={"name": "docker.io"}))
+    done = swarmctl("image", "push", "web", "ann/web")
+    assert done.code == 2 and "`--from docker` for the swarm, or write docker.io/ann/web" in done.err
+    assert not script.asked("Push") and not script.asked("PublishImage")
+
+
 def test_names_that_went_to_a_registry_still_do(script: Script, swarmctl: Run, tmp_path: Path) -> None:
     def goes_to_registry(*words: str) -> bool:
         done = swarmctl("image", "push", *words)
@@ -108,7 +122,7 @@ def test_names_that_went_to_a_registry_still_do(script: Script, swarmctl: Run, t
     assert goes_to_registry("r.example/web") and goes_to_registry("--creds", "ann:x", "ann/web")
     assert not goes_to_registry("ann/web")
     (tmp_path / "config.json").write_text(json.dumps({"auths": {"https://index.docker.io/v1/": {"auth": "YTpi"}}}))
-    assert goes_to_registry("ann/web")
+    assert goes_to_registry("docker.io/ann/web")
     assert not goes_to_registry("web") and not goes_to_registry("--from", "node", "ann/web")
     script.answers["GetCluster"] = control.GetClusterResponse(cluster={"spec": {"default_registry": "r:5000"}})
     assert goes_to_registry("web")
