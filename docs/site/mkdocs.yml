@@ -95,6 +95,7 @@ nav:
       - reference/firewalls.md
       - reference/teams.md
       - reference/identity.md
+      - reference/compromised-hosts.md
       - reference/users.md
       - reference/console.md
       - reference/observing.md
