@@ -8,7 +8,7 @@ from swarm.basics.errors import AlreadyExists, FailedPrecondition, NotFound
 from swarm.host.labs import in_lab
 from swarm.rpc.servers import current_peer
 from swarm.specs.https.console import console_spec
-from swarm.specs.https.proxies import DEFAULT_CONSTRAINTS, FORGEABLE, forgeable_constraints, remembered
+from swarm.specs.https.proxies import DEFAULT_CONSTRAINTS, FORGEABLE, forgeable_constraints, is_proxy_node, remembered
 from swarm.specs.networking.domains import parse_domain
 from swarm.specs.scheduling.constraints import parse_constraint
 from swarm.v1 import control_pb2, types_pb2
@@ -19,7 +19,6 @@ from orchestrator.api.calls import Calls, Context, require_written
 from orchestrator.api.route_list import list_routes
 from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.queries.proxies import proxy_nodes
-from orchestrator.core.queries.routes import all_routed
 from orchestrator.core.services.routes import check_routes
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.hidden import without_hidden
@@ -48,15 +47,20 @@ def check_address_change(snapshot: Snapshot, old: ProxySpec, new: ProxySpec) -> 
         raise NotFound(f'proxy.address_secret: there is no secret "{secret}"; `swarmctl secret create` makes one')
 
 
+def check_proxies_remain(snapshot: Snapshot, new: types_pb2.Cluster) -> None:
+    """Raises FailedPrecondition if the constraints of `new` would take all sites offline."""
+    if proxy_nodes(snapshot) and not any(is_proxy_node(new, node) for node in snapshot.nodes):
+        constraints = " and ".join(new.spec.proxy.constraints or DEFAULT_CONSTRAINTS)
+        raise FailedPrecondition(
+            f"proxy.constraints: no node meets {constraints}, so all sites would go offline; "
+            "correct the constraints, or first label or add the node"
+        )
+
+
 def constraint_warnings(snapshot: Snapshot, old: ProxySpec) -> Iterator[str]:
-    """Warns of each new constraint of the proxies that relies on a host's word or names no node, and if no proxy is left."""
+    """Warns of each new constraint of the proxies that relies on a host's word or names no node."""
     cluster = require_cluster(snapshot)
     constraints = cluster.spec.proxy.constraints
-    if constraints != old.constraints and all_routed(snapshot) and not proxy_nodes(snapshot):
-        yield (
-            f"no node serves the domains now, because none meets {' and '.join(constraints or DEFAULT_CONSTRAINTS)}; "
-            "--proxy-constraint-rm removes a constraint"
-        )
     forgeable, before = forgeable_constraints(cluster), set(map(parse_constraint, old.constraints))
     for text in constraints:
         if (constraint := parse_constraint(text)) in before:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 
 import pytest
-from swarm.basics.errors import InvalidArgument
+from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
@@ -71,14 +71,11 @@ class Swarm(Api):
         await self.service.RemoveNode(control.RemoveNodeRequest(reference=node_id, force=True), CONTEXT)
 
     async def select(self, *constraints: str) -> list[str]:
-        """Sends the spec back as a client does, and returns the warnings but that of an outage."""
+        """Sends the spec back as a client does, and returns the warnings."""
         cluster = (await self.service.GetCluster(control.GetClusterRequest(), CONTEXT)).cluster
         request = control.UpdateClusterRequest(spec=cluster.spec, version=cluster.meta.version)
         request.spec.proxy.constraints[:] = constraints
-        warnings = (await self.service.UpdateCluster(request, CONTEXT)).warnings
-        outage = [each for each in warnings if each.startswith("no node serves the domains now")]
-        assert bool(outage) == (not proxy_nodes(self.snapshot))
-        return [each for each in warnings if each not in outage]
+        return list((await self.service.UpdateCluster(request, CONTEXT)).warnings)
 
     def proxies(self) -> set[str]:
         """The workers that get the site's key."""
@@ -121,10 +118,17 @@ async def test_a_client_that_sends_the_spec_back_changes_nothing() -> None:
 
 
 async def test_constraints_that_no_label_can_meet_get_no_advice_to_label_a_node() -> None:
-    swarm = await with_edge()
-    await swarm.select(EDGE, "node.hostname==other")
+    swarm = await Swarm().begin(EDGE, "node.hostname==other")
     (found,) = (each for each in proxy_findings(swarm.snapshot) if each.kind == "no-proxy")
     assert found.advice.startswith("choose other nodes: ")
+
+
+@pytest.mark.parametrize("constraints", [["node.labels.egde==true"], ["node.hostname==egde"], [EDGE, "node.id==w2"]])
+async def test_constraints_that_would_take_all_sites_offline_are_refused(constraints: list[str]) -> None:
+    swarm = await with_edge()
+    with pytest.raises(FailedPrecondition, match="all sites would go offline"):
+        await swarm.select(*constraints)
+    assert swarm.proxies() == {"w1"}
 
 
 async def test_a_proxy_that_is_renamed_stays_one() -> None:
@@ -144,7 +148,7 @@ async def test_an_excluded_worker_stays_out_under_any_name() -> None:
 
 
 async def test_a_name_that_no_node_has_means_the_next_one_that_joins() -> None:
-    swarm = await Swarm().begin()
+    swarm = await Swarm().begin("node.labels.edge==true")
     (warning,) = await swarm.select("node.hostname==new")
     assert "no node has that name" in warning
     await swarm.rename("w2", "new")
@@ -204,7 +208,7 @@ async def test_none_of_two_successors_is_chosen() -> None:
     "constraint", ["engine.labels.edge==1", "node.platform.arch==arm64", "node.platform.os==linux"]
 )
 async def test_other_keys_that_a_host_reports_get_a_warning(constraint: str) -> None:
-    swarm = await Swarm().begin()
+    swarm = await Swarm().begin("node.labels.edge==true")
     (warning,) = await swarm.select(constraint)
     assert warning.startswith(f"a host can claim to meet {constraint}, and then gets the keys of all sites")
     assert constraint in swarm.notes()[0].problem
