@@ -10,7 +10,7 @@ from typing import Annotated
 import typer
 from swarm.specs.networking.domains import parse_domain, parse_subnet
 from swarm.specs.syntax.checks import in_field
-from swarm.specs.syntax.removals import Warn, no_match
+from swarm.specs.syntax.removals import Warn, check_subnet_removals, no_match
 from swarm.v1 import types_pb2 as types
 from swarm.v1.routes_pb2 import ProxySpec
 
@@ -90,13 +90,16 @@ class ProxyFlags:
     ] = None
 
     def apply_proxy(self, spec: types.ClusterSpec, warn: Warn) -> None:
-        """Raises InvalidArgument."""
+        """Raises InvalidArgument, NotFound."""
         proxy = ProxySpec()
         proxy.CopyFrom(spec.proxy)
         changed = partial(_changed, warn=warn)
         proxy.constraints[:] = changed(
             proxy.constraints, self.proxy_constraint, self.proxy_constraint_rm, "--proxy-constraint", _constraint
         )
+        with in_field("--proxy-trusted-rm"):
+            untrusted = list(map(parse_subnet, self.proxy_trusted_rm or ()))
+        check_subnet_removals("--proxy-trusted-rm", proxy.trusted, untrusted)
         proxy.trusted[:] = changed(
             proxy.trusted, self.proxy_trusted, self.proxy_trusted_rm, "--proxy-trusted", parse_subnet
         )

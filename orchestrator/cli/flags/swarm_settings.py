@@ -12,7 +12,7 @@ from swarm.basics.errors import FailedPrecondition
 from swarm.specs.networking.firewall import parse_source
 from swarm.specs.syntax import quantities
 from swarm.specs.syntax.fields import labels
-from swarm.specs.syntax.removals import Warn, no_match, remove_keys
+from swarm.specs.syntax.removals import Warn, check_subnet_removals, no_match, remove_keys
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
@@ -144,6 +144,7 @@ class ClusterFlags(AcmeFlags, ProxyFlags, EncryptionFlags):
             if (is_on := getattr(self, switch)) is not None:
                 setattr(spec, switch, is_on)
         removed = {parse_source(each, "--allow-from-rm") for each in self.allow_from_rm or ()}
+        check_subnet_removals("--allow-from-rm", spec.allow_from, sorted(removed))
         for entry in sorted(removed.difference(spec.allow_from)):
             warn(no_match("--allow-from-rm", entry, spec.allow_from))
         added = {parse_source(each, "--allow-from") for each in self.allow_from or ()}

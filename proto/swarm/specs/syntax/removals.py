@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import ipaddress
+import itertools
 import re
 import shlex
 from collections.abc import Callable, Iterable, Mapping, MutableMapping
 
+from swarm.basics.errors import NotFound
 from swarm.basics.names import some_of
 
 Warn = Callable[[str], object]  # shows the user a warning
@@ -39,6 +42,17 @@ def remove_keys(held: MutableMapping[str, str], keys: Iterable[str], flag: str, 
         if key not in known:
             warn(no_match(flag, key, known))
         held.pop(key, None)
+
+
+def check_subnet_removals(flag: str, entries: Iterable[str], removed: Iterable[str]) -> None:
+    """Raises NotFound if a removed subnet is no entry, but overlaps one that stays. Users would take it for closed."""
+    held, gone = ([ipaddress.ip_network(text) for text in texts] for texts in (entries, removed))
+    for subnet, entry in itertools.product(gone, held):
+        if subnet not in held and entry not in gone and entry.overlaps(subnet):
+            raise NotFound(
+                f"{flag} {subnet} matches nothing, and the entry {entry} overlaps it; "
+                "remove that entry, and add the parts that should stay"
+            )
 
 
 def _parts(text: str) -> set[str]:

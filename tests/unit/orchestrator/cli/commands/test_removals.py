@@ -17,5 +17,8 @@ def test_a_removal_that_matches_nothing_shows_what_would(swarm: Swarm) -> None:
         assert "Warning" not in swarm.run(f"{command} --label-rm a")
     for flag in ("--allow-from", "--proxy-trusted"):
         swarm.run(f"swarm update {flag} 192.0.2.0/24")
-        assert "matches nothing; it takes 192.0.2.0/24" in swarm.run(f"swarm update {flag}-rm 192.0.2.1")
+        assert "matches nothing; it takes 192.0.2.0/24" in swarm.run(f"swarm update {flag}-rm 198.51.100.1")
+        for open_part in ("192.0.2.1", "192.0.0.0/16"):
+            assert "192.0.2.0/24 overlaps" in " ".join(swarm.run(f"swarm update {flag}-rm {open_part}", code=3).split())
+        assert "Warning" not in swarm.run(f"swarm update {flag}-rm 192.0.2.0/24")
     assert "it takes 8000-8010" in swarm.run("team update shop --port-rm 8000", code=3)
