@@ -32,7 +32,7 @@ from orchestrator.core.services.gate import Admitted
 from orchestrator.core.services.verdicts import outcomes
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.mount_changes import mount_warnings
+from orchestrator.core.volumes.mount_changes import check_kept_options, mount_warnings
 
 MAX_PREVIEWED = 1000  # replaced or removed tasks in the response to a dry run
 
@@ -76,6 +76,7 @@ def _change(
         promoted = as_promoted(snapshot, service).spec
         return update_service(snapshot, service, promoted, request.version or service.meta.version, ids=ids)
     if request.version or request.canary_tasks:
+        check_kept_options(service.spec, request.spec)
         update = update_service(
             snapshot, service, request.spec, request.version, ids=ids, take_routes=request.take_routes
         )

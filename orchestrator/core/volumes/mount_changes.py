@@ -25,6 +25,15 @@ def check_declared_options(snapshot: Snapshot, new: ServiceSpec, old: ServiceSpe
             )
 
 
+def check_kept_options(old: ServiceSpec, new: ServiceSpec) -> None:
+    """Raises InvalidArgument if a mount loses the options of its volume. Tasks on other nodes would get an empty one."""
+    if name := next(_without_options(old, new), ""):
+        raise InvalidArgument(
+            f'volume "{name}" would keep its options on nodes that have it, and be empty on others; '
+            "repeat its volume-opt, or choose another name"
+        )
+
+
 def mount_warnings(old: ServiceSpec, new: ServiceSpec) -> Iterator[str]:
     """Warns if an update or rollback of one service drops a volume or changes its options.
 
@@ -36,5 +45,13 @@ def mount_warnings(old: ServiceSpec, new: ServiceSpec) -> Iterator[str]:
             yield f"{new.name} no longer gets the volume {name} at {mount.target}; the data stays in that volume"
         elif name in kept and differences(kept[name], before):
             yield f"the volume {name} gets other options, which nodes that have it cannot apply; choose another name"
-        elif name in kept and before.options and not kept[name].options and not mount.declared.id:
-            yield f"the volume {name} keeps its options on nodes that have it, and is empty on others; choose another name"
+    for name in _without_options(old, new):  # only a rollback gets here
+        yield f"the volume {name} keeps its options on nodes that have it, and is empty on others"
+
+
+def _without_options(old: ServiceSpec, new: ServiceSpec) -> Iterator[str]:
+    kept = {mount.source: mount.volume.spec for mount in volume_mounts(new.task)}
+    for mount in volume_mounts(old.task):
+        name, before = mount.source, mount.volume.spec
+        if name in kept and before.options and not (kept[name].options or mount.declared.id):
+            yield name

@@ -63,7 +63,6 @@ def test_the_node_refuses_other_options_until_the_volume_is_removed(
         ("source=data,target=/data", "--mount-add source=date,target=/data", "db no longer gets the volume data at"),
         ("source=data,target=/data", "--env-add A=1", ""),
         (f"{TMPFS}a", f"--mount-add {TMPFS}b", "nodes that have it cannot apply"),
-        (f"{TMPFS}a", "--mount-add source=data,target=/data", "keeps its options on nodes that have it"),
     ],
 )
 def test_an_update_warns_as_a_deployment_does(swarm: Swarm, before: str, change: str, warning: str) -> None:
@@ -71,6 +70,16 @@ def test_an_update_warns_as_a_deployment_does(swarm: Swarm, before: str, change:
     assert swarm.run("service", "create", *quick, "--name", "db", "--mount", before, "web").code == 0
     done = swarm.run("service", "update", *quick, *change.split(), "db")
     assert done.code == 0 and warning in done.errors and ("volume" in done.errors) == bool(warning)
+
+
+def test_only_a_rollback_takes_the_options_from_a_mount(swarm: Swarm) -> None:
+    quick, plain = ("--detach", "--no-resolve-image"), "source=data,target=/data"
+    assert swarm.run("service", "create", *quick, "--name", "db", "--mount", plain, "web").code == 0
+    assert swarm.run("service", "update", *quick, "--mount-add", f"{TMPFS}a", "db").code == 0
+    refused = swarm.run("service", "update", *quick, "--mount-add", plain, "db")
+    assert refused.code == 2 and "would keep its options" in refused.errors
+    back = swarm.run("service", "rollback", "--detach", "db")
+    assert back.code == 0 and "keeps its options" in back.errors
 
 
 def test_a_rollback_warns_too(swarm: Swarm) -> None:
