@@ -10,7 +10,7 @@ from typing import Annotated
 
 import typer
 from swarm.basics.clock import seconds_of
-from swarm.basics.errors import InvalidArgument
+from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.specs.syntax.fields import assignments, labels
 from swarm.specs.syntax.quantities import byte_count, duration
 from swarm.v1 import control_pb2 as control
@@ -73,7 +73,7 @@ def follow(
 ) -> None:
     """Deploy a stack from a Git repository, now and after each push.
 
-    Running it again replaces all options but the credentials. `swarmctl source update` changes single ones.
+    If you run it again, repeat all options but the credentials. `swarmctl source update` changes single ones.
     """
     spec, managers = _spec(url, options), session(context).control()
     spec.name = name or re.split("[/:]", spec.url.rstrip("/"))[-1].removesuffix(".git").lower()
@@ -97,6 +97,11 @@ def follow(
         managers.call(lambda stub: stub.RemoveObject, control.RemoveRequest(kind="source", reference=found.id))
         output.note(f"This replaces {found.spec.url}, which was never read, and its credentials.")
         found = Source()
+    if lost := shlex.join(_deciding_options(found.spec, spec)):
+        raise FailedPrecondition(
+            f"stack {spec.name} would be deployed without {lost}; repeat that, "
+            f"or change single options with `swarmctl source update {spec.name}`"
+        )
     if is_ssh(spec.url) and not (spec.ssh_key or found.spec.url):
         spec.ssh_key, public_key = _new_key(spec.name)
     source = SOURCES.change(managers, found.id, replace) if found.id else SOURCES.new(context, spec.name, options, spec)
@@ -118,14 +123,27 @@ def _was_mistyped(found: Source, spec: SourceSpec) -> bool:
     return found.spec.url not in ("", spec.url) and not is_used
 
 
+def _deciding_options(old: SourceSpec, new: SourceSpec) -> Iterator[str]:
+    """The options of `old` that `new` leaves out, and that decide what is deployed or protect the stack."""
+    for flag in ("branch", "path"):
+        if getattr(old, flag) and not getattr(new, flag):
+            yield f"--{flag}={getattr(old, flag)}"
+    for flag, field in (("compose-file", "files"), ("profile", "profiles")):
+        if not getattr(new, field):
+            yield from (f"--{flag}={each}" for each in getattr(old, field))
+    yield from (f"--env={key}" for key in sorted(old.variables) if key not in new.variables)
+    if old.rehearse and not new.rehearse:
+        yield "--rehearse"
+
+
 def _dropped(old: SourceSpec, new: SourceSpec) -> Iterator[str]:
-    """The options of `old` that return to their defaults."""
-    for flag, field in (("branch", "branch"), ("path", "path"), ("build-memory", "build_memory_bytes")):
-        if getattr(old, field) and not getattr(new, field):
-            yield f"--{flag}={getattr(old, field)}"
-    for flag, field in (("compose-file", "files"), ("profile", "profiles"), ("env", "variables"), ("allow", "allowed")):
+    """The other options of `old` that `new` lacks."""
+    if old.build_memory_bytes and not new.build_memory_bytes:
+        yield f"--build-memory={old.build_memory_bytes}"
+    for flag, field in (("compose-file", "files"), ("profile", "profiles"), ("allow", "allowed")):
         yield from (f"--{flag}={each}" for each in getattr(old, field) if each not in getattr(new, field))
-    yield from (f"--{flag}" for flag in ("prune", "rehearse") if getattr(old, flag) and not getattr(new, flag))
+    if old.prune and not new.prune:
+        yield "--prune"
     if seconds_of(new.interval) == DEFAULT_INTERVAL and seconds_of(old.interval) not in (0, DEFAULT_INTERVAL):
         yield f"--interval={seconds_of(old.interval):g}s"
 

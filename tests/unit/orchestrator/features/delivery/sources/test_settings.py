@@ -44,7 +44,10 @@ def test_an_update_changes_only_what_it_names(swarm: Swarm, monkeypatch: pytest.
 def test_following_again_names_the_dropped_options(swarm: Swarm) -> None:
     for _ in range(2):
         assert "Warning" not in swarm.run(f"stack follow -d {URL} {OPTIONS}")
-    assert OPTIONS.replace("A=1", "A") in " ".join(swarm.run(f"stack follow -d {URL}").split())
+    before, deciding = stored(swarm).spec, OPTIONS.replace(" --prune", "").replace(" --interval=5s", "")
+    assert deciding.replace("A=1", "A") in " ".join(swarm.run(f"stack follow -d {URL}", 10).split())
+    assert stored(swarm).spec == before
+    assert "no longer apply: --prune --interval=5s" in swarm.run(f"stack follow -d {URL} {deciding}")
 
 
 def test_a_url_can_be_corrected_until_it_was_read(swarm: Swarm, monkeypatch: pytest.MonkeyPatch) -> None:
