@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from copy import deepcopy
 
+from swarm.basics.errors import FailedPrecondition
 from swarm.basics.names import HOOK_LABEL, HOOK_WEIGHT_LABEL, some_of
 from swarm.specs.manifests import is_hook, is_of_manifest, phases_of
 from swarm.specs.scheduling.modes import is_job
@@ -35,10 +36,18 @@ def order_hooks(stack: Stack, before: str, after: str = "") -> None:
 
 
 def drop_phases(stack: Stack, current: CurrentObjects) -> list[str]:
-    """Turns the hooks into plain jobs if the stack is too large for a release, which would run them. Returns warnings."""
+    """Turns the hooks into plain jobs if the stack is too large for a release, which would run them. Returns warnings.
+
+    Raises FailedPrecondition unless the stack runs that way already, because a migration could come too late or twice."""
     hooks = [spec.name for spec in stack.services if is_hook(spec)]
     if not (hooks and size_problem(stack, current)):
         return []
+    jobs = [each.spec for each in current.services if stack.owns(each.spec) and is_job(each.spec)]
+    if not jobs or any(map(is_hook, jobs)):
+        raise FailedPrecondition(
+            f"stack {stack.name} is too large for a release, so its hooks {some_of(hooks)} cannot run in their phases; "
+            "split the stack, or remove their annotation helm.sh/hook"
+        )
     order_hooks(stack, "pre-install")
     for spec in stack.services:
         spec.labels.pop(HOOK_LABEL, None)

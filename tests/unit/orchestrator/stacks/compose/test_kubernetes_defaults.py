@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from swarm.basics.errors import InvalidArgument
+from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.basics.names import HOOK_LABEL, HOOK_WEIGHT_LABEL
 from swarm.specs.manifests import is_hook
 from swarm.v1 import types_pb2 as types
@@ -123,11 +123,16 @@ def test_a_hook_gets_its_phases_and_a_warning_for_those_that_it_misses() -> None
     assert [text.rpartition(": ")[2] for text in problems.warnings] == ["the job does not run for pre-delete"]
 
 
-def test_hooks_lose_their_phases_if_the_stack_is_too_large_for_a_release(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hooks_lose_their_phases_only_in_a_large_stack_that_runs_that_way(monkeypatch: pytest.MonkeyPatch) -> None:
     made = stack(pod() + hook("pre-install"))
     assert drop_phases(made, CurrentObjects()) == [] and any(map(is_hook, made.services))
     monkeypatch.setattr("orchestrator.stacks.messages.MAX_SPEC_BYTES", 0)
-    (warning,) = drop_phases(made, CurrentObjects())
+    job = types.Service(spec=next(filter(is_hook, made.services)))
+    for services in ([], [job]):
+        with pytest.raises(FailedPrecondition, match="its hooks s_h cannot run in their phases"):
+            drop_phases(made, CurrentObjects(services=services))
+    del job.spec.labels[HOOK_LABEL]
+    (warning,) = drop_phases(made, CurrentObjects(services=[job]))
     assert "the hooks s_h run whenever they change" in warning and not any(map(is_hook, made.services))
     assert [each.service for spec in made.services for each in spec.depends_on] == ["s_h"]
 
