@@ -48,6 +48,7 @@ from orchestrator.core.objects.networks import create_network
 from orchestrator.core.queries.lookup import find_service
 from orchestrator.core.services import changes as services
 from orchestrator.core.services.canaries import as_promoted
+from orchestrator.core.services.declarations.labels import check_switches
 from orchestrator.core.services.edits import forget_undone_failure, note_failure
 from orchestrator.core.services.gate import Admitted
 from orchestrator.core.services.guard_warnings import removal_warnings
@@ -104,6 +105,7 @@ class ServiceCalls(TrustCalls):
         self, request: control_pb2.CreateServiceRequest, context: Context
     ) -> control_pb2.CreateServiceResponse:
         await self._check_spec(request.spec)
+        check_switches(request.spec, types_pb2.ServiceSpec())
         create = partial(services.create_service, spec=request.spec, ids=self.ids, take_routes=request.take_routes)
         warnings = []
         if self._replayed(types_pb2.Service, request.request_id) is None:  # find errors before asking the registry
@@ -165,6 +167,7 @@ class ServiceCalls(TrustCalls):
             if request.canary_tasks and current.HasField("canary"):  # so that its image stays pinned
                 current = as_promoted(self.store.snapshot(), current)
             await self._check_spec(request.spec)
+            check_switches(request.spec, current.spec)
             warnings += await self._check_routes(request, current.spec)
             warnings += await self._pin(request, current)
             new_ports = [port for port in request.spec.ports if port not in current.spec.ports]

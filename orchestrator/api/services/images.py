@@ -2,8 +2,8 @@
 
 The spec stores the digest, so that all tasks of a revision run the same image even if its tag changes, and the platforms, so
 that tasks only go to nodes that can run it. If the image does not exist, the request fails. If the registry is unreachable,
-a new image only gets a warning, because the nodes may be able to reach it. But a request to look up a service's tag again fails:
-the service would keep its old version, although the tag may have moved.
+a new image only gets a warning, because the nodes may be able to reach it. But a request to look up a service's tag again
+fails: the service would keep its old version, although the tag may have moved.
 
 Docker Hub and GHCR refuse access to a repository that does not exist. So a refusal fails the request too, unless a service
 uses that image already, or a node can run it.
@@ -202,8 +202,8 @@ async def _without_registry(
 ) -> tuple[ResolveImageResponse, bool, str]:
     """Returns what to pin, whether that is in the swarm, and the end of a warning. Raises NotFound.
 
-    `before` is the service's spec, or empty if it had another image. It has no digest from a registry. Digests of other services
-    come first, because an image on a host may be much older.
+    `before` is the service's spec, or empty if it had another image. It has no digest from a registry. Digests of other
+    services come first, because an image on a host may be much older.
     """
     (image, registry, refused), old = failure, before.container
     if not old.image_digest and not refused and (other := _last_to_pin(image, services)):

@@ -1,23 +1,33 @@
-"""Warns about the labels `swarm.quorum` and `swarm.singleton` of a changed service."""
+"""Checks the labels with which a changed service declares something about its program."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
-from swarm.basics.names import QUORUM_LABEL, SINGLETON_LABEL
+from swarm.basics.errors import InvalidArgument
+from swarm.basics.names import DATABASE_LABEL, QUORUM_LABEL, SINGLETON_LABEL, SNAPSHOT_LABEL
 from swarm.specs.networking.networks import partner_of
-from swarm.specs.scheduling.declarations import OFF, is_singleton, quorum_of, text_of
+from swarm.specs.scheduling.declarations import OFF, ON, quorum_of, text_of
 from swarm.specs.scheduling.modes import is_autoscaled, is_job, replicas_of
 from swarm.v1.types_pb2 import ServiceSpec
 
+_SWITCHES = (SINGLETON_LABEL, DATABASE_LABEL, SNAPSHOT_LABEL)
+
+
+def check_switches(spec: ServiceSpec, known: ServiceSpec) -> None:
+    """Raises InvalidArgument for a new value that is neither true nor false. It would turn a protection off.
+
+    `known` is the stored spec, or empty. The gate does not call this, because the rollbacks of stacks pass it too."""
+    for key in _SWITCHES:
+        said = text_of(spec, key)
+        if said != text_of(known, key) and said.lower() not in (*ON, *OFF):
+            raise InvalidArgument(f'service "{spec.name}": the label {key} is {said[:80]!r}; write true or false')
+
 
 def label_warnings(spec: ServiceSpec, known: ServiceSpec) -> Iterator[str]:
-    """Warns of singleton and quorum labels without effect, and of changes that endanger a quorum.
+    """Warns of quorum labels without effect, and of changes that endanger a quorum.
 
     `known` is the stored spec, or empty."""
-    said = text_of(spec, SINGLETON_LABEL)
-    if said != text_of(known, SINGLETON_LABEL) and said.lower() not in OFF and not is_singleton(spec):
-        yield f'service "{spec.name}": the label {SINGLETON_LABEL} is neither true nor false, so it has no effect'
     if (quorum := quorum_of(spec)) is None:
         return
     name, before, after = spec.name, replicas_of(known) or 0, replicas_of(spec) or 0

@@ -10,6 +10,7 @@ from typing import NamedTuple
 from swarm.basics.names import QUORUM_LABEL, SINGLETON_LABEL, STACK_LABEL
 from swarm.v1.types_pb2 import ServiceSpec
 
+ON = ("true", "1", "yes")
 OFF = ("", "false", "0", "no")
 
 
@@ -21,7 +22,7 @@ def text_of(spec: ServiceSpec, key: str) -> str:
 def label_of(spec: ServiceSpec, key: str) -> bool | None:
     """A switch among the labels of the service or its container. None if it is not set."""
     said = text_of(spec, key)
-    return said.lower() in ("true", "1", "yes") if said else None
+    return said.lower() in ON if said else None
 
 
 def is_singleton(spec: ServiceSpec) -> bool:

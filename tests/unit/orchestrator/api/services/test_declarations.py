@@ -4,9 +4,11 @@
 
 from __future__ import annotations
 
+import pytest
 from swarm.specs.scheduling.declarations import quorum_of
 from swarm.v1 import types_pb2 as types
 
+from orchestrator.core.store import Update, copy_of
 from tests.unit.orchestrator.api.services.test_routes import Swarm, swarm  # noqa: F401
 
 
@@ -16,9 +18,24 @@ def test_labels_without_effect_get_a_warning(swarm: Swarm) -> None:
 
     assert "is a job" in said("create -d --name job --mode replicated-job --label swarm.quorum=db web")
     assert "only member" in said("create -d --name one --label swarm.quorum=db web")
-    assert "neither true nor false" in said("create -d --name beat --label swarm.singleton=always web")
     assert "Warning" not in said("create -d --name db --replicas 5 --label swarm.quorum=db --health-cmd true web")
     assert "from 5 to 3 members" in said("scale -d db=3")
+
+
+@pytest.mark.parametrize("key", ["swarm.singleton", "swarm.database", "swarm.snapshot"])
+def test_a_mistyped_switch_is_refused_unless_the_service_has_it(swarm: Swarm, key: str) -> None:
+    (file := swarm.directory / "compose.yaml").write_text(f"services: {{a: {{image: web, labels: {{{key}: ture}}}}}}")
+    swarm.run(f"service create -d --name db --label {key}=True web")
+    for line in (
+        f"service create -d --label {key}=ture web",
+        f"service update -d --label-add {key}=ture db",
+        f"stack deploy -d -c {file} s",
+    ):
+        assert "write true or false" in " ".join(swarm.run(line, fails=True).split())
+    (service,) = map(copy_of, swarm.served.api.snapshot.services)
+    service.spec.labels[key] = "ture"
+    swarm.served.commit([Update(service)])
+    swarm.run("service update -d --env-add A=1 db")
 
 
 def test_a_service_cannot_join_the_quorum_of_another_stack() -> None:
