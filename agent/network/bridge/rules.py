@@ -12,7 +12,7 @@ from typing import Any
 
 from swarm.basics import names
 
-from agent.network.host.rules import PublishedPort, bridge_sets, openings
+from agent.network.host.rules import PublishedPort, bridge_sets, openings, replaced_sources
 from agent.network.ipv6.listeners import ipv4_side
 from agent.network.kernel.ruleset import Chain, ElementSet, Table
 from agent.network.layout import STANDALONE_TABLE
@@ -107,8 +107,7 @@ def _forwarding(icmp: str) -> Chain:
 
 
 def _source_nat(networks: Iterable[BridgeNetwork]) -> Chain:
-    subnets = [network.subnet for network in networks]
-    rules = [f"oifname @bridges ct status dnat ip saddr {{ {', '.join(['127.0.0.0/8', *subnets])} }} masquerade"]
+    rules = replaced_sources(network.subnet for network in networks)
     rules += [_masquerade(network, f"ip saddr {network.subnet}") for network in networks if network.masquerades]
     return Chain(tuple(rules), _POSTROUTING)
 

@@ -27,7 +27,7 @@ from swarm.basics import names
 from swarm.v1 import types_pb2 as types
 
 from agent.network.host import replies
-from agent.network.ipv6.listeners import ipv4_side
+from agent.network.ipv6.listeners import CLIENT_ADDRESS, OUTSIDE_SOURCE, ipv4_side
 from agent.network.kernel.ruleset import MISSED, Chain, ElementSet, Table, balanced
 from agent.network.layout import BRIDGE_PREFIX, BUILD_BRIDGE_PREFIX, STANDALONE_BRIDGE_PREFIX, TABLE, rotation
 from agent.network.overlay_plan import Overlay
@@ -236,9 +236,17 @@ def _filters(tunnel_port: int) -> dict[str, Chain]:
     }
 
 
+def replaced_sources(subnets: Iterable[str]) -> list[str]:
+    """Rules for the clients of published ports that a reply could not reach: the relay, the host, and those in `subnets`."""
+    published = "oifname @bridges ct status dnat"
+    return [
+        f"{published} ip saddr {OUTSIDE_SOURCE} snat to {CLIENT_ADDRESS}",
+        f"{published} ip saddr {{ {', '.join(['127.0.0.0/8', *subnets])} }} masquerade",
+    ]
+
+
 def _postrouting(overlays: list[Overlay]) -> Chain:
-    returning = ["127.0.0.0/8", *sorted({overlay.subnet for overlay in overlays})]
-    rules = [f"oifname @bridges ct status dnat ip saddr {{ {', '.join(returning)} }} masquerade"]
+    rules = replaced_sources(sorted({overlay.subnet for overlay in overlays}))
     outside = sorted({overlay.subnet for overlay in overlays if overlay.gateway and not overlay.ingress})
     if outside:
         rules.append(f"iifname @bridges oifname != @bridges ip saddr {{ {', '.join(outside)} }} masquerade")

@@ -12,6 +12,8 @@ from collections import OrderedDict
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
+from agent.network.ipv6.listeners import source_for
+
 MAX_FLOWS = 4_096  # of all ports together; a further one replaces the one that was idle longest
 IDLE_TIMEOUT = 120.0  # seconds, as in the kernel's connection tracking
 _LARGEST = 65_535  # bytes of a datagram
@@ -81,6 +83,7 @@ class Datagrams:
             self._close(next(iter(self._flows)))
         with contextlib.ExitStack() as undo:
             server = undo.enter_context(socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK))
+            server.bind((source_for(key.client[0]), 0))
             server.connect(target)
             self._loop.add_reader(server, self._reply, key)
             undo.pop_all()

@@ -7,10 +7,13 @@ import contextlib
 import socket
 import struct
 
+from agent.network.ipv6.listeners import source_for
+
 MAX_CONNECTIONS = 10_000  # of all ports together; further ones are reset
 CHUNK = 32 << 10  # bytes that one direction holds at most
 CONNECT_TIMEOUT = 10.0  # seconds
 ACCEPT_DELAY = 0.1  # seconds after a failure, such as a lack of descriptors
+_IP_BIND_ADDRESS_NO_PORT = 24  # ip(7): `connect` chooses the port, and can reuse those of closed connections
 # A peer that vanished is found after 5 minutes of silence and 4 probes.
 _TCP_OPTIONS = {socket.TCP_NODELAY: 1, socket.TCP_KEEPIDLE: 300, socket.TCP_KEEPINTVL: 15, socket.TCP_KEEPCNT: 4}
 
@@ -27,7 +30,7 @@ class Streams:
         while True:
             await readable(listening)
             try:
-                client, _ = listening.accept()
+                client, (address, *_) = listening.accept()
             except OSError:
                 await asyncio.sleep(ACCEPT_DELAY)
                 continue
@@ -35,7 +38,7 @@ class Streams:
                 with client:
                     _reset_on_close(client)
             else:
-                task = asyncio.create_task(_relay(client, target))
+                task = asyncio.create_task(_relay(client, source_for(address), target))
                 self.connections.add(task)
                 task.add_done_callback(self.connections.discard)
 
@@ -50,13 +53,15 @@ async def readable(source: socket.socket) -> None:
         loop.remove_reader(source)
 
 
-async def _relay(client: socket.socket, target: tuple[str, int]) -> None:
+async def _relay(client: socket.socket, source: str, target: tuple[str, int]) -> None:
     with contextlib.ExitStack() as stack:
         ends = [stack.enter_context(client)]
         try:
             ends.append(server := stack.enter_context(socket.socket()))
             for end in ends:
                 _prepare(end)
+            server.setsockopt(socket.IPPROTO_IP, _IP_BIND_ADDRESS_NO_PORT, 1)
+            server.bind((source, 0))
             async with asyncio.timeout(CONNECT_TIMEOUT):
                 await asyncio.get_running_loop().sock_connect(server, target)
             async with asyncio.TaskGroup() as group:

@@ -64,5 +64,14 @@ def answers(host: LabHost, address: str, port: int, kind: int = TCP) -> bool:
         return False
 
 
+def seen_as(host: LabHost, address: str, port: int, kind: int = TCP) -> str:
+    """The address that the container sees as the client's."""
+    with connect(host, address, port, kind, timeout=30) as connection:
+        connection.sendall(b"who")
+        if kind == TCP:
+            connection.shutdown(socket.SHUT_WR)
+        return connection.recv(100).decode()
+
+
 def relays(host: LabHost) -> list[int]:
     return [pid for pid in hosts.processes(host).all if MODULE in command_line(pid)]

@@ -5,8 +5,9 @@ from __future__ import annotations
 import os
 import signal
 import socket
+from ipaddress import ip_address
 
-from tests.cluster.ipv6.support import ECHO, TCP, UDP, answers, connect, echoed, on, relays, socket_on
+from tests.cluster.ipv6.support import ECHO, TCP, UDP, answers, connect, echoed, on, relays, seen_as, socket_on
 from tests.support.lab import temporary_lab
 from tests.support.waiting import eventually
 
@@ -54,6 +55,16 @@ def test_ports_answer_on_ipv6_through_a_relay_that_outlives_swarmd() -> None:
         assert "0.0.0.0:9002" in lab.swarmctl("port", "alone", node="m1")
         for address, port in (("127.0.0.1", 8004), (FIRST, 8004), (FIRST, 9000), (host.address, 9000)):
             assert not answers(host, address, port), (address, port)
+
+        # No outside client has a private address: in both modes, through another host, and at a standalone container.
+        eventually(lambda: answers(other, FIRST, 8001) and answers(host, CLIENT, 8000))
+        outside = [(other, FIRST, 8000), (other, FIRST, 8000, UDP), (other, FIRST, 8001), (other, SECOND, 9000)]
+        outside += [(other, FIRST, 9001), (host, CLIENT, 8000), (host, CLIENT, 8000, UDP)]
+        assert [seen_as(*one) for one in outside] == ["192.88.99.6"] * len(outside)
+        assert seen_as(other, host.address, 8000) == other.address
+        for port in (8000, 9001):
+            own = seen_as(host, "::1", port)
+            assert own == seen_as(host, "127.0.0.1", port) and ip_address(own).is_private
 
         # The firewall lets the relay's ports pass, and no other.
         on(

@@ -9,7 +9,7 @@ from swarm.specs.networking.ports import describe, published
 from swarm.v1.dispatcher_pb2 import AssignedObject, ServiceEndpoint
 
 from agent.network.ipv6 import addresses
-from agent.network.ipv6.listeners import Listener, ipv4_side, listeners
+from agent.network.ipv6.listeners import CLIENT_ADDRESS, OUTSIDE_SOURCE, Listener, ipv4_side, listeners, source_for
 from agent.node import ipv6_ports
 from agent.node.options import parse
 from agent.session.old_assignments import joined
@@ -25,6 +25,13 @@ def test_each_ipv6_address_has_a_loopback_address_of_its_own() -> None:
     sides = {ipv4_side(address) for address in ("::", "::1", "2001:db8::1", "2001:db8::2")}
     assert len(sides - {"127.0.0.1"}) == 4 and all(IPv4Address(one).is_loopback for one in sides)
     assert [ipv4_side(one) for one in ("", "192.0.2.1")] == ["", "192.0.2.1"]
+
+
+def test_only_the_host_itself_keeps_a_private_address() -> None:
+    assert {source_for(client) for client in ("2001:db8::1", "fd00::1", "fe80::1%eth0")} == {OUTSIDE_SOURCE}
+    assert source_for("::1") == "127.0.0.1"
+    seen = IPv4Address(CLIENT_ADDRESS)
+    assert seen.is_global and not (seen.is_private or seen.is_reserved or seen.is_multicast)
 
 
 def test_a_port_with_an_ipv6_address_is_read_from_the_field_that_level_10_uses() -> None:
