@@ -15,7 +15,7 @@ import random
 import tempfile
 
 import grpc
-from swarm.basics.errors import DeadlineExceeded, InvalidArgument, Unavailable, from_rpc
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, Unavailable, from_rpc
 from swarm.basics.ids import id_source
 from swarm.basics.names import ENROLMENT_PORT
 from swarm.concurrency.retry import Backoff, retry
@@ -30,6 +30,7 @@ from swarm.v1 import types_pb2 as types
 from agent.network.host.routes import address_behind, networks
 from agent.node import description
 from agent.node.manager_process import ManagerProcess
+from agent.node.member import Member
 from agent.node.membership import READY_TIMEOUT, Membership, advertised_address
 from agent.node.offline import run_offline
 from agent.node.options import Options
@@ -37,6 +38,7 @@ from agent.node.record import NodeRecord
 from agent.node.role import cluster_address
 from agent.node.routing import reported
 
+POLL_INTERVAL = 0.05  # seconds
 _AVAILABILITY = {
     types.AVAILABILITY_PAUSE: "pause",
     types.AVAILABILITY_DRAIN: "drain",
@@ -50,23 +52,35 @@ async def init(membership: Membership, request: node.InitRequest) -> node.InitRe
     description.check_listening(request.listen_address, address)
     data_path = description.data_path(request.data_path_address, address)
     needs_mesh = ":" in (data_path or address) and address != "::1"  # plain tunnels have only IPv4
-    for_ipv6 = needs_mesh and not (request.spec.encryption.enabled or request.never_encrypt)
-    if for_ipv6:
+    must_encrypt = request.spec.encryption.enabled
+    if needs_mesh and not request.never_encrypt:
         request.spec.encryption.enabled = True
     async with membership.entering("creating a swarm"), membership.initializing():
         record = await _bootstrap(membership.options, request, address, data_path)
         member = membership.begin(record)
         tokens = await _join_tokens(await membership.manager_ready(member))
         await membership.until_ready(member)
+        if must_encrypt:
+            await _require_keys(member)
     return node.InitResponse(
         node_id=record.node_id,
         cluster_id=record.cluster_id,
         worker_token=tokens.worker,
         manager_token=tokens.manager,
         address=join_address(address, ENROLMENT_PORT),
-        encrypted_for_ipv6=for_ipv6,
         local_address=address_behind(address),
     )
+
+
+async def _require_keys(member: Member) -> None:
+    """Raises FailedPrecondition if this host can run no WireGuard. It has no deadline, so use it inside a timeout."""
+    while not (mesh := member.data_plane.mesh_status()).peer.keys:
+        if mesh.error:
+            reason, _, advice = mesh.error.partition("; ")
+            raise FailedPrecondition(
+                f"this host cannot encrypt: {reason}; {advice or 'repair that'}, or create the swarm with --no-encrypted"
+            )
+        await asyncio.sleep(POLL_INTERVAL)
 
 
 async def _bootstrap(options: Options, request: node.InitRequest, address: str, data_path: str) -> NodeRecord:
@@ -132,11 +146,28 @@ async def join(membership: Membership, request: node.LocalJoinRequest) -> node.L
                 f"this node has joined, but has no session with a manager after {READY_TIMEOUT:g} s ({words}); "
                 "it keeps trying"
             ) from error
-    state = membership.local_state()
+    state, warnings = membership.local_state(), []
     if not request.behind_nat and (ipaddress.ip_address(address).is_private or address_behind(address)):
         source = await joining.source_seen(joined.managers, membership.tls.read())
-        state.warning = _nat_warning(address, source)
+        warnings.append(_nat_warning(address, source))
+    if request.try_tunnels:
+        warnings.append(await _tunnel_warning(member))
+    state.warning = "\n".join(filter(None, warnings))
     return state
+
+
+async def _tunnel_warning(member: Member) -> str:
+    """Empty if the tunnels work. The node stays a member anyway, and they begin to work when the cause is gone."""
+    if error := member.data_plane.mesh_status().error:
+        return f"this host cannot encrypt, so it gets no tasks of encrypted networks: {error}"
+    ports = await member.closed_tunnel_ports()
+    if not ports:
+        return ""
+    where = "from this host to all others" if member.record.behind_nat else "between all hosts"
+    return (
+        "this host's tunnels reach no manager, so its containers cannot reach those of other hosts; "
+        f"open {' and '.join(f'{port}/udp' for port in ports)} {where}, also in the provider's firewall"
+    )
 
 
 def _nat_warning(address: str, source: str) -> str:

@@ -535,6 +535,13 @@ class Member:
             self.record.node_id, peers, self.record.managers, tunnel_port, behind_nat=self.record.behind_nat
         )
 
+    async def closed_tunnel_ports(self) -> tuple[int, ...]:
+        """See `PathProbes`. It tries the managers' hosts, because other nodes may be down."""
+        hosts = {split_address(manager)[0] for manager in self.record.managers}
+        managers = [peer for peer in self.assigned.mirror.peers.values() if peer.address in hosts]
+        others = (peer for peer in managers if peer.node_id != self.record.node_id)
+        return await self._parts.probes.closed_tunnel_ports(others) if self._parts.probes else ()
+
     def _compare_clocks(self) -> Iterable[types.HostProblem]:
         """Opens a new session now and then while the clocks differ, because only its start compares them."""
         clocks = self.session.clocks

@@ -33,6 +33,7 @@ NEIGHBOURS = 8
 INTERVAL = 5.0  # seconds between two rounds
 FAILURES = 4  # in a row, before a path counts as closed
 CONNECT_TIMEOUT = 3.5  # seconds, in which TCP sends three packets
+FIRST_ATTEMPTS = 4  # of a new node; they outlast three handshakes of WireGuard, which are 5 s apart
 TOO_LARGE = "only small packets arrive"
 REFUSED = os.strerror(errno.ECONNREFUSED).lower()
 UNSUPPORTED = (errno.EPERM, errno.EACCES, errno.EAFNOSUPPORT)  # no restart helps with these errors of a packet socket
@@ -143,6 +144,18 @@ class PathProbes:
         if not await self._echo.is_lost(mac_bytes(port.mac), mtu):
             return ""
         return "no answer" if await self._echo.is_lost(mac_bytes(port.mac)) else TOO_LARGE
+
+    async def closed_tunnel_ports(self, peers: Iterable[NodePeer]) -> tuple[int, ...]:
+        """The UDP ports that tunnels need, if none of these nodes answers through its tunnel. Otherwise empty."""
+        ingress = next((one for one in self._overlays() if one.ingress), None)
+        if ingress is None:
+            return ()
+        able = (peer for peer in peers if (peer.mesh.keys if ingress.encrypted else ":" not in peer.address))
+        macs = [mac_bytes(names.bridge_mac(peer.number)) for peer in able if peer.number]
+        for _ in range(FIRST_ATTEMPTS):
+            if not macs or not all(await asyncio.gather(*map(self._echo.is_lost, macs))):
+                return ()
+        return names.WIREGUARD_PORTS if ingress.encrypted else (ingress.port,)
 
     async def run(self, watch: PathWatch, neighbours: Callable[[int], list[list[Port]]]) -> None:
         """`neighbours` gets the port of the tunnels, or 0 without an ingress network, which their probes need."""

@@ -53,7 +53,7 @@ def test_a_swarm_across_two_clouds(cloud: TestLab, tmp_path: Path) -> None:
     run_in(first.namespace, "ip", "route", "add", "10.1.0.0/16", "dev", "eth0", "table", "52")
     init = ("swarm", "init", "--firewall", "--allow-from", second.address, "--dispatcher-heartbeat=5s")
     assert "not an address of this host" in lab.refused(*init, "--advertise-addr=10.0.0.78", node="m1")[1]
-    init = (*init, "--advertise-addr", first.address)
+    init = (*init, "--advertise-addr", first.address, "--no-encrypted")
     lab.swarmctl(*init, node="m1")
     assert "listen at all" in " ".join(
         join(lab, "w1", "--advertise-addr", second.address, "--listen-addr=172.31.5.5").stderr.split()

@@ -72,7 +72,7 @@ ip link add eth0 up type bridge
 ip address add 192.168.77.101/24 dev eth0
 swarmd &
 until [ -S /run/swarm/swarmd.sock ]; do kill -0 $!; sleep 2; done
-swarmctl swarm init --advertise-addr eth0 --dispatcher-heartbeat 60s
+swarmctl swarm init --advertise-addr eth0 --dispatcher-heartbeat 60s --no-encrypted
 tar -c bin/busybox | swarmctl image import --quiet - busybox
 swarmctl run --rm --memory 64m busybox /bin/busybox sh -c \\
     'echo container: $(uname -m) $(cat /sys/fs/cgroup/memory.max) $(grep Seccomp: /proc/self/status)'

@@ -19,7 +19,7 @@ class EncryptionFlags:
     encrypted: Annotated[
         bool | None,
         typer.Option(
-            "--encrypted/--no-encrypted", help="Whether all traffic between hosts is encrypted (on after init --ssh)"
+            "--encrypted/--no-encrypted", help="Whether all traffic between hosts is encrypted (new swarms: yes)"
         ),
     ] = None
     path_mtu: Annotated[

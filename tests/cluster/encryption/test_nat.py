@@ -197,7 +197,8 @@ def test_random_ports_need_the_relay(tmp_path: Path) -> None:
         assert "cannot be a manager" in join(lab, "w2", "--behind-nat", role="manager").stderr
         assert "join again with --behind-nat" in join(lab, "w2").stderr
         leave(lab, "w2")
-        assert join(lab, "w2", "--behind-nat").returncode == 0
+        done = join(lab, "w2", "--behind-nat")
+        assert (done.returncode, done.stderr) == (0, "")
         lab.swarmctl("swarm", "update", "--allow-from-rm", lab.host("w2").outer_address)
         lab.kill("w2")
         lab.start("w2")

@@ -116,7 +116,9 @@ def our_rules(host: Host) -> list[str]:
 
 def test_a_swarm_works_behind_every_firewall_and_only_members_reach_its_ports(site: Site) -> None:
     first, second, third, beside_docker, last = site.hosts
-    first.swarmctl("swarm", "init", "--advertise-addr", first.address, "--data-path-port", TUNNEL_PORT)
+    first.swarmctl(
+        "swarm", "init", "--advertise-addr", first.address, "--data-path-port", TUNNEL_PORT, "--no-encrypted"
+    )
 
     # Without the setting the firewall stays closed, and the messages say what to run.
     soon(lambda: "(ufw) that blocks published ports" in first.swarmctl("status", check=False).stdout)

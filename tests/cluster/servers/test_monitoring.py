@@ -37,7 +37,7 @@ def test_one_command_watches_all_servers_and_a_lost_one_raises_an_alert(tmp_path
     with servers(["bookworm"] * 3, installed=True) as site:
         laptop, (manager, worker, at_home) = site.laptop, site.hosts
         admitted = (f"--allow-from={host.address}" for host in (worker, at_home))
-        manager.swarmctl("swarm", "init", "--advertise-addr", manager.address, "--encrypted", "--firewall", *admitted)
+        manager.swarmctl("swarm", "init", "--advertise-addr", manager.address, "--firewall", *admitted)
         manager.run(WEB)
         manager.put("prometheus.tar", image_archive(tmp_path))
         manager.swarmctl("image", "import", *IMPORT_FLAGS, "prometheus.tar", "prometheus", timeout=300)

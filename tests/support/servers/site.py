@@ -72,10 +72,12 @@ class Site:
         return {f"journal of {host.name}": host.journal() for host in self.hosts}
 
     def form_swarm(self, managers: int = 1) -> None:
-        """Makes a swarm of the installed servers, the managers first, and imports the image `web`."""
+        """Makes a plain swarm of the installed servers, the managers first, and imports the image `web`."""
         first, *others = self.hosts
-        firewall = "--firewall" in first.swarmctl("swarm", "init", "--help").stdout  # a release may lack it
+        offered = first.swarmctl("swarm", "init", "--help").stdout  # a release may lack a flag
+        firewall = "--firewall" in offered
         flags = ["--firewall", *(f"--allow-from={host.address}" for host in others)] if firewall else []
+        flags += ["--no-encrypted"] if "--no-encrypted" in offered else []
         first.swarmctl("swarm", "init", "--advertise-addr", first.address, *flags)
         for number, host in enumerate(others, 1):
             role = "manager" if number < managers else "worker"

@@ -23,6 +23,9 @@ POLL_INTERVAL = 0.5  # seconds
 PROGRESS_DELAY = 2.0  # seconds without progress before the awaited nodes are named
 HINT_DELAY = 30.0  # seconds without progress before the likely cause is named
 TIMEOUT = 120.0  # seconds without progress
+NEEDED_PORTS = "Encryption needs UDP ports {} and {} open between all hosts, also in the provider's firewall.".format(
+    *WIREGUARD_PORTS
+)
 _PAUSE = "Traffic between hosts pauses for a few seconds"
 
 
@@ -68,14 +71,9 @@ def follow_change(managers: Managers, before: types.ClusterSpec) -> None:
         f"{_PAUSE}, until the nodes have exchanged keys. Open TCP connections continue. "
         f"The MTU of overlay networks falls by {WIREGUARD_OVERHEAD} bytes."
     )
-    _announce_ports()
+    _say(NEEDED_PORTS)
     if not _wait(managers, lambda cluster: cluster.HasField("mesh"), "the change").unable:
         output.line("All ready nodes have keys. `swarmctl doctor` tests the paths between them.")
-
-
-def _announce_ports() -> None:
-    first, second = WIREGUARD_PORTS
-    _say(f"Encryption needs UDP ports {first} and {second} open between all hosts, also in the provider's firewall.")
 
 
 def _wait(managers: Managers, is_done: Callable[[types.Cluster], bool], what: str) -> control.MeshProgress:

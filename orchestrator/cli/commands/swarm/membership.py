@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Annotated
 
 import typer
@@ -15,7 +15,7 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.commands.swarm.encryption import follow_change
+from orchestrator.cli.commands.swarm.encryption import NEEDED_PORTS, follow_change
 from orchestrator.cli.commands.swarm.init_flags import Availability, InitFlags
 from orchestrator.cli.flags.backups import BackupFlags
 from orchestrator.cli.flags.swarm_settings import (
@@ -49,7 +49,7 @@ _ALLOW_FIRST = (
 def init(context: typer.Context, *, options: InitFlags) -> None:
     """Initialize a swarm on this host, which becomes its first manager, or on servers over ssh.
 
-    With --ssh, it checks the servers, installs the package, turns --firewall and --encrypted on, joins them, and creates a
+    With --ssh, it checks the servers, installs the package, turns --firewall on, joins them, and creates a
     context. --name, --package and --dry-run need --ssh. A server may have its own role, advertise-addr, listen-addr,
     data-path-addr, behind-nat, outer-addr and availability. Run the command again to continue after an interruption.
 
@@ -69,12 +69,13 @@ def init(context: typer.Context, *, options: InitFlags) -> None:
             node.RecoverRequest(advertise_address=options.advertise_addr, data_path_address=options.data_path_addr),
         )
         return
+    encrypted = options.encrypted is not False
     request = node.InitRequest(
         advertise_address=options.advertise_addr,
         listen_address=options.listen_addr,
         data_path_address=options.data_path_addr,
-        spec=options.spec(),
-        never_encrypt=options.encrypted is False,
+        spec=replace(options, encrypted=encrypted).spec(),
+        never_encrypt=not encrypted,
         availability=one_of(AVAILABILITIES, options.availability, "--availability"),
     )
     with Reminders(output.note, "initializing the swarm"):
@@ -83,8 +84,8 @@ def init(context: typer.Context, *, options: InitFlags) -> None:
     if response.local_address:
         output.note("The advertised address is on no interface of this host.")
         output.note(f"Other nodes reach it only if 1:1 NAT translates it to {response.local_address}.")
-    if response.encrypted_for_ipv6:
-        output.line("The swarm is encrypted, because overlay networks need that between hosts with IPv6 addresses.")
+    if encrypted:
+        output.line(f"The swarm is encrypted. {NEEDED_PORTS}")
     output.line()
     output.line("To add a worker to this swarm, run on it:")
     output.line()
@@ -139,6 +140,7 @@ def join(
         addresses=addresses,
         data_path_address=options.data_path_addr,
         behind_nat=options.behind_nat,
+        try_tunnels=True,
         advertise_address=options.advertise_addr,
         listen_address=options.listen_addr,
         availability=one_of(AVAILABILITIES, options.availability, "--availability"),
@@ -147,8 +149,8 @@ def join(
         response = session(context).local().call(lambda stub: stub.Join, request, timeout=MEMBERSHIP_TIMEOUT)
     role = "manager" if response.role == types.NODE_ROLE_MANAGER else "worker"
     output.line(f"This node joined a swarm as a {role}.")
-    if response.warning:
-        output.note(f"warning: {response.warning}")
+    for warning in response.warning.splitlines():
+        output.note(f"warning: {warning}")
 
 
 def join_token(

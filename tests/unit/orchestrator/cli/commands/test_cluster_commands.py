@@ -296,6 +296,16 @@ def test_init_prints_how_to_join(script: Script, swarmctl: Run) -> None:
     assert request.spec.default_registry == "r:5000"
 
 
+@pytest.mark.parametrize(("flags", "encrypted"), [((), True), (("--encrypted",), True), (("--no-encrypted",), False)])
+def test_init_encrypts_unless_told_otherwise(
+    script: Script, swarmctl: Run, flags: tuple[str, ...], encrypted: bool
+) -> None:
+    script.answers["Init"] = node.InitResponse(node_id="n1", address="10.0.0.1:2377")
+    assert ("7947 and 7948" in swarmctl("swarm", "init", *flags).out) == encrypted
+    request = script.only("Init")
+    assert (request.spec.encryption.enabled, request.never_encrypt) == (encrypted, not encrypted)
+
+
 def test_join_takes_the_token_from_a_file_too(script: Script, swarmctl: Run, tmp_path: Path) -> None:
     (tmp_path / "token").write_text("SWMTKN-w\n")
     script.answers["Join"] = node.LocalState(state="active", role=types.NODE_ROLE_WORKER)
